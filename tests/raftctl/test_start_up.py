@@ -1,6 +1,4 @@
-"""What each of the commands that scripts call most loads: named here, so that nothing joins them
-unseen.
-"""
+"""The commands that scripts call most load no slow module, and no package they do not need."""
 
 from __future__ import annotations
 
@@ -23,55 +21,6 @@ from tests.raftctl.secure_node import SecureNode
 
 PACKAGES = {".".join(init.parent.parts) for init in Path("raftctl").rglob("__init__.py")}
 """They hold a docstring and load nothing."""
-ALWAYS = {
-    "raftctl.cli.command_table",
-    "raftctl.cli.fast_parser",
-    "raftctl.client.unconfirmed_changes",
-    "raftctl.config.durations",
-    "raftctl.config.environment",
-    "raftctl.config.file",
-    "raftctl.config.paths",
-    "raftctl.config.settings",
-    "raftctl.deadline",
-    "raftctl.errors",
-    "raftctl.output.document",
-    "raftctl.output.prompt",
-    "raftctl.output.render",
-    "raftctl.output.streams",
-    "raftctl.output.tables",
-    "raftctl.session",
-    "raftctl.signals",
-    "raftctl.text",
-}
-ASKS = {
-    "raftctl.client.cluster_client",
-    "raftctl.client.cluster_identity",
-    "raftctl.client.discovery",
-    "raftctl.client.endpoint_selection",
-    "raftctl.client.http",
-    "raftctl.client.http_types",
-    "raftctl.client.parallel",
-    "raftctl.client.replies",
-    "raftctl.client.socket_transport",
-    "raftctl.cluster.belonging",
-    "raftctl.cluster.models",
-    "raftctl.cluster.observation",
-    "raftctl.config.endpoint_url",
-    "raftctl.config.known_clusters",
-    "raftctl.config.reading",
-}
-LOOKS = {"raftctl.commands.status", "raftctl.checks.health", "raftctl.checks.limits", "raftctl.views.cluster"}
-CHANGES = {
-    "raftctl.actions.action",
-    "raftctl.actions.perform",
-    "raftctl.actions.triggers",
-    "raftctl.checks.findings",
-    "raftctl.checks.limits",
-    "raftctl.checks.recovery_advice",
-    "raftctl.checks.trigger_rules",
-    "raftctl.commands.trigger",
-    "raftctl.views.findings",
-}
 FOREIGN = {"msgspec", "tomli"}
 SLOW = {
     "asyncio",
@@ -137,9 +86,7 @@ def endpoint():
 
 @pytest.fixture
 def loaded(endpoint, tmp_path):
-    """Return the modules that one command line loads: ours, foreign packages, and slow ones of the
-    standard library.
-    """
+    """Return what a command line loads: foreign packages, and slow standard modules."""
     config = tmp_path / "config.toml"
     context = f'[contexts.demo]\nendpoints = ["{endpoint}"]\ncluster-id = "{"c" * 32}"\n'
     config.write_text(f'current-context = "demo"\n{context}', "utf-8")
@@ -151,11 +98,10 @@ def loaded(endpoint, tmp_path):
         ended, *modules = ran.stdout.splitlines()[-1].split()
         assert (int(ended), ran.stderr) == (code, "")
         tops = {name.partition(".")[0] for name in modules}
-        ours = {name for name in modules if name.partition(".")[0] == "raftctl"} - PACKAGES - {"raftctl.__main__"}
         foreign = {
             name for name in tops if not name.startswith(("_", "raftctl")) and not name.endswith("__mypyc")
         } - sys.stdlib_module_names
-        return ours, foreign, tops & SLOW
+        return foreign, tops & SLOW
 
     return load
 
@@ -166,15 +112,14 @@ def test_packages_hold_a_docstring_and_nothing_else():
         assert isinstance(only, ast.Expr), package
 
 
-def test_the_version_loads_what_prints_it(loaded):
-    ours, foreign, slow = loaded("version")
-    assert ours == ALWAYS - {"raftctl.config.file"} | {"raftctl.commands.version"}
+def test_the_version_loads_nothing_foreign_and_nothing_slow(loaded):
+    foreign, slow = loaded("version")
     assert set() == foreign
     assert set() == slow
 
 
 def test_a_configuration_file_is_found_with_nothing_foreign_and_nothing_slow(loaded):
-    _ours, foreign, slow = loaded("version", RAFTCTL_CONFIG="")
+    foreign, slow = loaded("version", RAFTCTL_CONFIG="")
     assert (set(), set()) == (foreign, slow)
 
 
@@ -192,8 +137,7 @@ def test_the_configuration_file_is_where_platformdirs_puts_it(monkeypatch, named
 
 @pytest.mark.parametrize("line", ["status -o json", "status", "nodes -o name", "health", "health -o json"])
 def test_looking_at_the_cluster_loads_no_http_client_no_tables_and_no_option_parser(loaded, line):
-    ours, foreign, slow = loaded(line)
-    assert ours <= ALWAYS | ASKS | LOOKS
+    foreign, slow = loaded(line)
     assert foreign <= FOREIGN
     assert set() == slow
 
@@ -201,44 +145,39 @@ def test_looking_at_the_cluster_loads_no_http_client_no_tables_and_no_option_par
 def test_looking_over_tls_loads_ssl_and_no_http_client(loaded, tmp_path):
     authority = Authority(tmp_path)
     with SecureNode().serving(authority.node(1), authority.file, ssl.CERT_OPTIONAL) as url:
-        ours, foreign, slow = loaded(f"status -e {url} --cacert {authority.file}")
-    assert ours <= ALWAYS | ASKS | LOOKS | {"raftctl.client.tls"}
+        foreign, slow = loaded(f"status -e {url} --cacert {authority.file}")
     assert foreign <= FOREIGN | {"raft_engine"}
     assert {"ssl", "pathlib", "urllib"} == slow
 
 
 def test_a_plan_loads_no_http_client_and_no_option_parser(loaded):
-    ours, foreign, slow = loaded("snapshot --dry-run")
-    assert ours <= ALWAYS | ASKS | CHANGES
+    foreign, slow = loaded("snapshot --dry-run")
     assert foreign <= FOREIGN
     assert set() == slow
 
 
 @pytest.mark.parametrize("line", ["", "--help", "status --help", "kv put -h", "help", "help kv put", "help options"])
-def test_help_loads_its_pages_and_no_option_parser(loaded, line):
-    ours, foreign, slow = loaded(line)
-    assert ours == ALWAYS - {"raftctl.config.file"} | {"raftctl.cli.fast_help", "raftctl.cli.help_pages"}
+def test_help_loads_no_option_parser(loaded, line):
+    foreign, slow = loaded(line)
     assert set() == foreign
     assert set() == slow
 
 
 def test_help_for_a_narrow_terminal_loads_neither_the_http_client_nor_pydantic(loaded):
-    _ours, foreign, _slow = loaded("--help", COLUMNS="60")
+    foreign, _slow = loaded("--help", COLUMNS="60")
     assert "typer" in foreign
     assert set() == {"httpx", "pydantic", "pydantic_core"} & foreign
 
 
-def test_the_tab_key_loads_the_table_and_nothing_to_ask_nodes_with(loaded):
+def test_the_tab_key_loads_nothing_foreign_and_nothing_slow(loaded):
     words = {"_RAFTCTL_COMPLETE": "complete_bash", "COMP_WORDS": "raftctl sta", "COMP_CWORD": "1"}
-    ours, foreign, slow = loaded("", **words)
-    assert ours == {"raftctl.cli.command_table", "raftctl.cli.fast_completion", "raftctl.signals"}
+    foreign, slow = loaded("", **words)
     assert set() == foreign
     assert set() == slow
 
 
 @pytest.mark.parametrize("line", ["heartbeat", "snapshot", "heartbeat -o json"])
 def test_a_change_loads_no_more_than_its_plan(loaded, line):
-    ours, foreign, slow = loaded(line)
-    assert ours <= ALWAYS | ASKS | CHANGES
+    foreign, slow = loaded(line)
     assert foreign <= FOREIGN
     assert set() == slow

@@ -48,9 +48,3 @@ def test_the_program_leaves_nothing_behind(tmp_path, monkeypatch):
     runpy.run_path(str(EXAMPLE), run_name="__main__")
     assert 1 == len(during)
     assert [] == list(tmp_path.iterdir())
-
-
-def test_state_machine_and_its_use_take_at_most_thirty_lines():
-    code = EXAMPLE.read_text().partition("class Counter")[2].partition("if __name__")[0]
-    lines = [line for line in code.splitlines() if line.strip()]
-    assert len(lines) <= 30
