@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 
@@ -14,10 +15,13 @@ if TYPE_CHECKING:
 _COMPLETE = "_RAFTCTL_COMPLETE"
 """Set by the completion script of the shell."""
 _INTERRUPTED = 130
+_OBJECTS_PER_COLLECTION = 20_000
+"""A start allocates some 14,000 objects that stay, so collecting garbage earlier frees nothing."""
 
 
 def main() -> None:
     """Entry point of the console script."""
+    gc.set_threshold(_OBJECTS_PER_COLLECTION)
     try:
         from raftctl import signals
 
@@ -25,13 +29,14 @@ def main() -> None:
         from raftctl.output import streams
 
         streams.reopen_closed()
-        code = _ended(sys.argv[1:])
+        code = _run_line(sys.argv[1:])
     except KeyboardInterrupt:  # before it could be deferred
         code = _interrupted_at_once()
     if code == _INTERRUPTED:
         from raftctl import signals
 
         signals.end_by_interrupt()
+    gc.freeze()  # or the interpreter searches all objects for garbage as it exits
     sys.exit(code)
 
 
@@ -40,10 +45,10 @@ def run(arguments: Sequence[str]) -> int:
     from raftctl import signals
 
     with signals.restored():
-        return _ended(arguments)
+        return _run_line(arguments)
 
 
-def _ended(arguments: Sequence[str]) -> int:
+def _run_line(arguments: Sequence[str]) -> int:
     """Run one command line. Once its outcome is known, signals are ignored."""
     instruction = os.environ.get(_COMPLETE)
     if instruction is not None and _completed(instruction):
@@ -58,19 +63,19 @@ def _ended(arguments: Sequence[str]) -> int:
 
         current = Invocation()
         try:
-            code = _ended_how(current, arguments, by_typer=instruction is not None)
+            code = _run_reporting_errors(current, arguments, by_typer=instruction is not None)
         finally:
             current.session.close()
     return code
 
 
-def _ended_how(current: Invocation, arguments: Sequence[str], *, by_typer: bool) -> int:
+def _run_reporting_errors(current: Invocation, arguments: Sequence[str], *, by_typer: bool) -> int:
     from raftctl import signals
     from raftctl.errors import CtlError, ExitCode
     from raftctl.output.streams import OutputLostError
 
     try:
-        code = _done(current, arguments, by_typer=by_typer)
+        code = _dispatch(current, arguments, by_typer=by_typer)
         signals.ignore_all()
         sys.stdout.flush()
     except CtlError as error:
@@ -85,13 +90,13 @@ def _ended_how(current: Invocation, arguments: Sequence[str], *, by_typer: bool)
         signals.ignore_all()
         if lost.reader_has_left:  # the reader has seen enough, as with `| head`
             return current.session.exit_code
-        told = CtlError("output_lost", str(lost))
-        current.session.output.error(told)
-        return told.exit_code
+        failure = CtlError("output_lost", str(lost))
+        current.session.output.error(failure)
+        return failure.exit_code
     return code
 
 
-def _done(current: Invocation, arguments: Sequence[str], *, by_typer: bool) -> int:
+def _dispatch(current: Invocation, arguments: Sequence[str], *, by_typer: bool) -> int:
     """Return the exit code. Raises: CtlError, KeyboardInterrupt, OutputLostError."""
     from raftctl.cli import fast_parser
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 HEAD_BYTES_MAX: Final = 64 * 1024
 LINE_BYTES_MAX: Final = 8 * 1024
 _PIECE_BYTES: Final = 64 * 1024
-_URL: Final = re.compile(r"(https?)://(\[[0-9A-Fa-f:.]+\]|[^/?#\s@:\[\]]+)(?::(\d{1,5}))?([/?][!-~]*)?", re.IGNORECASE)
+_URL: Final = re.compile(r"((?i:https?))://(\[[0-9A-Fa-f:.]+\]|[^/?#\s@:\[\]]+)(?::(\d{1,5}))?([/?][!-~]*)?")
 _STATUS: Final = re.compile(rb"HTTP/1\.[01] (\d{3})(?: .*)?")
 NO_HOST: Final = "unknown host"
 """Start of the message for an unknown host."""

@@ -81,10 +81,11 @@ def _show_status(session: Session, observed: Observation) -> None:
     for warning in cluster.cluster_warnings(observed):
         output.warn(warning)
     data = cluster.cluster_data(observed)
-    alarms = cluster.alarm_lines(observed)
-    view: list[Table | str] = [cluster.status_table(observed, wide=output.wide), *map(output.prose, alarms)]
-    if observed.statuses:
-        view = [output.prose(cluster.headline(observed)), "", *view]
+    view: list[Table | str] = []
+    if output.for_people:
+        if observed.statuses:
+            view += [output.prose(cluster.headline(observed)), ""]
+        view += [cluster.status_table(observed, wide=output.wide), *map(output.prose, cluster.alarm_lines(observed))]
     output.show(
         "status", data, view, items=data["nodes"] if not observed.statuses else [data], names=cluster.node_names(observed)
     )

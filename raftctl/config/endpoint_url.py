@@ -12,9 +12,7 @@ ENDPOINT_HINT: Final = (
     "a context is named with -c NAME"
 )
 
-_URL: Final = re.compile(
-    r"(https?)://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9_][A-Za-z0-9_.-]*)(?::(\d{1,5}))?(?:[/?#]\S*)?", re.IGNORECASE
-)
+_URL: Final = re.compile(r"((?i:https?))://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9_][A-Za-z0-9_.-]*)(?::(\d{1,5}))?(?:[/?#]\S*)?")
 
 _ROUTE: Final = re.compile(r"/(?:livez|readyz|metrics|openapi\.json|v1/[a-z][^/]*(?:/.*)?)$")
 """At the end of a URL that was copied from a request."""

@@ -18,7 +18,7 @@ FORMER_NAMES: Final[Mapping[str, Mapping[str, str]]] = {
     "top": {"last_ack_ms_ago": "heard_ms", "last_quorum_acked_ms_ago": "quorum_heard_ms"},
 }
 """By kind of document: fields that are printed under a deprecated name as well."""
-_STEERS_TERMINALS: Final = re.compile(r"[\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069\ufeff\ud800-\udfff]")
+_CONTROL_CHARACTERS: Final = r"[\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069\ufeff\ud800-\udfff]"
 
 
 def document(kind: str, context: str | None, data: object, warnings: Sequence[str], observed_at: str) -> dict[str, Any]:
@@ -66,10 +66,23 @@ def error_document(error: CtlError, context: str | None, observed_at: str) -> di
 
 
 def as_text(value: object, *, indent: int | None = 2) -> str:
+    text = _dumps(value, indent)
+    if text.isascii() and "\x7f" not in text:
+        return text  # saves compiling the pattern
+    return re.sub(_CONTROL_CHARACTERS, lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def _dumps(value: object, indent: int | None) -> str:
+    """Return what `json.dumps` does, but faster: it uses its C encoder only without `indent`."""
     import json
 
-    text = json.dumps(value, indent=indent, ensure_ascii=False)
-    return _STEERS_TERMINALS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+    import msgspec
+
+    line = json.dumps(value, ensure_ascii=False)
+    try:
+        return line if indent is None else msgspec.json.format(line, indent=indent)
+    except (UnicodeEncodeError, msgspec.DecodeError):  # a lone surrogate, or a number that is not finite
+        return json.dumps(value, indent=indent, ensure_ascii=False)
 
 
 def now() -> str:
