@@ -29,7 +29,6 @@ from raftctl.errors import CtlError, usage
 CLUSTER: Final = "dev"
 CONTEXT: Final = "dev"
 BASE_PORT: Final = 9101
-NODES_MAX: Final = 9
 _RAFT_OFFSET: Final = 100
 """Peer ports are this much higher than management ports: 9101 and 9201, as in the documentation."""
 _STOP_S: Final = 15.0

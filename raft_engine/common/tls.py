@@ -55,7 +55,9 @@ class Explanation(msgspec.Struct, frozen=True):
     """Why a handshake failed."""
 
     reason: str
-    """One word for metrics: a key of `REASONS`."""
+    """A label for metrics: expired, not_yet_valid, wrong_name, unknown_authority, wrong_purpose,
+    refused_certificate (listed in tls.refuse), no_certificate, plaintext or other.
+    """
     detail: str
     hint: str = ""
     is_refusal: bool = False
@@ -255,18 +257,6 @@ def _reason(error: OSError) -> str:
 
 # -- errors ----------------------------------------------------------------------------------------
 
-REASONS: Final = {
-    "expired": "the certificate has expired",
-    "not_yet_valid": "the certificate is not valid yet",
-    "wrong_name": "the certificate has other names",
-    "unknown_authority": "the certificate is from an unknown authority",
-    "wrong_purpose": "the certificate is not for this purpose",
-    "refused_certificate": "the certificate is listed in tls.refuse",
-    "no_certificate": "there is no certificate",
-    "plaintext": "no TLS is spoken",
-    "other": "any other reason",
-}
-"""Why handshakes fail."""
 _OF_VERIFY_CODE: Final = {
     9: "not_yet_valid",
     10: "expired",

@@ -17,8 +17,9 @@ from raftctl.config.environment import variable
 from raftctl.config.file import read_config
 from raftctl.config.paths import config_path
 from raftctl.errors import CtlError, usage
-from raftctl.output.tables import Cell, Column, Table, Tone
+from raftctl.output.tables import Cell, Column, Table
 from raftctl.session import Session
+from raftctl.views.cluster import condition_tone
 
 if TYPE_CHECKING:
     from raftctl.cluster.observation import Observation
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
 
 AT_ONCE_MAX: Final = 128
 _ORDER: Final = [*reversed(Condition)]
-_TONES: Final = {Condition.OK: Tone.GOOD, Condition.DEGRADED: Tone.WARN}
 
 
 class Overview(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,7 +117,7 @@ def _row(one: Overview) -> list[Cell | str]:
     return [
         one.context,
         one.cluster or "-",
-        Cell(one.condition.value, _TONES.get(one.condition, Tone.BAD)),
+        Cell(one.condition.value, condition_tone(one.condition)),
         "-" if one.leader is None else str(one.leader),
         f"{one.reachable}/{one.voters}" if one.voters else "-",
         str(one.failure_tolerance) if one.voters else "-",

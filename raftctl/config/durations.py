@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftctl.errors import CtlError, usage
+from raftctl.errors import CtlError
 
 _LONGEST_S: Final = 1e9
 """Thirty years: as good as no limit, and every clock and socket takes it."""
@@ -28,7 +28,3 @@ def parse_duration(text: str, name: str, *, may_be_zero: bool = False, code: str
     if found == 0 and not may_be_zero:
         raise CtlError(code, f"{name}: {text} leaves no time", hint=DURATION_HINT)
     return found
-
-
-def not_a_duration(text: str, name: str) -> CtlError:
-    return usage(f"{name}: {text!r} is not a duration", "write 500ms, 30s, 2m or 1h")

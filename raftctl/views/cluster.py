@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from raftctl.checks.health import Condition, Health
 from raftctl.cluster.models import LogId, Replication
 from raftctl.cluster.observation import NodeReport, Observation, Quorum
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.text import human_ms, printable
 
-_STATE_TONES = {
+if TYPE_CHECKING:
+    from raftctl.checks.health import Health
+
+STATE_TONES = {
     "leader": Tone.GOOD,
     "candidate": Tone.WARN,
     "recovering": Tone.WARN,
@@ -82,7 +84,7 @@ def _lag(observed: Observation, node: NodeReport) -> str:
 
 def _state(observed: Observation, node: NodeReport) -> Cell:
     state = observed.state(node)
-    return Cell(state, _STATE_TONES.get(state, Tone.PLAIN))
+    return Cell(state, STATE_TONES.get(state, Tone.PLAIN))
 
 
 def note_of(observed: Observation, node: NodeReport) -> tuple[str, Tone]:
@@ -238,14 +240,14 @@ def health_table(health: Health) -> Table:
     return Table(
         [Column("CHECK"), Column("RESULT"), Column("MEASURED")],
         [
-            [check.name, Cell(check.condition.value, _condition_tone(check.condition)), check.measured]
+            [check.name, Cell(check.condition.value, condition_tone(check.condition)), check.measured]
             for check in health.checks
         ],
     )
 
 
-def _condition_tone(condition: Condition) -> Tone:
-    return {Condition.OK: Tone.GOOD, Condition.DEGRADED: Tone.WARN}.get(condition, Tone.BAD)
+def condition_tone(condition: str) -> Tone:
+    return {"ok": Tone.GOOD, "degraded": Tone.WARN}.get(condition, Tone.BAD)
 
 
 def cluster_warnings(observed: Observation) -> Sequence[str]:

@@ -21,6 +21,7 @@ from typing import Any, Final, Self
 from raftctl import signals
 from raftctl.output.tables import Tone, paint
 from raftctl.text import human_ms, printable
+from raftctl.views.cluster import STATE_TONES, condition_tone
 from raftctl.views.samples import NodeSample, Sample, Sampler, sparkline
 
 _ENTER: Final = "\x1b[?1049h\x1b[?25l"
@@ -31,16 +32,7 @@ _BELOW: Final = "\x1b[J"
 _TITLES: Final = ("NODE", "ROLE", "STATE", "TERM", "APPLIED", "/S", "LAG", "CONTACT")
 _NARROW: Final = 72
 """Narrower terminals show numbers only."""
-_STATE_TONES: Final = {
-    "leader": Tone.GOOD,
-    "candidate": Tone.WARN,
-    "recovering": Tone.WARN,
-    "shutdown": Tone.BAD,
-    "unreachable": Tone.BAD,
-    "misplaced": Tone.BAD,
-    "superseded": Tone.BAD,
-}
-_CONDITION_TONES: Final = {"ok": Tone.GOOD, "degraded": Tone.WARN}
+
 
 _FULL_RATE: Final = 10.0
 _FULL_LAG: Final = 100.0
@@ -59,7 +51,7 @@ def lines(
     shown: list[Line] = [
         (
             title + _QUIT.rjust(width - len(title)) if len(title) + len(_QUIT) + 2 <= width else title,
-            _CONDITION_TONES.get(sample.condition, Tone.BAD),
+            condition_tone(sample.condition),
         ),
         (_quorum(sample), Tone.PLAIN),
         (_commit(sample, sampler, width, unicode=unicode), Tone.PLAIN),
@@ -109,7 +101,7 @@ def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> li
         if history:
             line = sparkline(list(sampler.lags.get(node.node or 0, ())), history, full=_FULL_LAG, unicode=unicode)
             text += "  " + line.ljust(history)
-        tone = _STATE_TONES.get(node.state, Tone.PLAIN)
+        tone = STATE_TONES.get(node.state, Tone.PLAIN)
         fits = len(text) + 2 + len(node.note) <= width
         found.append((f"{text}  {node.note}".rstrip() if fits else text, tone))
         if not fits:
