@@ -29,6 +29,7 @@ from raft_engine.runtime.known_starts import KnownStarts
 from raft_engine.runtime.last_contact import note_contacts
 from raft_engine.runtime.moved_members import write_down
 from raft_engine.runtime.raft import Raft
+from raft_engine.runtime.replaced_clusters import ReplacedClusters
 from raft_engine.runtime.stopped_status import StoppedStatus
 from raft_engine.storage.data_dir import DataDir
 from raft_engine.storage.files import Files
@@ -41,7 +42,6 @@ from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.forwarding import Submit
 from raft_engine.transport.handshake import StatusHello
 from raft_engine.transport.member_status import StatusSource, member_status
-from raft_engine.transport.succession import Succession
 from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, BootstrapState
 from raft_engine.types.hard_state import Recovery
@@ -49,7 +49,6 @@ from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import NodeAddress, StoredMembership
 from raft_engine.types.metrics import Alarm, RaftMetrics, ServerState
-from raft_engine.types.replaced import Replaced, merged
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -59,7 +58,7 @@ DIRECTORY_LOOK_S = 1.0
 its directory is gone."""
 INTRODUCTION_S = 1.0
 """How long a start waits for a member that does not even refuse."""
-ANSWER_LEAVES_S = 0.05
+REPLY_FLUSH_S = 0.05
 """Time for the answer to "start" to leave over the transport, which is closed for the restart."""
 
 
@@ -129,11 +128,11 @@ class Member:
                 tells_only_status=True,
             )
         )
-        self._keeper = BootstrapResponder(lambda: data_dir.identity, data_dir.save_identity, self._on_start_request)
+        self._responder = BootstrapResponder(lambda: data_dir.identity, data_dir.save_identity, self._on_start_request)
         self._tasks: set[asyncio.Task[None]] = set()
         self._restart: asyncio.Task[None] | None = None
         self._first = FirstMembers(
-            data_dir, lambda: self._address, self._ask, self._keeper.answer, self.init, self._restarted, self._run
+            data_dir, lambda: self._address, self._ask, self._responder.answer, self.init, self._restarted, self._run
         )
         self._starts = KnownStarts(data_dir, self._run)
         self._boots = self._starts.boots
@@ -141,11 +140,7 @@ class Member:
         self._boots.is_muted = lambda: bool(self._copy.excluded)
         self._boots.is_unconfirmed = lambda: self._copy.is_unconfirmed
         self._boots.on_refused = lambda _peer, why: self._fence(why)
-        self._succession = Succession(
-            lambda: self.identity.cluster_id, lambda: self.identity.replaces, self._on_replaced_reported, self._supersede
-        )
-        self._replaced: dict[str, Replaced] = {}
-        """By cluster id: the replaced clusters that members of that cluster have reported."""
+        self._replaced = ReplacedClusters(data_dir, self._run, self._supersede)
         self._is_closing = False
         self._is_boot_named = False
         self._cluster_ids: dict[NodeId, str] = {}
@@ -169,13 +164,7 @@ class Member:
         alarms = (self._first.alarm,) if waits and self._first.alarm is not None else ()
         if bootstrap.waits_to_join(self.identity):
             alarms = (self._not_added(),)
-        rivals = [why for _, why in sorted(self._succession.rivals.items())][:1]
-        return (*alarms, *(self._two_clusters(why) for why in rivals), *self._copy.alarms())
-
-    def _two_clusters(self, why: str) -> Alarm:
-        return Alarm(
-            "two_clusters", why, "decide which writes count, and stop all nodes of the other cluster", self.me.node_id
-        )
+        return (*alarms, *self._replaced.alarms(), *self._copy.alarms())
 
     def _not_added(self) -> Alarm:
         detail = f"this node is empty, and waits to be added to cluster {self.identity.cluster_id}"
@@ -314,7 +303,7 @@ class Member:
             bootstrap=self._answer,
             on_hello=self._on_hello,
             boots=self._boots,
-            succession=self._succession,
+            succession=self._replaced.succession,
             forwarded=self._forwarded,
             status=self._status,
             tls=self._tls,
@@ -410,7 +399,7 @@ class Member:
         finally:
             over.cancel()
 
-    # -- replaced clusters -------------------------------------------------------------------------
+    # -- fencing -----------------------------------------------------------------------------------
 
     def _supersede(self, cluster_id: str, why: str) -> None:
         """Fence this node: a process at a member's address reports that the cluster with this id
@@ -424,26 +413,6 @@ class Member:
             logger.critical("this node is excluded permanently: %s", why)
             self.data_dir.fence(why, cluster_id)  # before the engine starts
 
-    def _on_replaced_reported(self, cluster_id: str, replaced: Replaced) -> None:
-        """Store the replaced clusters that a member has reported. A blank node learns later whether
-        its own cluster is among them.
-        """
-        self._replaced[cluster_id] = merged(self._replaced.get(cluster_id, ()), replaced)
-        self._keep_replaced()
-
-    def _keep_replaced(self) -> None:
-        known = self._replaced.get(self.identity.cluster_id, ()) if self.identity.cluster_id else ()
-        if merged(self.identity.replaces, known) != self.identity.replaces:
-            self._run(self._save_replaced(known))
-
-    async def _save_replaced(self, replaced: Replaced) -> None:
-        try:
-            await asyncio.to_thread(self.data_dir.keep_replaced, replaced)
-        except RaftError as error:
-            logger.warning("the replaced clusters could not be stored: %s", error)
-
-    # -- a copied directory ------------------------------------------------------------------------
-
     def _fence(self, why: str) -> None:
         """Fence this node, as a peer refuses it for running on an older copy of its directory."""
         if not (self.identity.fenced or self.raft is None or self._is_closing):
@@ -455,9 +424,9 @@ class Member:
 
     async def _answer(self, request: BootstrapRequest) -> BootstrapReply:
         if not isinstance(request, BootstrapQuery) or request.asker is None:
-            return self._keeper.answer(request)
+            return self._responder.answer(request)
         is_settled = request.claims is None or await self._starts.let_take_part(request.asker, request.claims)
-        reply = self._keeper.answer(request)
+        reply = self._responder.answer(request)
         if not is_settled or self.raft is None:
             return reply
         return msgspec.structs.replace(reply, recollection=self._copy.recollect(request.asker, self.raft.metrics()))
@@ -479,7 +448,7 @@ class Member:
                     async with self._lock:
                         joined = msgspec.structs.replace(self.identity, cluster_id=cluster_id)
                         await asyncio.to_thread(self.data_dir.save_identity, joined)
-                    self._keep_replaced()
+                    self._replaced.store()
                     return
                 await raft.wait_change(version, LATER_S)
 
@@ -512,7 +481,7 @@ class Member:
 
     async def _ask(self, address: str, request: BootstrapRequest) -> BootstrapReply:
         if address == self._address.raft:
-            return self._keeper.answer(request)
+            return self._responder.answer(request)
         return await bootstrap_call(address, self.identity.cluster, request, ASK_TIMEOUT_S, self._tls)
 
     async def ask_status(self, node_id: NodeId, address: NodeAddress) -> bytes:
@@ -534,7 +503,7 @@ class Member:
         self._first.start_requested.set()
 
     async def _restart_engine(self) -> None:
-        await asyncio.sleep(ANSWER_LEAVES_S)
+        await asyncio.sleep(REPLY_FLUSH_S)
         async with self._lock:
             if self.raft is None:
                 return
