@@ -21,7 +21,7 @@ from raft_engine.management.authentication import Caller
 from raft_engine.management.conditions import check_untagged
 from raft_engine.management.context import Context
 from raft_engine.management.control import NodeControl
-from raft_engine.management.convert import leader_body, metrics_of
+from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import Call, Endpoint
 from raft_engine.management.events import EventLog
 from raft_engine.management.exchange import (
@@ -52,7 +52,7 @@ from raft_engine.management.exchange import (
 from raft_engine.management.kv_routes import KeyValueRoutes
 from raft_engine.management.openapi import DESCRIPTION
 from raft_engine.management.page import PAGE
-from raft_engine.management.problems import ProblemError, as_problem, left_unanswered, malformed
+from raft_engine.management.problems import ProblemError, as_problem, leader_body, left_unanswered, malformed
 from raft_engine.management.routes import ENDPOINTS
 from raft_engine.types.outcomes import RefusalCode
 

@@ -8,10 +8,11 @@ The node belongs to a higher layer, so the endpoint defines this interface, whic
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.management.access import Security
+from raft_engine.management.audit import AuditLog
 from raft_engine.runtime.raft import Raft
 from raft_engine.runtime.uploaded_backup import Part, Received
 from raft_engine.transport.credentials import NodeTls
@@ -20,9 +21,6 @@ from raft_engine.types.ids import Incarnation, NodeId, PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, RaftMetrics
-
-if TYPE_CHECKING:
-    from raft_engine.management.audit import AuditLog
 
 
 class NodeControl(Protocol):

@@ -12,7 +12,7 @@ from raft_engine.management.control import NodeControl
 from raft_engine.management.store_reads import Counts
 from raft_engine.storage.recovery_hints import DIRECTORY_GONE
 from raft_engine.transport.credentials import NodeTls
-from raft_engine.types.ids import NOBODY, Incarnation, LogIndex, Millis, NodeId, PeerId, Term
+from raft_engine.types.ids import Incarnation, LogIndex, Millis, NodeId, PeerId, Term
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, NodeAddress
 from raft_engine.types.metrics import Alarm, RaftMetrics, ReplicationMetrics, RuntimeFlags, ServerState
@@ -83,14 +83,6 @@ def unmet_expectation(expect: Expectation, metrics: RaftMetrics) -> str | None:
     if expect.last_log_id is not None and expect.last_log_id != metrics.last_log:
         return f"expected the log to end with {expect.last_log_id}, it ends with {metrics.last_log}"
     return None
-
-
-def leader_body(metrics: RaftMetrics, leader: NodeId | None) -> schema.LeaderBody | None:
-    """Return the leader, with its management address if the membership has one."""
-    if leader is None or leader == NOBODY:
-        return None
-    address = metrics.membership.membership.nodes.get(leader)
-    return schema.LeaderBody(leader, address.management if address else None)
 
 
 def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> schema.Status:

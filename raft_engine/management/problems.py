@@ -27,8 +27,7 @@ from raft_engine.errors import (
     WouldLose,
 )
 from raft_engine.management import schema
-from raft_engine.management.convert import leader_body
-from raft_engine.types.ids import NodeId
+from raft_engine.types.ids import NOBODY, NodeId
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
@@ -219,6 +218,14 @@ def as_problem(error: Exception) -> ProblemError:
 
 _TELLING: Final = frozenset({"not_ready", "other_cluster"})
 """The codes whose detail says something about the node."""
+
+
+def leader_body(metrics: RaftMetrics, leader: NodeId | None) -> schema.LeaderBody | None:
+    """Return the leader, with its management address if the membership has one."""
+    if leader is None or leader == NOBODY:
+        return None
+    address = metrics.membership.membership.nodes.get(leader)
+    return schema.LeaderBody(leader, address.management if address else None)
 
 
 def problem_body(problem: ProblemError, metrics: RaftMetrics | None) -> schema.Problem:

@@ -15,14 +15,12 @@ import contextlib
 import secrets
 import threading
 import time
-from typing import TYPE_CHECKING, Any, Final, Self
+from collections.abc import Callable
+from typing import Any, Final, Protocol, Self
 
 import msgspec
 
 from raft_engine.errors import RaftError
-
-if TYPE_CHECKING:
-    from raft_engine.recipes.shared import Shared
 
 RENEWALS: Final = 4
 """The number of renewals within the time after which the lock expires."""
@@ -53,6 +51,22 @@ class LockState(msgspec.Struct, frozen=True, omit_defaults=True):
     waiting: tuple[Waiter, ...] = ()
 
 
+class LockTable(Protocol):
+    """The part of `Shared` that a lock uses."""
+
+    locks: dict[str, LockState]
+    turns: dict[str, Callable[[], object]]
+
+    @property
+    def has_sessions(self) -> bool: ...
+
+    def lock_take(self, name: str, owner: str, ttl_ms: int, expired: int) -> Any: ...
+
+    def lock_queue(self, name: str, owner: str, ttl_ms: int, expired: int) -> Any: ...
+
+    def lock_release(self, name: str, owner: str) -> Any: ...
+
+
 def process_of(owner: str) -> str:
     """Return the part of a holder's name that stands for its process."""
     return owner.partition(".")[0]
@@ -63,7 +77,7 @@ class Holder:
     asyncio, else immediate.
     """
 
-    def __init__(self, shared: Shared, name: str, ttl_s: float) -> None:
+    def __init__(self, shared: LockTable, name: str, ttl_s: float) -> None:
         self.owner = f"{_PROCESS}.{secrets.token_hex(8)}"
         self.token = 0
         self.is_held = False
@@ -126,7 +140,7 @@ class SharedLock:
     turn.
     """
 
-    def __init__(self, shared: Shared, name: str, ttl_s: float) -> None:
+    def __init__(self, shared: LockTable, name: str, ttl_s: float) -> None:
         self.name = name
         self._shared = shared
         self._ttl_s = ttl_s
