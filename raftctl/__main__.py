@@ -88,7 +88,7 @@ def _run_reporting_errors(current: Invocation, arguments: Sequence[str], *, by_t
         return ExitCode.INTERRUPTED
     except OutputLostError as lost:
         signals.ignore_all()
-        if lost.reader_has_left:  # the reader has seen enough, as with `| head`
+        if lost.is_broken_pipe:  # the reader has seen enough, as with `| head`
             return current.session.exit_code
         failure = CtlError("output_lost", str(lost))
         current.session.output.error(failure)

@@ -163,7 +163,7 @@ class Sandbox:
         Raises: CtlError: something cannot be removed; everything else is.
         """
         state = self.directory / _STATE_FILE
-        left = [told for path in sorted(self.directory.iterdir()) if path != state for told in _remove(path)]
+        left = [failure for path in sorted(self.directory.iterdir()) if path != state for failure in _remove(path)]
         if not left:
             state.unlink(missing_ok=True)
             left = _remove(self.directory)
@@ -248,8 +248,8 @@ class Sandbox:
         Args:
             expect_boot: refuse if the node was started since; None: do not check.
         """
-        life = [] if expect_boot is None else ["--expect-boot", str(expect_boot)]
-        return self._raft_engine(number, "wipe", "--recover-until", str(recover_until), "--reason", reason, *life)
+        boot = [] if expect_boot is None else ["--expect-boot", str(expect_boot)]
+        return self._raft_engine(number, "wipe", "--recover-until", str(recover_until), "--reason", reason, *boot)
 
     def restore(self, number: int, retired: str) -> None:
         """Undo a wipe of a stopped node; does nothing if that was done already."""
@@ -399,7 +399,7 @@ def _remove(path: Path) -> list[str]:
         if path.is_symlink() or not path.is_dir():
             path.unlink()
             return []
-        left = [told for inside in sorted(path.iterdir()) for told in _remove(inside)]
+        left = [failure for inside in sorted(path.iterdir()) for failure in _remove(inside)]
         if not left:
             path.rmdir()
     except OSError as error:

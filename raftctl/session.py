@@ -27,7 +27,7 @@ _ELECTIONS: Final = 10
 """Election timeouts that a cluster with a quorum gets to elect a leader: votes may be split more
 than once.
 """
-WHO_ARE_YOU: Final = "see --token-file, and --cert with --key"
+CREDENTIALS_HINT: Final = "see --token-file, and --cert with --key"
 _ANOTHER: Final = "correct the endpoints; if that is the right cluster now: raftctl context use NAME"
 _DIGITS_MAX: Final = 18
 _ELECT_S_MIN: Final = 3.0
@@ -67,7 +67,7 @@ class Session:
         self.explains = True
         self.flags = self.flags.but(dry_run=True)
 
-    def go_on_with(self, **flags: object) -> None:
+    def override_flags(self, **flags: object) -> None:
         """Change options as if they had been typed so. Endpoints: before the first use of
         `client`.
         """
@@ -285,11 +285,11 @@ def no_answer_error(observed: Observation) -> CtlError:
     if refused is None and set(codes) == {"other_cluster"}:
         refused = "other_cluster"
     if refused is not None:
-        hints = {"unauthorized": WHO_ARE_YOU, "forbidden": WHO_ARE_YOU, "other_cluster": _ANOTHER}
+        hints = {"unauthorized": CREDENTIALS_HINT, "forbidden": CREDENTIALS_HINT, "other_cluster": _ANOTHER}
         own = next((node.error.hint for node in silent if node.error and node.error.code == refused), "")
         hint = own if observed.is_etcd else hints.get(refused, own)
         return CtlError(refused, "; ".join(detail for _code, detail in errors), hint=hint)
     from raftctl.client.http import no_node_answers
 
-    told = [(node.error.detail, node.error.hint) for node in silent if node.error]
-    return no_node_answers(told, check_with="raftctl context list")
+    reasons = [(node.error.detail, node.error.hint) for node in silent if node.error]
+    return no_node_answers(reasons, check_with="raftctl context list")

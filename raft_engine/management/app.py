@@ -164,8 +164,8 @@ class ManagementApp:
                 _redirect(problem, leader.management, scope)
                 if self.context.node.security.tokens:
                     problem.hint = AFTER_REDIRECT
-        told = metrics if self.context.knows(scope) else None
-        await self.reply(scope, send, problem_reply(problem, told), self.context.standing(fresh=True))
+        visible = metrics if self.context.knows(scope) else None
+        await self.reply(scope, send, problem_reply(problem, visible), self.context.standing(fresh=True))
 
 
 class _Row:

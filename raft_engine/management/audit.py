@@ -111,10 +111,10 @@ class AuditLog:
             self._last_refusal[client] = problem
             return
         self._refused[client] = 0
-        self._timers[client] = asyncio.get_running_loop().call_later(COUNTING_S, self._tell_refused, client)
+        self._timers[client] = asyncio.get_running_loop().call_later(COUNTING_S, self._log_refused, client)
         self._start(self._write(event="refused", **{"from": client}, count=1, code=problem.code, detail=problem.detail))
 
-    def _tell_refused(self, client: str) -> None:
+    def _log_refused(self, client: str) -> None:
         self._timers.pop(client).cancel()
         count = self._refused.pop(client)
         last = self._last_refusal.pop(client, None)
@@ -134,7 +134,7 @@ class AuditLog:
     async def close(self) -> None:
         """Write what was counted, and wait a moment for the disk."""
         for client in list(self._timers):
-            self._tell_refused(client)
+            self._log_refused(client)
         if self._writing:
             await asyncio.wait(self._writing, timeout=WRITE_S)
 
@@ -142,8 +142,8 @@ class AuditLog:
         """Write one line; return when it is written, or after a second. Never raises."""
         at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         line = msgspec.json.encode({"at": at, "node": self._node_id} | {k: v for k, v in facts.items() if v is not None})
-        told = " ".join(str(facts[name]) for name in ("event", "method", "path") if facts.get(name))
-        logger.info("%s", line.decode(), extra={"detail": told, "audit": msgspec.Raw(line)})
+        text = " ".join(str(facts[name]) for name in ("event", "method", "path") if facts.get(name))
+        logger.info("%s", line.decode(), extra={"detail": text, "audit": msgspec.Raw(line)})
         if len(self._writing) > _WAITING_MAX:
             return
         appending = self._start(self._append(line))

@@ -51,7 +51,7 @@ async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress, older: 
         return schema.MemberError("malformed", f"{address.raft}: {error}")
 
 
-async def survey_members(node: NodeControl) -> schema.Cluster:
+async def poll_members(node: NodeControl) -> schema.Cluster:
     """Return the state of the cluster: the status of every member, and the quorum."""
     counts = await count_keys(node.store)
     metrics = metrics_of(node)
@@ -60,18 +60,18 @@ async def survey_members(node: NodeControl) -> schema.Cluster:
     others = [node_id for node_id in sorted(membership.nodes) if node_id != node.node_id]
     older: set[PeerId] = set()
     answers = await asyncio.gather(*(_ask(node, node_id, membership.nodes[node_id], older) for node_id in others))
-    told: dict[NodeId, Answer] = dict(zip(others, answers, strict=True))
+    statuses: dict[NodeId, Answer] = dict(zip(others, answers, strict=True))
     if node.node_id in membership.nodes:
-        told[node.node_id] = msgspec.to_builtins(view, str_keys=True)
+        statuses[node.node_id] = msgspec.to_builtins(view, str_keys=True)
     voters = set(membership.voter_ids())
-    quorum = worst_quorum(membership, told, older)
+    quorum = worst_quorum(membership, statuses, older)
     return schema.Cluster(
         cluster=node.cluster,
         asked=node.node_id,
         view=view,
         members={
             node_id: _member(membership.nodes[node_id], node_id in voters, answer)
-            for node_id, answer in sorted(told.items())
+            for node_id, answer in sorted(statuses.items())
         },
         voters=quorum.voters,
         quorum=quorum.needed,
@@ -120,18 +120,18 @@ class _Status(msgspec.Struct, frozen=True):
         return self.state != ServerState.SHUTDOWN.value and self.recovering is None and not excluded
 
 
-def _understood(answer: Answer) -> _Status | None:
+def _parsed_status(answer: Answer) -> _Status | None:
     try:
         return None if isinstance(answer, schema.MemberError) else msgspec.convert(answer, _Status, str_keys=True)
     except msgspec.ValidationError:
         return None
 
 
-def worst_quorum(membership: Membership, told: Mapping[NodeId, Answer], older: Collection[PeerId] = ()) -> Quorum:
+def worst_quorum(membership: Membership, text: Mapping[NodeId, Answer], older: Collection[PeerId] = ()) -> Quorum:
     """Return the state of the voter set that can lose the fewest nodes. A joint configuration needs
     a majority in each set. Members in `older` run, although their status is not known.
     """
-    statuses = {node_id: status for node_id, answer in told.items() if (status := _understood(answer)) is not None}
+    statuses = {node_id: status for node_id, answer in text.items() if (status := _parsed_status(answer)) is not None}
     cut_off = _cut_off(statuses.values())
     running = {
         (node_id, status.incarnation) for node_id, status in statuses.items() if status.takes_part and node_id not in cut_off

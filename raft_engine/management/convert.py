@@ -226,14 +226,14 @@ def _incarnations(membership: Membership) -> dict[int, list[str]]:
     """Return the incarnations in the configurations, by node id: two while a joint change replaces
     one.
     """
-    lives: dict[int, list[str]] = {}
+    by_node: dict[int, list[str]] = {}
     named: list[dict[NodeId, Incarnation]] = [*membership.configs, membership.learners]
     for config in named:
         for node_id, incarnation in sorted(config.items()):
-            known = lives.setdefault(node_id, [])
+            known = by_node.setdefault(node_id, [])
             if incarnation not in known:
                 known.append(incarnation)
-    return lives
+    return by_node
 
 
 def _replication_body(target: ReplicationMetrics) -> schema.ReplicationBody:

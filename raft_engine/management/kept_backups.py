@@ -70,7 +70,7 @@ class KeptBackup:
             self._readers -= 1
             self._touch()
 
-    async def let_go(self) -> None:
+    async def discard(self) -> None:
         self._making.cancel()
         await asyncio.wait((self._making,))
         if not self.is_over:
@@ -110,9 +110,9 @@ class KeptBackups:
             )
         self._kept = kept = KeptBackup(raft, stale=stale)
         if self._looking is None:
-            self._looking = asyncio.create_task(self._look(), name="backups")
+            self._looking = asyncio.create_task(self._expire_idle(), name="backups")
         if before is not None:
-            await before.let_go()
+            await before.discard()
         return kept
 
     def find(self, backup_id: str) -> KeptBackup:
@@ -130,7 +130,7 @@ class KeptBackups:
         if kept is None or kept.id != backup_id:
             return False
         self._kept = None
-        await kept.let_go()
+        await kept.discard()
         return True
 
     async def close(self) -> None:
@@ -138,10 +138,10 @@ class KeptBackups:
         if self._looking is not None:
             self._looking.cancel()
         if self._kept is not None:
-            await self._kept.let_go()
+            await self._kept.discard()
             self._kept = None
 
-    async def _look(self) -> None:
+    async def _expire_idle(self) -> None:
         """Delete a backup that was unused for too long."""
         while True:
             kept = self._kept

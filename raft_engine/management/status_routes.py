@@ -6,7 +6,7 @@ from typing import Final
 
 from raft_engine.management import schema
 from raft_engine.management.access import Role
-from raft_engine.management.cluster import survey_members
+from raft_engine.management.cluster import poll_members
 from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of, status_body
@@ -86,7 +86,7 @@ def _known_etag(call: Call) -> str | None:
 
 
 async def cluster(call: Call) -> Reply:
-    return json_reply(await survey_members(call.context.node))
+    return json_reply(await poll_members(call.context.node))
 
 
 async def events(call: Call) -> Reply:

@@ -24,7 +24,7 @@ from raft_engine.errors import RaftError
 
 RENEWALS: Final = 4
 """The number of renewals within the time after which the lock expires."""
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 _PROCESS: Final = secrets.token_hex(4)
 
 
@@ -190,7 +190,7 @@ class SharedLock:
             while not holder.got_it(await holder.take(), asked_at):
                 while not (turn.is_set() or holder.must_ask_again()):
                     with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(LOOK_S):
+                        async with asyncio.timeout(POLL_S):
                             await turn.wait()
                 turn.clear()
                 asked_at = time.monotonic()
@@ -237,7 +237,7 @@ class SharedLock:
             asked_at = time.monotonic()
             while not holder.got_it(holder.take(), asked_at):
                 while not (turn.is_set() or holder.must_ask_again()):
-                    turn.wait(LOOK_S)
+                    turn.wait(POLL_S)
                 turn.clear()
                 asked_at = time.monotonic()
         except BaseException:

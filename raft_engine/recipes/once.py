@@ -37,7 +37,7 @@ class OnceWriter:
         self._is_known = is_known
         self._session: Session | None = None
         self._opening = asyncio.Lock()
-        self._room = asyncio.Semaphore(RESULTS_MAX // 2)
+        self._free_space_hint = asyncio.Semaphore(RESULTS_MAX // 2)
         self._has_waited = False
 
     async def write(self, raft: ServiceRaft, data: bytes) -> object:
@@ -53,7 +53,7 @@ class OnceWriter:
             if session is None:
                 return (await raft.client_write(data, forward=True, timeout_s=WITHIN_S)).result
             try:
-                async with self._room:
+                async with self._free_space_hint:
                     left_s = deadline - now()
                     if left_s <= 0:
                         raise Overloaded(not_taken(WITHIN_S))

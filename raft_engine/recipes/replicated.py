@@ -385,7 +385,7 @@ class Replicated:
             return what.run(self, typed)
         except (MemoryError, OSError):  # these are errors of this node, not of the command
             raise
-        except Exception as error:  # noqa: BLE001 (told to the caller)
+        except Exception as error:  # noqa: BLE001 (returned to the caller)
             return Failure(error)
         finally:
             self.applying_thread = None

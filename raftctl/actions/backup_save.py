@@ -146,7 +146,7 @@ class Saver:
         """Return an unfinished file whose backup its node still has; the others are removed."""
         for path in target.parts(observed.cluster):
             about = described(path)
-            source = None if about is None or not about.id else self._still_there(about, observed)
+            source = None if about is None or not about.id else self._resumable_source(about, observed)
             part = PartFile(path)
             if source is not None and part.size <= source.first.size_bytes:
                 self._session.output.note(f"going on with {printable(str(path))}")
@@ -155,7 +155,7 @@ class Saver:
             part.close()
         return None
 
-    def _still_there(self, about: BackupDescription, observed: Observation) -> Source | None:
+    def _resumable_source(self, about: BackupDescription, observed: Observation) -> Source | None:
         view = observed.view
         is_wanted = self._node in {None, about.node_id} and (about.current or self._stale)
         if not is_wanted or view is None or view.cluster_id != about.cluster_id or observed.status(about.node_id) is None:
@@ -170,7 +170,7 @@ class Saver:
         part = None
         try:
             part = PartFile(target.part_of(source.about))
-            part.begin_anew()
+            part.start_over()
             part.need(source.first.size_bytes)
             part.append(source.first.data)
         except CtlError:

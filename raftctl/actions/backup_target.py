@@ -169,7 +169,7 @@ class PartFile:
         self._read_upto = 0
         self._rests = Rests()
 
-    def begin_anew(self) -> None:
+    def start_over(self) -> None:
         with self._written():
             os.ftruncate(self._descriptor, 0)
         self.size = 0

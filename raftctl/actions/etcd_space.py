@@ -92,7 +92,7 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
     corrupt = ["unknown" if node is None else node for node, code in alarms if code == "corrupt"]
     agrees = not corrupt or _has_equal_data(client, observed)
     revision = _etcd(observed.leader).revision if observed.leader is not None else "REVISION"
-    told = listed([code if node is None else f"{code} of node {node}" for node, code in alarms]) or "none"
+    text = listed([code if node is None else f"{code} of node {node}" for node, code in alarms]) or "none"
 
     def send() -> ActionReply:
         return client.clear_alarms(alarms)
@@ -125,7 +125,7 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
                 overridable=True,
             ),
         ],
-        steps=[f"alarms: {told}"],
+        steps=[f"alarms: {text}"],
     )
 
 

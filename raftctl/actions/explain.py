@@ -142,9 +142,9 @@ def _snapshot(observed: Observation, action: Action) -> Meaning:
     size = _state_bytes(status)
     free = status.free_bytes if status is not None else None
     room = f" ({human_bytes(free)} free)" if free is not None else ""
-    told = f"at least {human_bytes(size)}" if size is not None else "the whole state machine"
+    text = f"at least {human_bytes(size)}" if size is not None else "the whole state machine"
     return Meaning(
-        effect=[f"{told} is written to the disk of node {node}{room}; nothing is sent and no log entry is deleted"],
+        effect=[f"{text} is written to the disk of node {node}{room}; nothing is sent and no log entry is deleted"],
         cases=_loss(observed, node, f"if the disk of node {node} fills up and the node fails"),
         without=[node],
     )

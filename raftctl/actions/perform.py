@@ -189,9 +189,9 @@ def _effect_text(reply: ActionReply) -> str | None:
     effective = reply.effective
     acked = effective.get("acked_by")
     if reply.action == "heartbeat" and isinstance(acked, list):
-        told = f"acknowledged by {node_list(acked)}" if acked else "acknowledged by no other node"
+        text = f"acknowledged by {node_list(acked)}" if acked else "acknowledged by no other node"
         silent = effective.get("not_acked_by")
-        return f"{told}, not by {listed(silent)}" if isinstance(silent, list) and silent else told
+        return f"{text}, not by {listed(silent)}" if isinstance(silent, list) and silent else text
     voters, learners = effective.get("voters"), effective.get("learners")
     if reply.action == "set_address" and {"id", "raft", "management"} <= reply.requested.keys():
         moved = reply.requested

@@ -163,13 +163,13 @@ def transfer_leader(session: Session, observed: Observation, to: int) -> Action:
 
 def _leads_already(observed: Observation, leader: NodeStatus) -> Action:
     """A transfer to the present leader: nothing is sent."""
-    node, told = leader.node_id, f"node {leader.node_id} already leads term {leader.term}"
+    node, text = leader.node_id, f"node {leader.node_id} already leads term {leader.term}"
     reply = ActionReply(
         action="transfer_leader",
         node=node,
         requested={"to": node},
         observed=True,
-        detail=told,
+        detail=text,
         leader=node,
         term=leader.term,
     )
@@ -181,9 +181,9 @@ def _leads_already(observed: Observation, leader: NodeStatus) -> Action:
         tier=Tier.MILD,
         cluster=observed.cluster,
         send=lambda: reply,
-        seen=lambda _after: told,
+        seen=lambda _after: text,
         findings=transfer_rules(observed, node),
-        steps=[f"{told}: nothing to do"],
+        steps=[f"{text}: nothing to do"],
     )
 
 

@@ -103,8 +103,8 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _up(observed: Observation) -> str:
     """Return how many voters are up, and why some that answer do not count."""
     quorum = observed.quorum
-    told = [f"node {node} {why}" for node, why in observed.absences.items() if why is not Absence.DOWN]
-    why = f" ({listed(told)})" if told else ""
+    parts = [f"node {node} {why}" for node, why in observed.absences.items() if why is not Absence.DOWN]
+    why = f" ({listed(parts)})" if parts else ""
     return f"{quorum.reachable} of {quorum.voters} voters {by_count(quorum.reachable, 'is', 'are')} up{why}"
 
 
@@ -114,8 +114,8 @@ def _bring_back(observed: Observation) -> str:
     silent = [node for node, why in observed.absences.items() if observed.status(node) is None and why is Absence.DOWN]
     silent = [node for node in silent if node not in wrong]
     others = [node for node in observed.absences if observed.status(node) is not None or node in wrong]
-    told = [f"bring back {node_list(silent)}"] if silent else []
-    return "; ".join([*told, f"see the findings of {node_list(others)}"] if others else told)
+    parts = [f"bring back {node_list(silent)}"] if silent else []
+    return "; ".join([*parts, f"see the findings of {node_list(others)}"] if others else parts)
 
 
 def _odd_voters(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -190,13 +190,13 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
             evidence = f"{listed(retired)} {verbs} no member's address: removed, or moved"
             yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix="name the members: raftctl nodes lists them")
     elif missing or retired:
-        told = [f"lacks {node_list(sorted(missing))}"] if missing else []
-        told += (
+        parts = [f"lacks {node_list(sorted(missing))}"] if missing else []
+        parts += (
             [f"names {listed(retired)}, which {'is' if len(retired) == 1 else 'are'} silent and no member's address"]
             if retired
             else []
         )
-        evidence = f"the context {facts.context} {' and '.join(told)}"
+        evidence = f"the context {facts.context} {' and '.join(parts)}"
         yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=f"raftctl context refresh -c {facts.context}")
 
 

@@ -274,10 +274,10 @@ def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
         if status.free_bytes < needed:
             evidence = f"has {human_bytes(status.free_bytes)} of free disk space; a snapshot needs {human_bytes(needed)}"
             severity = Severity.BAD if status.free_bytes < SPACE_RESERVE_BYTES else Severity.WARN
-            yield Diagnosis(severity=severity, node=status.node_id, evidence=evidence, fix=_room(status))
+            yield Diagnosis(severity=severity, node=status.node_id, evidence=evidence, fix=_free_space_hint(status))
 
 
-def _room(status: NodeStatus) -> str:
+def _free_space_hint(status: NodeStatus) -> str:
     """Return how to free space. A purge is suggested only if it would delete something."""
     end = index_of(status.snapshot)
     if status.stopped or status.fatal is not None:

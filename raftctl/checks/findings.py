@@ -99,7 +99,7 @@ def _hints(failed: Sequence[Finding]) -> str:
     sufficient.
     """
     enough = all(item.overridable for item in failed)
-    told = list(dict.fromkeys(item.hint for item in failed if item.hint and (enough or not item.overridable)))
-    if not told and enough:
+    hints = list(dict.fromkeys(item.hint for item in failed if item.hint and (enough or not item.overridable)))
+    if not hints and enough:
         return "to continue anyway: " + " ".join(f"--override {item.rule}" for item in failed)
-    return "; ".join(told)
+    return "; ".join(hints)

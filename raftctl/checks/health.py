@@ -126,8 +126,8 @@ def _members(observed: Observation) -> Check:
     if who:
         return _check("members", False, f"{listed(who)}; {may_fail}")
     silent = [node.management for node in nameless]
-    told = f"; {listed(silent)} {'is' if len(silent) == 1 else 'are'} no member's address and silent" if silent else ""
-    return _check("members", True, f"all up; {may_fail}{told}")
+    text = f"; {listed(silent)} {'is' if len(silent) == 1 else 'are'} no member's address and silent" if silent else ""
+    return _check("members", True, f"all up; {may_fail}{text}")
 
 
 def _why(observed: Observation, node_id: int, why: Absence) -> str:

@@ -29,30 +29,30 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
     membership = observed.membership
     members = {*membership.voters, *membership.learners} - {target}
     asked = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
-    told = {index_of(status.membership.log_id) for status in asked}
+    indexes = {index_of(status.membership.log_id) for status in asked}
     sets = "->".join("{" + ",".join(map(str, config)) + "}" for config in membership.configs) or "{}"
     committed = "committed" if membership.committed else "not committed"
-    known = {0: "known by no running member", 1: "known by all"}.get(len(told), "not yet known by all")
+    known = {0: "known by no running member", 1: "known by all"}.get(len(indexes), "not yet known by all")
     measured = f"{sets} of {membership.log_id or '-'}, {committed}, {known}"
-    settled = len(membership.configs) == 1 and membership.committed and len(told) == 1
+    settled = len(membership.configs) == 1 and membership.committed and len(indexes) == 1
     return finding("config-settled", settled, measured, "one voter set, committed, known by all")
 
 
 def others_healthy(observed: Observation, target: int) -> Finding:
     timeout_ms = observed.view.election_timeout_max_ms if observed.view is not None else None
     contact_ms = max(timeout_ms or 0.0, CONTACT_MS_MIN)
-    told: list[str] = []
+    parts: list[str] = []
     ill = 0
     for node_id in other_voters(observed, target):
         word, well = _health(observed, node_id, contact_ms)
-        told.append(f"node {node_id} {word}")
+        parts.append(f"node {node_id} {word}")
         ill += not well
     threshold = f"every other voter reachable, at most {LAG_MAX} entries behind, last contact within {human_ms(contact_ms)}"
     hint = "" if not ill else "if a quorum without this node is enough: --override others-healthy"
     return finding(
         "others-healthy",
-        ill == 0 and bool(told),
-        ", ".join(told) or "no other voter",
+        ill == 0 and bool(parts),
+        ", ".join(parts) or "no other voter",
         threshold,
         hint=hint,
         overridable=True,
@@ -170,5 +170,5 @@ def voters_up_without(observed: Observation, target: int) -> str:
         if not observed.is_up(node_id)
     ]
     up = len(observed.up_without(target))
-    told = f"{up} of {count} voters {by_count(up, 'is', 'are')} up without node {target}"
-    return told + (f" ({listed(absent)})" if absent else "")
+    text = f"{up} of {count} voters {by_count(up, 'is', 'are')} up without node {target}"
+    return text + (f" ({listed(absent)})" if absent else "")

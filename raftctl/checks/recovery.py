@@ -227,8 +227,8 @@ def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
             raise usage(f"node {node} is reported and --lost", "leave out --lost if its data is there, else its report")
     clusters = {(report.identity.cluster, report.identity.cluster_id): report.path for report in reports}
     if len(clusters) > 1:
-        told = "; ".join(f"{path}: {name} ({cluster_id[:8]})" for (name, cluster_id), path in clusters.items())
-        raise usage(f"the reports are of different clusters: {told}", "name the reports of one cluster")
+        text = "; ".join(f"{path}: {name} ({cluster_id[:8]})" for (name, cluster_id), path in clusters.items())
+        raise usage(f"the reports are of different clusters: {text}", "name the reports of one cluster")
 
 
 def _newest_configuration(reports: Sequence[Report]) -> Configuration:

@@ -125,14 +125,14 @@ def no_leader(observed: Observation) -> tuple[str, str]:
     if quorum.unknown:
         return "no polled node leads, and not all were polled in time", "use a longer --timeout"
     if not quorum.reached:
-        told = f"no node leads: {quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
-        return told, f"no election can succeed without a quorum: {to_restore_quorum(observed)}; see: raftctl doctor"
+        text = f"no node leads: {quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
+        return text, f"no election can succeed without a quorum: {to_restore_quorum(observed)}; see: raftctl doctor"
     if observed.is_etcd:
         return "no node leads", "members of etcd elect a leader by themselves; if none does, check their logs and links"
     named = next((status.leader for status in observed.statuses if status.term == observed.term and status.leader), None)
     if named is not None and observed.status(named) is None:
-        told = f"no node that answers leads; the others follow node {named}, which does not answer"
-        return told, "is it reachable from here? see: raftctl doctor; raftctl elect --node N starts an election"
+        text = f"no node that answers leads; the others follow node {named}, which does not answer"
+        return text, "is it reachable from here? see: raftctl doctor; raftctl elect --node N starts an election"
     moved = [status for status in observed.statuses if observed.moved_from(status.node_id) is not None]
     if moved and not _has_quorum_in_place(observed):
         numbers = node_list([status.node_id for status in moved])
@@ -160,17 +160,17 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> s
     lost = [node for node in down if _is_lost(observed, node)]
     ill = [node for node in down if node not in silent and node not in lost]
     had = "its old data directory" if len(silent) == 1 else "their old data directories"
-    told = [f"start {node_list(silent)} with {had}"] if silent else []
+    parts = [f"start {node_list(silent)} with {had}"] if silent else []
     if ill:
-        told.append(f"fix {node_list(ill)} as raftctl doctor shows")
+        parts.append(f"fix {node_list(ill)} as raftctl doctor shows")
     if lost:
-        told.append(
+        parts.append(
             f"restore the data directory of node {' or '.join(map(str, lost))} as it was when the node stopped, and restart its "
             "process; once there is a quorum, the others can rejoin with an empty one"
         )
     if silent or lost:
-        told.append("if a majority is destroyed: raftctl recover plan")
-    return "; ".join(told)
+        parts.append("if a majority is destroyed: raftctl recover plan")
+    return "; ".join(parts)
 
 
 def _is_lost(observed: Observation, node: int) -> bool:

@@ -64,11 +64,11 @@ def _identity(observed: Observation, target: int) -> Finding:
     named = f"expected: {listed(incarnation[:8] for incarnation in incarnations)}" if incarnations else "none expected"
     measured = f"{status.cluster}/{target}, incarnation {status.incarnation[:8]}, {named}"
     if status.directory_gone:
-        told = f"{measured}; its engine stopped because its data directory was moved, removed or replaced"
-        return finding("identity", False, told, threshold, hint=for_missing_directory(observed, target))
+        text = f"{measured}; its engine stopped because its data directory was moved, removed or replaced"
+        return finding("identity", False, text, threshold, hint=for_missing_directory(observed, target))
     if is_older_copy(observed, status):
-        told = f"{measured}; it lost entries that it acknowledged, and perhaps votes"
-        return finding("identity", False, told, threshold, hint=for_older_copy(observed, target))
+        text = f"{measured}; it lost entries that it acknowledged, and perhaps votes"
+        return finding("identity", False, text, threshold, hint=for_older_copy(observed, target))
     fresh = status.bootstrap_state != "started" or (bool(incarnations) and status.incarnation not in incarnations)
     hint = ""
     if fresh and incarnations:

@@ -79,7 +79,7 @@ def _read(words: list[str]) -> Call:
             loose.append(words.pop(0))
     arguments = [parameter for parameter in parameters if not parameter[0]]
     _take_arguments(loose, arguments, given)
-    return Call(path, before, *_sorted_out(given, parameters))
+    return Call(path, before, *_split_options(given, parameters))
 
 
 def _take_option(words: list[str], known: Iterable[Parameter], given: dict[str, Any]) -> None:
@@ -145,7 +145,7 @@ def _number(text: str, bounds: tuple[int | None, int | None] | None) -> int:
     return number
 
 
-def _sorted_out(given: dict[str, Any], parameters: Sequence[Parameter]) -> tuple[dict[str, Any], dict[str, Any]]:
+def _split_options(given: dict[str, Any], parameters: Sequence[Parameter]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the common options that were given, and all options of the command with their
     defaults.
     """

@@ -183,10 +183,10 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
             continue
         left, text = _TYPE.sub("", record[0]), record[1]
         if page is not None and parameter.name in page.options:
-            told = page.options[parameter.name]
-            if told is None:
+            message = page.options[parameter.name]
+            if message is None:
                 continue
-            text = f"{told}  [required]" if parameter.required else told
+            text = f"{message}  [required]" if parameter.required else message
             for ours, theirs in page.metavars.items():
                 left = left.replace(ours, theirs)
         sections["Arguments" if parameter.param_type_name == "argument" else "Options"].append((left, _RANGE.sub("", text)))

@@ -88,8 +88,8 @@ def _command(name: str, command: Any, context: Any) -> Iterator[str]:
     usage = " ".join(command.collect_usage_pieces(own))
     yield from [f"### {name}", "", command.help.strip(), "", f"    raftctl {name} {usage}", ""]
     times = [record for record in options_of(command, own, GLOBAL_PANEL) if record[0].startswith(f"--{TIMEOUT_NAME} ")]
-    told = [record for record in times if record[1] != TimeoutMeaning().help]
-    yield from _table([*arguments_of(command, own), *options_of(command, own, None), *told])
+    parts = [record for record in times if record[1] != TimeoutMeaning().help]
+    yield from _table([*arguments_of(command, own), *options_of(command, own, None), *parts])
     yield from ["```console", f"$ {EXAMPLES[name]}", "```", ""]
 
 

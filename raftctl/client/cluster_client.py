@@ -90,8 +90,8 @@ class HttpClusterClient:
                 reply = self._http.send("GET", url + "/livez", within_s=self._http.poll_timeout_s)
             except CtlError:
                 return None
-            told = _unix_time(reply.headers.get("date", ""))
-            return None if told is None else (told - time.time(), told + 1.0 - begun)
+            node_time = _unix_time(reply.headers.get("date", ""))
+            return None if node_time is None else (node_time - time.time(), node_time + 1.0 - begun)
 
         found = call_all(ask, [self._nodes.url_of(node) for node in nodes])
         return {node: clock for node, clock in zip(nodes, found, strict=True) if clock is not None}

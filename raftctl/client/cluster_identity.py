@@ -62,7 +62,7 @@ class ClusterIdentity:
         if not ids or self._is_named:
             return
         if self.id not in ids:
-            if self.id and not self._is_founded_anew(founded):
+            if self.id and not self._is_recreated(founded):
                 return
             meant = [status.cluster_id for status in founded.values() if status.cluster == self._confirmed] or ids
             self.id = max(meant, key=meant.count)
@@ -70,7 +70,7 @@ class ClusterIdentity:
         if not self._mixed:
             self._remember({url: status for url, status in founded.items() if status.cluster_id == self.id}, is_sure=is_sure)
 
-    def _is_founded_anew(self, statuses: Mapping[str, NodeStatus]) -> bool:
+    def _is_recreated(self, statuses: Mapping[str, NodeStatus]) -> bool:
         """Whether the same nodes have another cluster of the same name: after a recovery, or in a
         test environment.
         """

@@ -63,7 +63,7 @@ class Discovery:
             answers = self._ask_each(self._http.full_timeout_s)
         answers = self._of_one_cluster(answers)
         members = _members(answers.values())
-        homes, found = _homes(members), _found(answers.values())
+        homes, found = _ids_by_url(members), _found(answers.values())
         self._add_to_inventory(members)
         if self._http.has_time and _silent_leader(answers, members) is not None:
             known = [url for url, answer in answers.items() if not _is_silent(answer)]
@@ -90,12 +90,12 @@ class Discovery:
         names is left out.
         """
         self._learn(_statuses(answers))
-        whole = _sorted_out(answers, self.identity.meant)
+        whole = _reject_foreign(answers, self.identity.meant)
         self.strangers = {
             url: why for url, (why, _raw) in whole.items() if isinstance(why, CtlError) and why.code == "other_cluster"
         }
         own = [answer for url, answer in answers.items() if url not in self.strangers]
-        named = {*self.endpoints, *_homes(_members(own))}
+        named = {*self.endpoints, *_ids_by_url(_members(own))}
         return {url: answer for url, answer in whole.items() if url not in self.strangers or url in named}
 
     def _learn(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool = True) -> None:
@@ -181,8 +181,8 @@ class Discovery:
 
         while any(matters(url) for url in asked if url not in answers) and (came := asking.next()) is not None:
             answers[came[0]] = self._answer(came[1], came[0])
-            own = _sorted_out(answers, self.identity.meant).values()
-            homes, found = _homes(_members(own)), _found(own)
+            own = _reject_foreign(answers, self.identity.meant).values()
+            homes, found = _ids_by_url(_members(own)), _found(own)
             more = [url for url in homes if url not in asked and matters(url)]
             asking.add(more)
             asked += more
@@ -297,7 +297,7 @@ def _statuses(answers: Mapping[str, Answer]) -> dict[str, NodeStatus]:
     return {url: status for url, (status, _raw) in answers.items() if not isinstance(status, CtlError)}
 
 
-def _sorted_out(answers: Mapping[str, Answer], meant: tuple[str, str] | None) -> dict[str, Answer]:
+def _reject_foreign(answers: Mapping[str, Answer], meant: tuple[str, str] | None) -> dict[str, Answer]:
     """Replace the status of each node that is not of this cluster by the error that says so."""
     wrong = misplaced(_statuses(answers), meant)
     return {url: (wrong[url], None) if url in wrong else answer for url, answer in answers.items()}
@@ -310,9 +310,9 @@ def _is_silent(answer: Answer) -> bool:
 
 def _silent_leader(answers: Mapping[str, Answer], members: Mapping[int, Address]) -> str | None:
     """Return the URL of the leader of the latest term, if it was polled and did not answer."""
-    told = [status for status, _raw in answers.values() if not isinstance(status, CtlError)]
-    term = max((status.term for status in told), default=0)
-    for status in told:
+    answered = [status for status, _raw in answers.values() if not isinstance(status, CtlError)]
+    term = max((status.term for status in answered), default=0)
+    for status in answered:
         address = members.get(status.leader or 0) if status.term == term else None
         url = address.management.rstrip("/") if address is not None else ""
         if url in answers and _is_silent(answers[url]):
@@ -327,7 +327,7 @@ def _members(answers: Iterable[Answer]) -> dict[int, Address]:
     return dict(ordered[-1].membership.nodes) if ordered else {}
 
 
-def _homes(members: Mapping[int, Address]) -> dict[str, int]:
+def _ids_by_url(members: Mapping[int, Address]) -> dict[str, int]:
     """Return the node id by management URL."""
     return {url: node_id for node_id, address in members.items() if (url := address.management.rstrip("/"))}
 

@@ -167,12 +167,12 @@ class Http:
 
     def _audit_headers(self) -> dict[str, str]:
         """Return what the node writes into its audit log besides the change."""
-        told = {"x-raft-reason": self._changes.reason[:REASON_CHARACTERS_MAX], "x-raft-run": self._changes.run}
-        if not any(told.values()):
+        fields = {"x-raft-reason": self._changes.reason[:REASON_CHARACTERS_MAX], "x-raft-run": self._changes.run}
+        if not any(fields.values()):
             return {}
         from urllib.parse import quote
 
-        return {name: quote(text) for name, text in told.items() if text}
+        return {name: quote(text) for name, text in fields.items() if text}
 
     def _exchange(
         self, method: str, url: str, body: bytes, headers: Mapping[str, str], connect_timeout_s: float, timeout_s: float
@@ -256,10 +256,10 @@ class Http:
 
         why = explained(error, url, self._tls)
         if why is not None:
-            self._take_up_new_files()
+            self._reload_changed_files()
         return why
 
-    def _take_up_new_files(self) -> None:
+    def _reload_changed_files(self) -> None:
         """A long command can outlive a certificate or an authority."""
         from raftctl.client.tls import context_of, stamps_of
 
@@ -291,11 +291,11 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
 
 def no_node_answers(silent: Sequence[tuple[str, str]], check_with: str) -> CtlError:
     """Return the error for nodes that all failed to answer. `silent`: reason and hint of each."""
-    told = [reason for reason, _hint in silent]
+    parts = [reason for reason, _hint in silent]
     hints = list(dict.fromkeys(hint for _reason, hint in silent))
     hint = f"are the nodes running? see: {check_with}"
-    if any(NO_HOST in reason for reason in told):
+    if any(NO_HOST in reason for reason in parts):
         hint = ENDPOINT_HINT
     elif not {"", IS_IT_THERE} & set(hints):
         hint = "; ".join(hints)
-    return CtlError("unreachable", f"no node answers: {'; '.join(told)}", hint=hint)
+    return CtlError("unreachable", f"no node answers: {'; '.join(parts)}", hint=hint)

@@ -100,9 +100,9 @@ def require_success(reply: Reply, where: str) -> None:
 def problem_of(reply: Reply) -> models.Problem | None:
     try:
         raw = msgspec.json.decode(reply.body)
-        told = {name: value for name, value in raw.items() if value is not None}
+        fields = {name: value for name, value in raw.items() if value is not None}
         with signals.deferred():
-            return msgspec.convert(told, models.Problem, strict=False)
+            return msgspec.convert(fields, models.Problem, strict=False)
     except (msgspec.MsgspecError, UnicodeDecodeError, AttributeError):
         return None
 

@@ -31,12 +31,12 @@ def context_of(files: Tls) -> ssl.SSLContext:
 
     Raises: CtlError: config, a file cannot be used.
     """
-    with _told():
+    with _as_config_error():
         return client_context(read_credentials(files.cert, files.key, files.cacert))
 
 
 @contextlib.contextmanager
-def _told() -> Iterator[None]:
+def _as_config_error() -> Iterator[None]:
     """Raises: CtlError: config, a file cannot be used."""
     try:
         yield
@@ -55,7 +55,7 @@ def ending(files: Tls) -> dict[Path, float]:
 
     Raises: CtlError: config, a file cannot be used.
     """
-    with _told():
+    with _as_config_error():
         own = read_credentials(files.cert, files.key, files.cacert)
     found = {files.cert: own.chain[:1], files.cacert: own.authorities}
     latest = {path: max(some, key=lambda one: one.not_after) for path, some in found.items() if path is not None}

@@ -46,17 +46,17 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
         theirs = f"node {status.node_id} of cluster {printable(status.cluster)!r}"
         superseded = next((alarm for alarm in status.alarms if alarm.code == "superseded"), None)
         if name and status.cluster != name:
-            told = f"answers as {theirs}, not of {printable(name)!r}"
+            message = f"answers as {theirs}, not of {printable(name)!r}"
         elif status.cluster_id not in {"", cluster_id}:
-            told = f"answers as {theirs} with the id {status.cluster_id[:8]}; the cluster that is meant has the id {cluster_id[:8]}"
+            message = f"answers as {theirs} with the id {status.cluster_id[:8]}; the cluster that is meant has the id {cluster_id[:8]}"
         else:
             continue
         if superseded is not None:
-            told = f"is node {status.node_id} of the replaced cluster {status.cluster_id[:8]}"
-            found[url] = SupersededError("other_cluster", told, hint=superseded.hint)
+            message = f"is node {status.node_id} of the replaced cluster {status.cluster_id[:8]}"
+            found[url] = SupersededError("other_cluster", message, hint=superseded.hint)
             continue
         hint = f"if it is meant for this cluster: {AWAY}, so that it starts empty with cluster = {printable(name)!r}"
-        found[url] = CtlError("other_cluster", told, hint=f"{hint}; otherwise remove {url} from the context")
+        found[url] = CtlError("other_cluster", message, hint=f"{hint}; otherwise remove {url} from the context")
     return found
 
 
@@ -84,14 +84,14 @@ def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, Ctl
         home = homes.get(url, status.node_id)
         other = first.setdefault(status.node_id, url)
         if other != url and not _are_one(status, statuses[other]):
-            told = f"answers as a second node {status.node_id}, besides {other}"
+            message = f"answers as a second node {status.node_id}, besides {other}"
         elif other == url and home != status.node_id and membership.nodes and not _is_member(membership, status):
-            told = f"answers as node {status.node_id}, but is the address of node {home}"
+            message = f"answers as node {status.node_id}, but is the address of node {home}"
             del first[status.node_id]
         else:
             continue
         own = home if home != status.node_id else free
-        found[url] = CtlError("duplicate_id", told, hint=f"{AWAY}, so that it starts empty with node_id = {own}")
+        found[url] = CtlError("duplicate_id", message, hint=f"{AWAY}, so that it starts empty with node_id = {own}")
     return found
 
 

@@ -60,8 +60,8 @@ def show_all(session: Session, judge: Judge, timeout: str = "2s") -> None:
     found.sort(key=lambda one: (_ORDER.index(one.condition), one.context))
     items = [msgspec.to_builtins(one) for one in found]
     ill = sum(one.condition is not Condition.OK for one in found)
-    told = f"{len(found)} clusters: {f'{ill} with problems' if ill else 'all ok'}."
-    session.output.show("clusters", {"clusters": items}, [told, "", _table(found)], items=items, names=names)
+    text = f"{len(found)} clusters: {f'{ill} with problems' if ill else 'all ok'}."
+    session.output.show("clusters", {"clusters": items}, [text, "", _table(found)], items=items, names=names)
     session.exit_code = EXIT_OF[found[0].condition]
 
 

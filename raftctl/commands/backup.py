@@ -118,13 +118,13 @@ def _plan_save(
 
     observed = session.observe_with_leader()
     best = node or sources(observed, stale=stale, failed={})[0].node_id
-    told = [f"would save a backup by node {best} to {printable(target)}"]
+    parts = [f"would save a backup by node {best} to {printable(target)}"]
     removed: list[Path] = []
     if place is not None and place.is_directory and observed.view is not None:
         removed = place.would_prune(observed.cluster, observed.view.cluster_id, keep, current=not stale)
-    told += [f"would delete: {printable(str(path))}" for path in removed]
+    parts += [f"would delete: {printable(str(path))}" for path in removed]
     data = {"node": best, "path": target, "removed": [str(path) for path in removed]}
-    session.output.show("plan", data, told, names=[best])
+    session.output.show("plan", data, parts, names=[best])
 
 
 def _compare(session: Session) -> None:
@@ -387,7 +387,7 @@ def restore_keys(
         raise CtlError("confirmation_mismatch", message, hint=f"if that is meant, add --confirm {cluster}")
     counts = restore.count()
     written, replaced, deleted, left = counts
-    plan, kept = _plan_of(counts), _also_told(counts, after)
+    plan, kept = _plan_of(counts), _side_effects(counts, after)
     data: dict[str, Any] = {"cluster": cluster, "written": written, "replaced": replaced, "deleted": deleted}
     data |= {"newer_left": left if after is None else 0, "deletions_left": 0 if after is None else left}
     if session.flags.dry_run:
@@ -405,9 +405,9 @@ def restore_keys(
     session.changes.seen()
     skipped = [_shown(key) for key in outcome.skipped]
     data |= {"written": outcome.written, "deleted": outcome.deleted, "skipped": skipped}
-    told = f"put back: {counted(outcome.written, 'key')}{f', deleted: {outcome.deleted:,}' if outcome.deleted else ''}{kept}"
+    text = f"put back: {counted(outcome.written, 'key')}{f', deleted: {outcome.deleted:,}' if outcome.deleted else ''}{kept}"
     why = "changed meanwhile" if after is None else "changed since the backup"
-    view = [told, *(f"skipped, {why}: {printable(key)}" for key in skipped[:_LISTED_MAX])]
+    view = [text, *(f"skipped, {why}: {printable(key)}" for key in skipped[:_LISTED_MAX])]
     if len(skipped) > _LISTED_MAX:
         view.append(f"and {len(skipped) - _LISTED_MAX:,} more; -o json lists all")
     if skipped:
@@ -431,7 +431,7 @@ def _plan_of(counts: Plan) -> str:
     return " and ".join([*parts, f"delete {counted(counts.deleted, 'key')}"] if counts.deleted else parts)
 
 
-def _also_told(counts: Plan, after: int | None) -> str:
+def _side_effects(counts: Plan, after: int | None) -> str:
     """Return what a reader could miss: values that are replaced, and keys that stay."""
     from raftctl.text import counted
 

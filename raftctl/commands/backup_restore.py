@@ -46,7 +46,7 @@ def restore(
     first = named[0][0]
     with opened(file) as (stream, name):
         summary = BackupFile(stream, name).read_to_the_end()
-    session.go_on_with(endpoint=tuple(address.management for address in members.values()))
+    session.override_flags(endpoint=tuple(address.management for address in members.values()))
     observed = observe_members(session, members)
     session.check_name(observed.cluster)
     check_members(observed, members, first)
@@ -58,13 +58,13 @@ def restore(
         return
     session.output.note(f"backup: {summary.text}")
     session.confirm(Tier.MODERATE, what, observed.cluster)
-    session.go_on_with(yes=True)
+    session.override_flags(yes=True)
     leader = BackupUpload(session, file, first).run()
     if len(members) == 1:
         voters = leader.membership.voters
-        told = f"cluster {cluster} ({leader.cluster_id[:8]}) of {node_list(voters)} holds the backup"
+        message = f"cluster {cluster} ({leader.cluster_id[:8]}) of {node_list(voters)} holds the backup"
         data = {"cluster": observed.cluster, "cluster_id": leader.cluster_id, "voters": voters}
-        view = [told, *(["add others with raftctl member add"] if len(voters) == 1 else [])]
+        view = [message, *(["add others with raftctl member add"] if len(voters) == 1 else [])]
         session.output.show("new-cluster", data, view, names=[leader.cluster_id])
         return
     _grow(session, leader.cluster_id, first, members)

@@ -56,9 +56,9 @@ def _drop_earlier(session: Session, folder: CertificateFolder) -> None:
     dropped = [one.subject for one in folder.drop_earlier_authorities()]
     path = folder.certificate("ca")
     would = "would trust" if session.flags.dry_run else "trusts"
-    told = f"{path} {would} the latest authority alone; dropped: {', '.join(dropped) or 'none'}"
+    text = f"{path} {would} the latest authority alone; dropped: {', '.join(dropped) or 'none'}"
     kind = "plan" if session.flags.dry_run else "certificates"
-    session.output.show(kind, {"dropped": dropped}, [told], names=[path])
+    session.output.show(kind, {"dropped": dropped}, [text], names=[path])
 
 
 @timeout_means(None)
@@ -201,7 +201,7 @@ def _details(about: Certificate) -> list[str]:
     from raft_engine.common.certificates import utc
     from raftctl.text import printable
 
-    told = {
+    fields = {
         "subject": about.subject,
         "names": ", ".join(about.names),
         "for": ", ".join(_uses(about)),
@@ -209,7 +209,7 @@ def _details(about: Certificate) -> list[str]:
         "valid": f"from {utc(about.not_before)}, {_validity(about)}",
         "fingerprint": about.fingerprint,
     }
-    return [f"{f'{name}:':<13}{printable(text)}" for name, text in told.items()]
+    return [f"{f'{name}:':<13}{printable(text)}" for name, text in fields.items()]
 
 
 def _table(found: Sequence[tuple[str, Certificate]], *, wide: bool) -> Table:

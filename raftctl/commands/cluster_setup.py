@@ -75,9 +75,9 @@ def _formed(observed: Observation, members: dict[int, Address]) -> ActionReply |
     started = all(status.bootstrap_state == "started" for status in observed.statuses)
     if not started or len(membership.configs) != 1 or dict(membership.nodes) != members:
         return None
-    told = f"cluster {observed.cluster} is already formed by {node_list(sorted(members))}"
+    text = f"cluster {observed.cluster} is already formed by {node_list(sorted(members))}"
     node = observed.statuses[0].node_id
-    return ActionReply(action="init", node=node, requested={"members": sorted(members)}, observed=True, detail=told)
+    return ActionReply(action="init", node=node, requested={"members": sorted(members)}, observed=True, detail=text)
 
 
 def _members(session: Session, given: list[str]) -> dict[int, Address]:
@@ -103,10 +103,10 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
         raise CtlError("refused", message, hint=wrong.error.hint, rule_ids=[wrong.error.code])
     names = {status.cluster: node.management for node in observed.nodes if (status := node.status) is not None}
     if len(names) > 1:
-        told = ", ".join(f"{url} belongs to {name!r}" for name, url in sorted(names.items()))
+        detail = ", ".join(f"{url} belongs to {name!r}" for name, url in sorted(names.items()))
         hint = "set the same cluster in every node.toml, and restart the nodes that you changed"
         raise CtlError(
-            "refused", f"the nodes are set up for different clusters: {told}", hint=hint, rule_ids=["other_cluster"]
+            "refused", f"the nodes are set up for different clusters: {detail}", hint=hint, rule_ids=["other_cluster"]
         )
     silent = [node.management for node in observed.nodes if node.status is None]
     if silent:

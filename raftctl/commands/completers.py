@@ -41,7 +41,7 @@ def complete_nodes(ctx: Any, incomplete: str) -> list[tuple[str, str]]:
             nodes = settings.context.nodes if settings.context is not None else {}
             named = [(node.member, f"node {number}") for number, node in sorted(nodes.items()) if node.member]
             named += [(str(number), node.member or "") for number, node in sorted(nodes.items())]
-            return [(typed, told) for typed, told in named if typed.startswith(incomplete)]
+            return [(typed, description) for typed, description in named if typed.startswith(incomplete)]
         http = Http(request_timeout_s=ANSWER_WITHIN_S, token=settings.token, read_only=True)
         observed = HttpClusterClient(http, settings.endpoints).observe()
     except (CtlError, OSError, ValueError):

@@ -118,9 +118,9 @@ def add(
         session.output.show("plan", {"add": name}, [f"would add the context {name}"], names=[name])
         return
     current = add_context(name, entry)
-    told = f"added: {name}{' (current)' if current else ''}"
+    message = f"added: {name}{' (current)' if current else ''}"
     session.output.show(
-        "context", {"name": name, "current": current, "endpoints": list(entry.endpoints)}, [told], names=[name]
+        "context", {"name": name, "current": current, "endpoints": list(entry.endpoints)}, [message], names=[name]
     )
 
 

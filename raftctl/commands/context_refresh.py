@@ -48,18 +48,18 @@ def refresh(session: Session) -> None:
     added = [url for url in urls if url not in entry.endpoints]
     removed = [url for url in entry.endpoints if url not in urls]
     data = {"name": name, "endpoints": list(urls), "added": added, "removed": removed}
-    told = [f"added {listed(added)}"] if added else []
-    told += [f"removed {listed(removed)}"] if removed else []
+    parts = [f"added {listed(added)}"] if added else []
+    parts += [f"removed {listed(removed)}"] if removed else []
     given = {name: getattr(session.flags, name) for name in _FILES}
     files = {name: absolute_file(path, f"--{name.replace('_', '-')}") for name, path in given.items() if path is not None}
-    told += [f"{name.replace('_', '-')} is {path}" for name, path in files.items() if getattr(entry, name) != path]
-    what = "; ".join(told) or "its endpoints are the members already"
+    parts += [f"{name.replace('_', '-')} is {path}" for name, path in files.items() if getattr(entry, name) != path]
+    what = "; ".join(parts) or "its endpoints are the members already"
     if session.flags.dry_run:
         session.output.show(
             "plan", data, [f"context {name} would change: {what}", "Nothing was done: --dry-run."], names=[name]
         )
         return
-    if told:
+    if parts:
         cluster = recall(name)
         add_context(name, msgspec.structs.replace(entry, endpoints=urls, **files), replace=True)
         remember(name, cluster)

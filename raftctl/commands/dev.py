@@ -63,9 +63,9 @@ def up(
     session.output.note(f"{_started(started, nodes)} in {path}; waiting for a leader")
     observed = _until_led(session, sandbox)
     ClusterIdentity(CONTEXT).learn({node.management: node.status for node in observed.nodes if node.status is not None})
-    told = f"context {CONTEXT} is current" if current else _not_current()
+    text = f"context {CONTEXT} is current" if current else _not_current()
     data = {"directory": str(path), "context": CONTEXT, "current": current, **cluster_data(observed)}
-    view: list[Table | str] = [session.output.prose(headline(observed)), "", status_table(observed, wide=False), "", told]
+    view: list[Table | str] = [session.output.prose(headline(observed)), "", status_table(observed, wide=False), "", text]
     session.output.show("dev", data, view, names=[node.node_id for node in observed.nodes])
 
 
@@ -206,14 +206,14 @@ def down(
         session.output.warn(
             f"{node_list(killed, 'did not end by itself and was', 'did not end by themselves and were')} killed; see the log"
         )
-    told = f"stopped {len(running)} node{'s' if len(running) > 1 else ''}" if running else "no node was running"
+    text = f"stopped {len(running)} node{'s' if len(running) > 1 else ''}" if running else "no node was running"
     if purge:
         sandbox.purge()
         entry = read_config().contexts.get(CONTEXT)
         if entry is not None and entry.sandbox == str(sandbox.directory):
             remove_context(CONTEXT)
-        told += f"; removed {sandbox.directory}"
-    session.output.show("dev", {"stopped": running, "purged": purge}, [told], names=running)
+        text += f"; removed {sandbox.directory}"
+    session.output.show("dev", {"stopped": running, "purged": purge}, [text], names=running)
 
 
 def _show_plan_of_down(session: Session, sandbox: Sandbox, running: list[int], *, purge: bool) -> None:

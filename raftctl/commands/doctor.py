@@ -79,7 +79,7 @@ def _gather(session: Session) -> DoctorInput:
     before = session.client.observe()
     clocks = session.client.clocks([node.node_id for node in before.nodes if node.status is not None and node.node_id])
     path, mode = _token_file(session)
-    again = _second_look(session)
+    again = _second_poll(session)
     now = before if again is None else again
     entry = session.settings.context_or_none
     return DoctorInput(
@@ -100,7 +100,7 @@ def _gather(session: Session) -> DoctorInput:
     )
 
 
-def _second_look(session: Session) -> Observation | None:
+def _second_poll(session: Session) -> Observation | None:
     """Return a second poll of all nodes, None if there was no time for it."""
     if session.deadline.left_s > 1.5 * _LOOK_AGAIN_S:
         poll(_LOOK_AGAIN_S, every_s=_LOOK_AGAIN_S)()
@@ -182,12 +182,15 @@ def _view(session: Session, observed: Observation, report: Report) -> list[Table
 
     tones = {Severity.BAD: Tone.BAD, Severity.WARN: Tone.WARN, Severity.INFO: Tone.DIM}
     prose = session.output.prose
-    lines: list[Table | str] = [prose(cluster.headline(observed)) if observed.statuses else cluster.nobody(observed), ""]
+    lines: list[Table | str] = [
+        prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed),
+        "",
+    ]
     for one in report.found:
         where = f"node {one.node}: " if one.node is not None else ""
         label = f"{one.severity.value:<4}"
-        told = prose(f"{label}  {title_of(one.rule)}: {printable(where + one.evidence)}", indent=" " * 6)
-        lines.append(session.output.line(label, tones[one.severity]) + told.removeprefix(label))
+        text = prose(f"{label}  {title_of(one.rule)}: {printable(where + one.evidence)}", indent=" " * 6)
+        lines.append(session.output.line(label, tones[one.severity]) + text.removeprefix(label))
         if one.fix:
             lines.append(prose(f"      fix: {printable(one.fix)}", indent=" " * 6))
     count = len(report.found)

@@ -83,10 +83,10 @@ def save_snapshot(
     chosen = node or min(followers or observed.statuses, key=lambda one: observed.lag(one.node_id) or 0).node_id
     reachable_status(observed, chosen)
     if session.flags.dry_run:
-        told = f"would save a snapshot by node {chosen} to {printable(file)}"
-        session.output.show("plan", {"node": chosen, "path": str(path)}, [told], names=[path])
+        text = f"would save a snapshot by node {chosen} to {printable(file)}"
+        session.output.show("plan", {"node": chosen, "path": str(path)}, [text], names=[path])
         return
     size, sha256 = save(client.snapshot_pieces(chosen), path)
-    told = f"saved by node {chosen}: {printable(str(path))} ({human_bytes(size)}, sha256 {sha256})"
+    text = f"saved by node {chosen}: {printable(str(path))} ({human_bytes(size)}, sha256 {sha256})"
     data = {"node": chosen, "path": str(path), "size_bytes": size, "sha256": sha256}
-    session.output.show("snapshot", data, [told], names=[path])
+    session.output.show("snapshot", data, [text], names=[path])

@@ -266,20 +266,20 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
             if last is None or not isinstance(error, NoTimeLeftError):  # that would say nothing about the cluster
                 last = error
             if not session.deadline.again(every_s=0.2):
-                raise _given_up(last, unknown, try_for_s) from error
+                raise _deadline_error(last, unknown, try_for_s) from error
             if tell_at is not None and time.monotonic() >= tell_at:
                 session.output.note(f"{error.message}; retrying for up to {try_for_s:g} s")
                 tell_at = None
 
 
-def _given_up(last: CtlError, unknown: CtlError | None, tried_for_s: float) -> CtlError:
+def _deadline_error(last: CtlError, unknown: CtlError | None, tried_for_s: float) -> CtlError:
     """Return the error at the deadline."""
     whole = unknown or last
-    told = whole.message if whole is last else f"{whole.message}; then: {last.message}"
+    message = whole.message if whole is last else f"{whole.message}; then: {last.message}"
     if tried_for_s:
-        told += f"; gave up after {tried_for_s:g} s (--timeout)"
+        message += f"; gave up after {tried_for_s:g} s (--timeout)"
     hint = whole.hint or last.hint or _NODES_RUNNING
-    return CtlError(whole.code, told, hint=hint, rule_ids=whole.rule_ids, status=whole.status)
+    return CtlError(whole.code, message, hint=hint, rule_ids=whole.rule_ids, status=whole.status)
 
 
 def _show_write(session: Session, key: str, verb: str, reply: WriteReply) -> None:

@@ -242,10 +242,10 @@ def _with_strict_number(parameter: inspect.Parameter) -> inspect.Parameter:
     """Make a whole number of a parameter strict: Typer takes `1.000` for 1, where it may mean a
     thousand.
     """
-    kind, *told = typing.get_args(parameter.annotation)
+    kind, *metadata = typing.get_args(parameter.annotation)
     if int not in {kind, *typing.get_args(kind)}:
         return parameter
-    option = copy.copy(told[0])
+    option = copy.copy(metadata[0])
     if option.autocompletion is complete_nodes:
         option.parser, option.min = TypedNode, None
         return parameter.replace(annotation=Annotated[kind, option])

@@ -107,8 +107,8 @@ def show(session: Session, run: RunArgument) -> None:
 
 def _what(record: Record) -> str:
     """Return what a record says, for people."""
-    told = record.get("summary") or record.get("message") or record.get("why")
-    return str(told or ", ".join(record.get("facts", {})))
+    text = record.get("summary") or record.get("message") or record.get("why")
+    return str(text or ", ".join(record.get("facts", {})))
 
 
 @timeout_means(_SETTLE_S, "Time for each step to find a leader or reach a node")
@@ -156,7 +156,7 @@ def export(
         session.output.raw(data)
         return
     digest = hashlib.sha256(data).hexdigest()
-    told = {
+    fields = {
         "run": found.run_id,
         "file": str(to) if to is not None else None,
         "bytes": len(data),
@@ -165,17 +165,17 @@ def export(
         "records": list(found.records),
     }
     lines = [f"{found.run_id}: {len(found.records)} records in {to}, sha256 {digest}"]
-    session.output.show("run-export", told, lines, names=[found.run_id])
+    session.output.show("run-export", fields, lines, names=[found.run_id])
 
 
 def _show_export_plan(session: Session, found: RunFile, size: int, to: Path | None) -> None:
     """Raises: CtlError: the file exists; an export replaces nothing."""
     if to is not None and os.path.lexists(to):
         raise CtlError("config", f"{to} cannot be written: {os.strerror(errno.EEXIST)}")
-    told = {"run": found.run_id, "file": str(to) if to is not None else None, "bytes": size, "records": len(found.records)}
+    fields = {"run": found.run_id, "file": str(to) if to is not None else None, "bytes": size, "records": len(found.records)}
     where = "standard output" if to is None else str(to)
     view = [f"would write {len(found.records)} records, {size} bytes, to {where}", "Nothing was done: --dry-run."]
-    session.output.show("plan", told, view, names=[found.run_id])
+    session.output.show("plan", fields, view, names=[found.run_id])
 
 
 def _is_file(run: str) -> bool:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from raftctl.config.settings import OutputFormat
 from raftctl.errors import CtlError, ExitCode, usage
-from raftctl.session import WHO_ARE_YOU, Session, no_answer_error
+from raftctl.session import CREDENTIALS_HINT, Session, no_answer_error
 
 if TYPE_CHECKING:
     import typer
@@ -135,7 +135,7 @@ def health(
         "failure_tolerance": quorum.tolerance,
         "checks": checks,
     }
-    line = session.output.prose(cluster.headline(observed)) if observed.statuses else cluster.nobody(observed)
+    line = session.output.prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed)
     view: list[Table | str] = [line, "", cluster.health_table(verdict)]
     session.output.show("health", data, view, items=checks, names=[verdict.condition.value])
     session.exit_code = EXIT_OF[verdict.condition]
@@ -144,7 +144,7 @@ def health(
         session.output.note(f"not healthy within {waited_s:g} s" if waited_s else "not healthy; polled once (--timeout 0)")
     errors = [node.error for node in observed.nodes if node.error is not None]
     if not observed.statuses and any(error.code in {"unauthorized", "forbidden"} for error in errors):
-        raise CtlError(errors[0].code, errors[0].detail, hint=WHO_ARE_YOU)
+        raise CtlError(errors[0].code, errors[0].detail, hint=CREDENTIALS_HINT)
 
 
 def _show_all(session: Session, *, is_alone: bool) -> None:

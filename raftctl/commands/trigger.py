@@ -57,7 +57,7 @@ def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = 
     from raftctl.actions import triggers
     from raftctl.actions.perform import perform
 
-    observed = _looked(session, node, everywhere=everywhere)
+    observed = _observe_chosen(session, node, everywhere=everywhere)
     chosen = _chosen(observed, node, everywhere=everywhere)
     perform(
         session,
@@ -77,7 +77,7 @@ def purge_log(
     from raftctl.actions import triggers
     from raftctl.actions.perform import perform
 
-    observed = _looked(session, node, everywhere=everywhere)
+    observed = _observe_chosen(session, node, everywhere=everywhere)
     chosen = _chosen(observed, node, everywhere=everywhere)
     later = f"purge-log --upto {upto}{' --strict' if strict else ''} --yes"
     perform(
@@ -118,7 +118,7 @@ def allow_next_revert(
     perform(session, [action])
 
 
-def _looked(session: Session, node: int | None, *, everywhere: bool) -> Observation:
+def _observe_chosen(session: Session, node: int | None, *, everywhere: bool) -> Observation:
     """Poll with a full timeout for the chosen nodes."""
     if everywhere:
         from raftctl.cluster.observation import ALL_NODES

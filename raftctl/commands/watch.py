@@ -52,8 +52,8 @@ def watch(
     observed = session.observe()
     known = [report.node_id for report in observed.nodes if report.node_id is not None and report.management]
     if node is not None and node not in known:
-        told = f"there is no node {node}; known nodes: {', '.join(map(str, known))}"
-        raise CtlError("node_not_found", told, hint="see: raftctl nodes")
+        message = f"there is no node {node}; known nodes: {', '.join(map(str, known))}"
+        raise CtlError("node_not_found", message, hint="see: raftctl nodes")
     following = Watch(client)
     for one in [node] if node is not None else known:
         following.listen_to(one)

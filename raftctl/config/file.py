@@ -150,7 +150,7 @@ def _converted(written: object, kind: type[T], where: str) -> T:
         raise CtlError("config", f"{where.rstrip('. ')} is not a table")
     try:
         with signals.deferred():
-            return msgspec.convert({_key(key): _loosened(key, value) for key, value in written.items()}, kind)
+            return msgspec.convert({_key(key): _coerced(key, value) for key, value in written.items()}, kind)
     except msgspec.ValidationError as error:
         what, _, place = str(error).partition(" - at `$.")
         unknown, missing = _UNKNOWN.search(what), _MISSING.search(what)
@@ -166,7 +166,7 @@ def _key(key: str) -> str:
     return key.replace("_", "-")
 
 
-def _loosened(key: str, value: object) -> object:
+def _coerced(key: str, value: object) -> object:
     """Return a value in the type that its key has: a number is a time in seconds, a text may hold
     several endpoints.
     """

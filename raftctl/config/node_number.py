@@ -11,9 +11,9 @@ def node_number(typed: str) -> int:
     try:
         number = whole_number(typed)
     except ValueError as error:
-        told = str(error)
+        text = str(error)
     else:
         if number >= 1:
             return number
-        told = f"{typed} is out of range: at least 1"
-    raise usage(f"a node is named by its id: {told}", "see: raftctl nodes; only members of etcd have names")
+        text = f"{typed} is out of range: at least 1"
+    raise usage(f"a node is named by its id: {text}", "see: raftctl nodes; only members of etcd have names")

@@ -185,7 +185,7 @@ class Output:
 
     def _lost(self, lost: streams.OutputLostError) -> None:
         self._lost_by = lost
-        if lost.reader_has_left:
+        if lost.is_broken_pipe:
             return
         if not self.acted:
             raise CtlError("output_lost", str(lost)) from lost

@@ -22,7 +22,7 @@ class OutputLostError(Exception):
 
     def __init__(self, reason: OSError) -> None:
         super().__init__(f"standard output cannot be written: {reason.strerror or reason}")
-        self.reader_has_left = reason.errno == errno.EPIPE
+        self.is_broken_pipe = reason.errno == errno.EPIPE
 
 
 class _Guarded(abc.ABC):
@@ -46,8 +46,8 @@ class _Guarded(abc.ABC):
         self._try(self._stream.flush)
 
     @abc.abstractmethod
-    def _try(self, deed: Callable[[], object]) -> None:
-        """Call `deed`, and handle its error."""
+    def _try(self, operation: Callable[[], object]) -> None:
+        """Call `operation`, and handle its error."""
 
 
 class _Stdout(_Guarded):
@@ -67,11 +67,11 @@ class _Stdout(_Guarded):
 
         self._try(both)
 
-    def _try(self, deed: Callable[[], object]) -> None:
+    def _try(self, operation: Callable[[], object]) -> None:
         if self._lost is not None:
             raise self._lost
         try:
-            deed()
+            operation()
         except OSError as error:
             self._lost = OutputLostError(error)
             _redirect_to_null(self._stream)
@@ -83,11 +83,11 @@ class _Stderr(_Guarded):
 
     _is_lost = False
 
-    def _try(self, deed: Callable[[], object]) -> None:
+    def _try(self, operation: Callable[[], object]) -> None:
         if self._is_lost:
             return
         try:
-            deed()
+            operation()
         except (OSError, ValueError):  # ValueError: it was closed
             self._is_lost = True
             _redirect_to_null(self._stream)

@@ -137,8 +137,8 @@ def _narrowed(table: Table, width: int, *, color: bool) -> str:
         for at in below:
             if text := _text(row[at]).strip():
                 cell = row[at]
-                told = folded(f"{table.columns[0].title.lower()} {_text(row[0])}: {text}", width)
-                found.append(paint(told, cell.tone if isinstance(cell, Cell) else Tone.PLAIN, color=color))
+                message = folded(f"{table.columns[0].title.lower()} {_text(row[0])}: {text}", width)
+                found.append(paint(message, cell.tone if isinstance(cell, Cell) else Tone.PLAIN, color=color))
     return "\n".join(found)
 
 

@@ -164,16 +164,16 @@ def show_catch_up(bar: CatchUpBar, observed: Observation, target: int, until: in
 def progress_text(observed: Observation, target: int) -> str:
     """Return the progress according to the leader, and why the node itself does not report it."""
     status, replication = observed.status(target), observed.replication(target)
-    told = f"{replication.state}, {replication.behind}" if replication is not None else "no leader reports on it"
+    text = f"{replication.state}, {replication.behind}" if replication is not None else "no leader reports on it"
     if status is None:
         return (
-            f"it does not answer; according to the leader: {told}"
+            f"it does not answer; according to the leader: {text}"
             if replication is not None
-            else f"it does not answer; {told}"
+            else f"it does not answer; {text}"
         )
     if status.stopped:
-        return f"its engine is stopped; {told}"
-    return f"{told}; it is recovering up to {status.recovering.until}" if status.recovering is not None else told
+        return f"its engine is stopped; {text}"
+    return f"{text}; it is recovering up to {status.recovering.until}" if status.recovering is not None else text
 
 
 def _check_time(watch: _Watch, observed: Observation, target: int, timeout_s: float) -> None:

@@ -84,7 +84,7 @@ class Drain(Runbook):
                 name="hand-over",
                 title=f"Transfer leadership away from node {node}",
                 do=self._hand_over,
-                verify=self._leads_not,
+                verify=self._ensure_not_leader,
             ),
         ]
 
@@ -121,7 +121,7 @@ class Drain(Runbook):
     def _hand_over(self, run: Run) -> Facts:
         return hand_over(run, self._node)
 
-    def _leads_not(self, run: Run) -> None:
+    def _ensure_not_leader(self, run: Run) -> None:
         leader = run.client.observe().leader
         if leader is None or leader.node_id == self._node:
             raise CtlError("not_observed", "no other node leads")

@@ -53,8 +53,8 @@ def check_member_driver(session: Session, node: int, name: str, *, wipes: bool =
         entry = session.settings.node(node)
         for verb in ("stop", "wipe", "start") if wipes else ("stop", "start"):
             if getattr(entry, verb) is None:
-                told = f"the driver command needs contexts.{session.settings.context_name}.nodes.{node}.{verb}"
-                raise CtlError("config", told, hint=f"for example: {verb} = {_EXAMPLES[verb]!r}; or use --driver manual")
+                message = f"the driver command needs contexts.{session.settings.context_name}.nodes.{node}.{verb}"
+                raise CtlError("config", message, hint=f"for example: {verb} = {_EXAMPLES[verb]!r}; or use --driver manual")
         check_templates(entry, node, wipes=wipes)
 
 

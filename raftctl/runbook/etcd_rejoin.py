@@ -104,7 +104,7 @@ class EtcdRejoin(Runbook):
             Step(name="stop", title=f"Stop node {node}", do=self._stop, undo=self._start_again),
             Step(name="remove", title=f"Remove the old id of node {node}", do=remove_old),
             Step(name="wipe", title=f"Empty the data directory of node {node}", do=self._wipe),
-            Step(name="add", title=f"Add node {node} anew", do=add_anew),
+            Step(name="add", title=f"Add node {node} anew", do=add_again),
             Step(name="start", title=f"Start node {node}", do=self._start),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
             Step(name="prove", title="Compare the data of all members", do=self._prove),
@@ -235,7 +235,7 @@ def _until(run: Run, attempt: Callable[[], T | None]) -> T:
     """Repeat `attempt` until it returns something, also while members elect a leader or have just
     returned. Raises: CtlError: its last error; not_observed.
     """
-    again, told = run.poll(_SETTLED_S, every_s=1.0), ""
+    again, message = run.poll(_SETTLED_S, every_s=1.0), ""
     while True:
         error = CtlError("not_observed", f"etcd shows no change within {_SETTLED_S:g} s", hint="raftctl status")
         try:
@@ -245,9 +245,9 @@ def _until(run: Run, attempt: Callable[[], T | None]) -> T:
             if not client_of(run).may_pass(refused):
                 raise
             error = refused
-            if error.message != told:
-                told = error.message
-                run.note(told)
+            if error.message != message:
+                message = error.message
+                run.note(message)
         if not again():
             raise error
 
@@ -267,7 +267,7 @@ def remove_old(run: Run) -> Facts:
     return _until(run, removed)
 
 
-def add_anew(run: Run) -> Facts:
+def add_again(run: Run) -> Facts:
     """Add the peer URLs. They can be added only once, so a lost reply shows in the list."""
     client = client_of(run)
     urls: Sequence[str] = run.facts.get("peer_urls") or [run.facts["peer_url"]]
@@ -283,8 +283,8 @@ def add_anew(run: Run) -> Facts:
             return None
         new_id = f"{member.id:x}"
         if member.name and "wipe" in run.progress.done:
-            told = f"{member.name} was started as {new_id} by somebody else, and this run has emptied its directory since"
-            raise CtlError("needs_attention", told, hint=f"raftctl member remove {member.name} --yes")
+            message = f"{member.name} was started as {new_id} by somebody else, and this run has emptied its directory since"
+            raise CtlError("needs_attention", message, hint=f"raftctl member remove {member.name} --yes")
         if new_id == run.facts["old_id"]:
             raise CtlError("needs_attention", f"the id {new_id} was given again", hint="remove it, then resume")
         return {

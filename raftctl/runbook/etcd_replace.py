@@ -24,7 +24,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.etcd_rejoin import (
     LAG_MAX,
-    add_anew,
+    add_again,
     client_of,
     initial_cluster,
     prove_equal,
@@ -96,7 +96,7 @@ class EtcdReplace(Runbook):
         name = run.facts["name"]
         remove = Step(name="remove", title=f"Remove node {self.params.old}", do=self._remove)
         join = [
-            Step(name="add", title=f"Add {name}", do=add_anew, undo=self._take_back),
+            Step(name="add", title=f"Add {name}", do=add_again, undo=self._take_back),
             Step(name="start", title=f"Start {name}", do=self._start),
             Step(name="catch-up", title=f"Wait until {name} has caught up", do=self._catch_up),
         ]

@@ -85,14 +85,14 @@ class EtcdRestart(Runbook):
             Step(
                 name=f"restart-{node}",
                 title=f"Restart node {node} ({self.params.drivers[node]})",
-                precheck=functools.partial(self._may_go, node=node),
+                precheck=functools.partial(self._wait_until_safe_to_stop, node=node),
                 do=functools.partial(self._restart, node=node),
-                undo=functools.partial(self._have_it_run, node=node),
+                undo=functools.partial(self._ensure_running, node=node),
             )
             for node in order
         ]
 
-    def _may_go(self, run: Run, *, node: int) -> None:
+    def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
         if f"stopping_{node}" not in run.facts:
             self._wait_until_all_follow(run)
 
@@ -118,7 +118,7 @@ class EtcdRestart(Runbook):
             request = f"start the process of node {node} ({member['name']}) again, with its data"
             self._driver(run, node, as_before=as_before).act("start", _values(run, node), request, seen)
 
-    def _have_it_run(self, run: Run, *, node: int) -> None:
+    def _ensure_running(self, run: Run, *, node: int) -> None:
         if f"stopping_{node}" in run.facts:
             self._start(run, node, as_before=True)
 
@@ -127,8 +127,8 @@ class EtcdRestart(Runbook):
         again = run.poll(self.params.timeout_s, every_s=_LOOK_EVERY_S)
         while lacking := _lacking(client_of(run).observe()):
             if not again():
-                told = f"the cluster is not healthy after {human_seconds(self.params.timeout_s)}: {'; '.join(lacking)}"
-                raise CtlError("not_observed", told, hint="no other member was restarted; see: raftctl doctor")
+                message = f"the cluster is not healthy after {human_seconds(self.params.timeout_s)}: {'; '.join(lacking)}"
+                raise CtlError("not_observed", message, hint="no other member was restarted; see: raftctl doctor")
 
     def _driver(self, run: Run, node: int, *, as_before: bool = False) -> MemberDriver:
         url = run.facts["members"][str(node)]["client_url"]

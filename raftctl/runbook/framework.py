@@ -7,8 +7,8 @@ How to write one (`runbook/rejoin.py` is an example):
         name = "drain"                                   # the command; add it to `runbook/registry.py`
         params: DrainParams                              # a msgspec.Struct with all parameters, kept in the journal
 
-        def plan(self, session, survey, lock_holder):    # only reads: rules, sentences, danger tier
-            return Plan(cluster=survey.cluster, what="draining node 3", findings=[…], steps=["…"],
+        def plan(self, session, observed, lock_holder):  # only reads: rules, sentences, danger tier
+            return Plan(cluster=observed.cluster, what="draining node 3", findings=[…], steps=["…"],
             node=3)
 
         def steps(self, run):                            # the same list in every process
@@ -283,10 +283,10 @@ class Run:
         try:
             reason = runbook.why_no_undo(self) if to_undo else None
         except CtlError as trouble:
-            told = f"{what} ({error.message}), and it is unknown whether it can be undone: {trouble.message}"
-            return self.needs_attention(runbook, CtlError("needs_attention", told))
+            message = f"{what} ({error.message}), and it is unknown whether it can be undone: {trouble.message}"
+            return self.needs_attention(runbook, CtlError("needs_attention", message))
         if reason is not None:
-            return self._no_way_back(runbook, error, reason)
+            return self._past_point_of_no_return(runbook, error, reason)
         if not to_undo and error.exit_code is ExitCode.ATTENTION:
             return self.needs_attention(runbook, error)  # its steps stay: the run can be continued or given up
         if steps:
@@ -302,35 +302,35 @@ class Run:
             except CtlError as trouble:
                 self.write("undo_failed", step=step.name, code=trouble.code, message=trouble.message)
                 if trouble.code == "point_of_no_return":
-                    return self._no_way_back(runbook, error, trouble.message)
-                told = f"{what} ({error.message}), and undoing '{step.title}' also failed: {trouble.message}"
-                return self.needs_attention(runbook, CtlError("needs_attention", told))
+                    return self._past_point_of_no_return(runbook, error, trouble.message)
+                message = f"{what} ({error.message}), and undoing '{step.title}' also failed: {trouble.message}"
+                return self.needs_attention(runbook, CtlError("needs_attention", message))
             self.write("undo_done", step=step.name)
         return self._undone(what, error, [step.title for step in to_undo])
 
     def _undone(self, what: str, error: CtlError, undone: Sequence[str]) -> CtlError:
-        told = f"undone: {'; '.join(undone)}" if undone else "nothing had to be undone"
+        text = f"undone: {'; '.join(undone)}" if undone else "nothing had to be undone"
         if error.code == "interrupted":
-            return self.ended(CtlError(error.code, f"{error.message}; {told}"))
+            return self.ended(CtlError(error.code, f"{error.message}; {text}"))
         if not undone and error.code != "aborted":
             return self.ended(error)
-        message = f"{what}: {error.message}; {told}"
+        message = f"{what}: {error.message}; {text}"
         return self.ended(CtlError("undone", message, hint=error.hint, rule_ids=error.rule_ids, measured=error.measured))
 
-    def _no_way_back(self, runbook: Runbook, error: CtlError, reason: str) -> CtlError:
+    def _past_point_of_no_return(self, runbook: Runbook, error: CtlError, reason: str) -> CtlError:
         """The run can no longer be undone: leave the cluster in a safe state, and ask the operator
         to continue.
         """
         self.write("no_way_back", why=reason)
-        told = f"{error.message}; nothing was undone: {reason}"
+        message = f"{error.message}; nothing was undone: {reason}"
         try:
             self._lock.keep()
             runbook.secure(self)
         except CtlError as trouble:
-            told += f"; {trouble.message}"
+            message += f"; {trouble.message}"
         if error.code == "digest_mismatch":
-            return self.ended(CtlError(error.code, told, hint=error.hint, measured=error.measured))
-        failed = CtlError("needs_attention", told, hint=error.hint, measured=error.measured)
+            return self.ended(CtlError(error.code, message, hint=error.hint, measured=error.measured))
+        failed = CtlError("needs_attention", message, hint=error.hint, measured=error.measured)
         return self.needs_attention(runbook, failed, way_back=False)
 
     # -- the end -----------------------------------------------------------------------------------
@@ -341,8 +341,8 @@ class Run:
         if self.progress.undoing:
             return f"{resume} finishes the undo, as does {abort}"
         left = [step.title for step in runbook.steps(self) if step.name not in self.progress.done]
-        told = f"{resume} continues with '{left[0]}'" if left else f"{resume} writes the receipt"
-        return f"{told}, {abort} undoes the run" if way_back else told
+        text = f"{resume} continues with '{left[0]}'" if left else f"{resume} writes the receipt"
+        return f"{text}, {abort} undoes the run" if way_back else text
 
     def needs_attention(self, runbook: Runbook, error: CtlError, *, way_back: bool = True) -> CtlError:
         hint = error.hint or runbook.attention_hint(self, way_back=way_back)

@@ -104,12 +104,12 @@ class FinishRecovery(Runbook):
         }
         silent = [node for node, status in sorted(statuses.items()) if status is None and node not in strangers]
         emptied = [node for node, status in statuses.items() if status is not None and observed.is_new_incarnation(status)]
-        told = "; ".join(strangers[node] for node in sorted(strangers))
+        text = "; ".join(strangers[node] for node in sorted(strangers))
         return [
             finding(
                 "all-prepared",
                 not strangers,
-                told or f"all belong to cluster {wanted[:8]}, or to none",
+                text or f"all belong to cluster {wanted[:8]}, or to none",
                 f"every node is part of cluster {wanted[:8]}, or empty",
                 hint=f"stop it, then on its machine: raft-engine new-cluster --config node.toml --join {wanted}",
             ),

@@ -132,7 +132,7 @@ class Rejoin(Runbook):
                 name="protect",
                 title=f"Write a barrier, and permit node {node} to rejoin with less data",
                 do=self._protect,
-                undo=self._take_back_permission,
+                undo=self._revoke_permission,
             ),
             Step(
                 name="wipe",
@@ -185,9 +185,9 @@ class Rejoin(Runbook):
         planned = str(run.facts["incarnation"])
         if status is None and may_be_silent:
             return
-        life = status.incarnation if status is not None else "unknown"
-        if life != planned:
-            message = f"node {self._target} now has incarnation {life[:8]}, but the plan was made for {planned[:8]}"
+        incarnation = status.incarnation if status is not None else "unknown"
+        if incarnation != planned:
+            message = f"node {self._target} now has incarnation {incarnation[:8]}, but the plan was made for {planned[:8]}"
             raise CtlError("refused", message, rule_ids=["identity"], hint="make a new plan: run the command again")
 
     def _stop(self, run: Run) -> Facts:
@@ -236,19 +236,19 @@ class Rejoin(Runbook):
             barrier = barrier_without(run, observed, leader, self._target)
             expect = Expect(term=leader.term, leader=leader.node_id)
             run.client.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
-            told = (
+            text = (
                 f"barrier {barrier.log_id} on {node_list(barrier.acked_by)}; node {self._target} may rejoin with less data"
             )
             return {
                 "leader": leader.node_id,
                 "term": leader.term,
                 "barrier": msgspec.to_builtins(barrier),
-                "summary": told,
+                "summary": text,
             }
 
         return retry_on_leader_change(run, attempt)
 
-    def _take_back_permission(self, run: Run) -> None:
+    def _revoke_permission(self, run: Run) -> None:
         if run.facts.get("ran_wiped"):
             allow_revert(run, self._target)  # it lost what it acknowledged since, so the leader must ignore that
         else:
@@ -314,8 +314,8 @@ class Rejoin(Runbook):
         caught_up = watch_catch_up(
             run, self._target, str(run.facts["incarnation"]), self._barrier(run), self.params.timeout_s
         )
-        told = f"caught up to entry {caught_up.matching} in {human_seconds(caught_up.seconds)}"
-        return {"catch_up": msgspec.to_builtins(caught_up), "summary": told}
+        text = f"caught up to entry {caught_up.matching} in {human_seconds(caught_up.seconds)}"
+        return {"catch_up": msgspec.to_builtins(caught_up), "summary": text}
 
     def _disarm_if_unused(self, run: Run) -> Facts:
         unused = disarm(run, self._target)

@@ -123,7 +123,7 @@ class RejoinBlank(Runbook):
     def _allow(self, run: Run) -> Facts:
         def attempt() -> Facts:
             observed = run.client.observe()
-            if self._is_in(run, observed):
+            if self._is_admitted(run, observed):
                 return {"summary": "the leader has already admitted it"}
             self._check_incarnation(run)
             leader = leader_without(observed, self._target)
@@ -140,7 +140,7 @@ class RejoinBlank(Runbook):
         """The permission ends with the leader, so a new leader is granted another one."""
         again = run.poll(ADMIT_S, every_s=_LOOK_EVERY_S)
         times = 0
-        while not self._is_in(run, observed := run.client.observe()):
+        while not self._is_admitted(run, observed := run.client.observe()):
             replication = observed.replication(self._target)
             if replication is not None and not replication.revert_armed:
                 times += 1
@@ -151,7 +151,7 @@ class RejoinBlank(Runbook):
                 raise CtlError("not_observed", f"no leader admitted node {self._target} within {human_seconds(ADMIT_S)}")
         return {"allowed_again": times, "summary": f"the configuration contains the new incarnation of node {self._target}"}
 
-    def _is_in(self, run: Run, observed: Observation) -> bool:
+    def _is_admitted(self, run: Run, observed: Observation) -> bool:
         return run.facts["incarnation"] in observed.membership.incarnations.get(self._target, ())
 
     def _check_incarnation(self, run: Run) -> None:
@@ -220,7 +220,7 @@ class RejoinBlank(Runbook):
         return {"permission_unused": unused, "summary": "it is revoked" if unused else "it was used"}
 
     def why_no_undo(self, run: Run) -> str | None:
-        if "incarnation" in run.facts and self._is_in(run, run.client.observe()):
+        if "incarnation" in run.facts and self._is_admitted(run, run.client.observe()):
             return f"the configuration contains the new incarnation of node {self._target}, and every leader finishes the change"
         return None
 

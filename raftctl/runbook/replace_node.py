@@ -87,7 +87,7 @@ class ReplaceNode(Runbook):
         old, new = self.params.old, self.params.new
         return [
             Step(name="preflight", title="Check all rules again", do=self._preflight),
-            Step(name="add", title=f"Add node {new} as a learner", do=self._add, undo=self._take_out),
+            Step(name="add", title=f"Add node {new} as a learner", do=self._add, undo=self._remove_new_node),
             Step(name="catch-up", title=f"Wait until node {new} has caught up", do=self._catch_up),
             Step(name="hand-over", title=f"Transfer leadership away from node {old}", do=lambda run: hand_over(run, old)),
             Step(
@@ -157,7 +157,7 @@ class ReplaceNode(Runbook):
         )
         return {"summary": f"node {new} is a learner"}
 
-    def _take_out(self, run: Run) -> None:
+    def _remove_new_node(self, run: Run) -> None:
         """Remove the new node, unless it was a learner before the run."""
         new = self.params.new
         if run.facts["was_learner"]:

@@ -63,7 +63,7 @@ class RollingRestart(Runbook):
         leader = observed.leader
         inside = [node for node in order if self.params.drivers.get(node, "http") == "http"]
         steps = [_sentence(node, self.params.drivers.get(node, "http"), observed) for node in order]
-        steps += _what_is_taken_up(observed, inside)
+        steps += _what_is_reloaded(observed, inside)
         steps.append("a failure or Ctrl-C starts the stopped node, and leaves the others as they are")
         return Plan(
             cluster=observed.cluster,
@@ -83,9 +83,9 @@ class RollingRestart(Runbook):
         return Step(
             name=f"restart-{node}",
             title=f"Restart node {node} ({self.params.drivers.get(node, 'http')})",
-            precheck=partial(self._may_go, node=node),
+            precheck=partial(self._wait_until_safe_to_stop, node=node),
             do=partial(self._restart, node=node),
-            undo=partial(self._have_it_run, node=node),
+            undo=partial(self._ensure_running, node=node),
         )
 
     def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
@@ -132,7 +132,7 @@ class RollingRestart(Runbook):
         name = self.params.drivers.get(node, "http")
         return driver_of(run, node, name, str(run.facts["cluster"]), self.params.timeout_s)
 
-    def _may_go(self, run: Run, *, node: int) -> None:
+    def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
         """Wait until the cluster is healthy, as the last node has only just returned."""
         if f"life_{node}" in run.facts:
             return  # its restart had already started
@@ -165,7 +165,7 @@ class RollingRestart(Runbook):
             f"restarted_{node}": True,
         }
 
-    def _have_it_run(self, run: Run, *, node: int) -> None:
+    def _ensure_running(self, run: Run, *, node: int) -> None:
         if f"life_{node}" not in run.facts:
             return
         status = status_if_up(run.client, node)
@@ -180,11 +180,11 @@ class RollingRestart(Runbook):
         return {"order": order, "restarted": [node for node in order if run.facts.get(f"restarted_{node}")]}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
-        told = [f"Restarted {node_list(data['restarted'])} of cluster {data['cluster']}. All members follow."]
+        parts = [f"Restarted {node_list(data['restarted'])} of cluster {data['cluster']}. All members follow."]
         inside = [node for node in data["restarted"] if self.params.drivers.get(node, "http") == "http"]
         if inside:
-            told.append(f"  taken up:  node.toml of {node_list(inside)}; the processes and their version are the same")
-        return told
+            parts.append(f"  taken up:  node.toml of {node_list(inside)}; the processes and their version are the same")
+        return parts
 
 
 def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
@@ -205,18 +205,18 @@ def _sentence(node: int, driver: str, observed: Observation) -> str:
     return f"{first}restart node {node} ({driver}), and wait until it follows again"
 
 
-def _what_is_taken_up(observed: Observation, inside: Sequence[int]) -> list[str]:
+def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]:
     """Return what the driver `http` applies, and what it does not."""
     old = [node for node in inside if (status := observed.status(node)) is not None and status.version.startswith("0.1.")]
     new = [node for node in inside if node not in old]
-    told = []
+    parts = []
     if new:
-        told.append(f"the driver http restarts the engine of {node_list(new)} inside the process; it reads node.toml again")
+        parts.append(f"the driver http restarts the engine of {node_list(new)} inside the process; it reads node.toml again")
     if old:
-        told.append(f"{node_list(old, 'runs', 'run')} version 0.1, which reads node.toml only when its process starts")
+        parts.append(f"{node_list(old, 'runs', 'run')} version 0.1, which reads node.toml only when its process starts")
     if inside:
-        told.append("a new version needs a new process: --driver command, local or manual")
-    return told
+        parts.append("a new version needs a new process: --driver command, local or manual")
+    return parts
 
 
 def _with_alarm(observed: Observation, nodes: Sequence[int], *codes: str) -> list[str]:

@@ -50,9 +50,9 @@ def start(session: Session, runbook: Runbook) -> None:
     if session.flags.dry_run:
         _show_plan(session, runbook, plan, findings)
     else:
-        _say_plan(session, plan, findings)
+        _announce_plan(session, plan, findings)
     if error is not None:
-        raise _in_short(session, error, plan)
+        raise _brief_refusal(session, error, plan)
     if session.flags.dry_run:
         return
     session.confirm(plan.tier, plan.what, plan.cluster)
@@ -74,7 +74,7 @@ def start(session: Session, runbook: Runbook) -> None:
             raise run.ended(ended) from trouble
         if not lock.is_held:
             run.note("no write is accepted, so the cluster is not locked: let nobody else change its members now")
-        _conduct(session, runbook, run, journal, lock)
+        _execute(session, runbook, run, journal, lock)
     finally:
         journal.close()
 
@@ -133,7 +133,7 @@ def _naming_unfinished(error: CtlError | None, plan: Plan) -> CtlError | None:
     return CtlError(error.code, error.message, hint=whole, rule_ids=error.rule_ids, measured=error.measured)
 
 
-def _in_short(session: Session, error: CtlError, plan: Plan) -> CtlError:
+def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:
     """Return the refusal without the numbers, which the plan has just shown."""
     if not session.output.for_people or session.flags.quiet:
         return error
@@ -164,7 +164,7 @@ def _cluster_id(observed: Observation) -> str:
     return observed.view.cluster_id if observed.view is not None else ""
 
 
-def _conduct(session: Session, runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) -> None:
+def _execute(session: Session, runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) -> None:
     """Run the remaining steps, then write the receipt."""
     with _releasing(session, journal, lock):
         signals.interrupt_on_sigterm()
@@ -244,7 +244,7 @@ def _go_on(session: Session, run_id: str, *, undo: bool) -> None:
         if undo or progress.undoing:
             _undo(session, runbook, run, lock, journal, why=None if undo else _why_undone(file))
         else:
-            _conduct(session, runbook, run, journal, lock)
+            _execute(session, runbook, run, journal, lock)
     finally:
         journal.close()
 
@@ -329,7 +329,7 @@ def _show_undone(session: Session, journal: Journal, message: str) -> None:
 # -- the plan --------------------------------------------------------------------------------------
 
 
-def _say_plan(session: Session, plan: Plan, findings: Sequence[Finding]) -> None:
+def _announce_plan(session: Session, plan: Plan, findings: Sequence[Finding]) -> None:
     """Print the plan on stderr; stdout gets the receipt."""
     output = session.output
     output.note(output.tone(f"Plan: {plan.what}", Tone.STRONG))

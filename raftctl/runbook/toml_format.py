@@ -129,12 +129,12 @@ def parse(text: str, where: str) -> RunbookFile:
     """Return the runbook in `text`. Raises: CtlError: config, naming `where`, the step and its
     line.
     """
-    document = _loosened(parse_toml(text, where))
+    document = _coerced(parse_toml(text, where))
     try:
         file = msgspec.convert(document, RunbookFile)
     except msgspec.ValidationError as error:
         raise CtlError(
-            "config", f"{where}{_line_of(text, str(error))}: {_plainly(str(error))}", hint=_hint(str(error))
+            "config", f"{where}{_line_of(text, str(error))}: {_in_file_terms(str(error))}", hint=_hint(str(error))
         ) from error
     if _NAME.fullmatch(file.name) is None:
         raise CtlError(
@@ -148,7 +148,7 @@ def parse(text: str, where: str) -> RunbookFile:
     return file
 
 
-def _loosened(document: dict[str, Any]) -> dict[str, Any]:
+def _coerced(document: dict[str, Any]) -> dict[str, Any]:
     """Return a document with numbers as text where the value is one: a time in seconds, the default
     of a parameter.
     """
@@ -189,7 +189,7 @@ def _line_of(text: str, message: str) -> str:
     return f", line {lines[min(int(match[1]), len(lines) - 1)]}"
 
 
-def _plainly(message: str) -> str:
+def _in_file_terms(message: str) -> str:
     """Return the error with names of the file format."""
     what, _, path = message.partition(" - at `$")
     step = re.match(r"\.steps\[(\d+)\]\.?", path)

@@ -41,11 +41,11 @@ def wipe(run: Run, target: int, driver: Driver, prepare: Callable[[], WipeOrder]
         if is_first and not error.outcome_unknown and error.code != "command_failed":
             run.record(wipe_order=None)  # refused: nothing was wiped
             raise
-        retired = _gone_on(run, target, order, error)
+        retired = _check_started_since(run, target, order, error)
     return {"retired_to": retired, "summary": f"old data kept in {retired}" if retired else "the reply was lost"}
 
 
-def _gone_on(run: Run, target: int, order: WipeOrder, error: CtlError) -> str:
+def _check_started_since(run: Run, target: int, order: WipeOrder, error: CtlError) -> str:
     """The reply to the order was lost, and now it is refused: return if the node was started since.
 
     Raises: CtlError: `error`, if it was not.
@@ -111,7 +111,7 @@ def take_back(run: Run, target: int, driver: Driver) -> None:
     driver.stop()  # earlier requests to the node have no effect afterwards
     retired = retired or _find_retired(run, target, driver, order)
     if retired:
-        _give_back(run, target, driver, order, retired)
+        _restore_data(run, target, driver, order, retired)
 
 
 def _why_untraceable(run: Run, target: int, order: WipeOrder) -> str | None:
@@ -151,7 +151,7 @@ def _find_retired(run: Run, target: int, driver: Driver, order: WipeOrder) -> st
     return ""
 
 
-def _give_back(run: Run, target: int, driver: Driver, order: WipeOrder, retired: str) -> None:
+def _restore_data(run: Run, target: int, driver: Driver, order: WipeOrder, retired: str) -> None:
     if not driver.undoes_wipes:
         raise point_of_no_return(f"the context has no command to restore the data of node {target}")
     was_asked = run.facts.get("restore_asked") == retired

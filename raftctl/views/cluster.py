@@ -153,7 +153,7 @@ def _node_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Ce
     return row
 
 
-def nobody(observed: Observation) -> str:
+def no_status_headline(observed: Observation) -> str:
     """Return the headline if there is no status."""
     codes = {node.error.code for node in observed.nodes if node.error is not None}
     return (

@@ -152,8 +152,8 @@ class Channels:
             try:
                 reply = call(encode({1: login.user, 2: login.password}), timeout=self._limit_s(place, _LOG_IN_S))
             except self._grpc.RpcError as error:
-                told = error.details() or ""
-                if "learner" in told or (error.code().name == "UNAVAILABLE" and "etcdserver" not in told):
+                text = error.details() or ""
+                if "learner" in text or (error.code().name == "UNAVAILABLE" and "etcdserver" not in text):
                     continue
                 failed = self._error(error, place, _LOG_IN_S, is_change=False)
                 if failed.code in {"unauthorized", "forbidden"} and "not enabled" not in failed.message:
@@ -176,8 +176,8 @@ class Channels:
             if url.startswith("https:"):
                 self._open[url] = self._grpc.secure_channel(target, self._credentials, options)
             elif self._tls.always:
-                told = f"{url} would be asked without TLS, unlike the other endpoints"
-                raise CtlError("tls_required", told, hint="let the member advertise an https client URL")
+                message = f"{url} would be asked without TLS, unlike the other endpoints"
+                raise CtlError("tls_required", message, hint="let the member advertise an https client URL")
             else:
                 self._open[url] = self._grpc.insecure_channel(target, options)
         return self._open[url]
@@ -197,31 +197,31 @@ class Channels:
 
     def _error(self, error: Any, url: str, within_s: float, *, is_change: bool) -> CtlError:
         code = error.code().name
-        told = _PLACE.sub("", printable(str(error.details() or code)).rpartition("last error: ")[2])[:_TEXT_MAX]
+        message = _PLACE.sub("", printable(str(error.details() or code)).rpartition("last error: ")[2])[:_TEXT_MAX]
         if code == "DEADLINE_EXCEEDED":
             kind = "outcome_unknown" if is_change else "unreachable"
             return CtlError(kind, f"{url} did not reply within {within_s:.3g} s", hint="see: raftctl status")
         if code == "UNIMPLEMENTED":
             return CtlError(
-                "not_an_endpoint", f"{url} has no such call: {told}", hint="is it a client URL of etcd 3.4 or later?"
+                "not_an_endpoint", f"{url} has no such call: {message}", hint="is it a client URL of etcd 3.4 or later?"
             )
-        if "etcdserver" not in told and code == "UNAVAILABLE":
+        if "etcdserver" not in message and code == "UNAVAILABLE":
             if is_change and not _NOT_SENT.search(error.details() or ""):
-                return CtlError("outcome_unknown", f"{url} sent no reply: {told}", hint="see: raftctl status")
-            if "Socket closed" in told:
+                return CtlError("outcome_unknown", f"{url} sent no reply: {message}", hint="see: raftctl status")
+            if "Socket closed" in message:
                 other = "http" if url.startswith("https:") else "https"
                 return CtlError("unreachable", f"{url} closed the connection", hint=f"it may need {other} in its URL")
-            if url.startswith("https:") and _OF_TLS.search(told) and (why := self._why_no_tls(url)) is not None:
+            if url.startswith("https:") and _OF_TLS.search(message) and (why := self._why_no_tls(url)) is not None:
                 return why
             hint = "is it running, and a client URL of etcd? with certificates: --cacert, --cert, --key"
-            return CtlError("unreachable", f"{url}: {told}", hint=hint)
+            return CtlError("unreachable", f"{url}: {message}", hint=hint)
         for part, known, hint in _BY_TEXT:
-            if part in told:
+            if part in message:
                 known = "unreachable" if known == "outcome_unknown" and not is_change else known  # noqa: PLW2901
-                return CtlError(known, f"{url}: {told}", hint=hint)
+                return CtlError(known, f"{url}: {message}", hint=hint)
         if code in {"UNAUTHENTICATED", "PERMISSION_DENIED"}:
-            return CtlError("unauthorized" if code == "UNAUTHENTICATED" else "forbidden", f"{url}: {told}", hint=_LOGIN)
-        return CtlError("refused", f"{url}: {told}")
+            return CtlError("unauthorized" if code == "UNAUTHENTICATED" else "forbidden", f"{url}: {message}", hint=_LOGIN)
+        return CtlError("refused", f"{url}: {message}")
 
     def _why_no_tls(self, url: str) -> CtlError | None:
         """Send a request over HTTP, whose TLS errors say what is wrong with which certificate."""
@@ -255,6 +255,6 @@ def _grpc() -> Any:
     try:
         import grpc
     except ImportError as error:
-        told = "operating etcd needs the package grpcio, which is not installed"
-        raise CtlError("config", told, hint="pip install 'raftctl[etcd]'") from error
+        message = "operating etcd needs the package grpcio, which is not installed"
+        raise CtlError("config", message, hint="pip install 'raftctl[etcd]'") from error
     return grpc

@@ -94,9 +94,9 @@ class EtcdClient:
         leader = self._leader()
         request = encode({1: b"\0", 3: 1, 8: 1})
         self._channels.read(self._poller.urls[leader.node_id], "KV/Range", request, within_s=max(wait_s, _CALL_S))
-        told = f"a quorum confirmed that node {leader.node_id} leads term {leader.term}"
+        text = f"a quorum confirmed that node {leader.node_id} leads term {leader.term}"
         return ActionReply(
-            action="heartbeat", node=leader.node_id, changed=True, observed=True, detail=told, leader=leader.node_id,
+            action="heartbeat", node=leader.node_id, changed=True, observed=True, detail=text, leader=leader.node_id,
             term=leader.term,
         )  # fmt: skip
 
@@ -106,8 +106,8 @@ class EtcdClient:
         """
         leader = self._leader()
         if expect is not None and expect.leader not in {None, leader.node_id}:
-            told = f"node {leader.node_id} leads now, not node {expect.leader}"
-            raise CtlError("leadership_lost", told, hint="run the command again")
+            message = f"node {leader.node_id} leads now, not node {expect.leader}"
+            raise CtlError("leadership_lost", message, hint="run the command again")
         request = encode({1: self._poller.ids[to]})
         url = self._poller.urls[leader.node_id]
         self._channels.change(url, "Maintenance/MoveLeader", request, within_s=max(wait_s, _CALL_S))
@@ -116,9 +116,9 @@ class EtcdClient:
             term=leader.term,
         )  # fmt: skip
 
-    def _leader(self, *, anew: bool = False) -> NodeStatus:
+    def _leader(self, *, refresh: bool = False) -> NodeStatus:
         """Return the leader, as last seen or asked anew. Raises: CtlError: no_leader."""
-        observed = self.observe() if anew or self._seen is None else self._seen
+        observed = self.observe() if refresh or self._seen is None else self._seen
         leader = observed.leader or self.observe(full_timeout_for=range(1)).leader
         if leader is None:
             raise CtlError("no_leader", "no member of etcd leads", hint="raftctl doctor")
@@ -215,8 +215,8 @@ class EtcdClient:
             f"{name if member.id == added.id else member.name}={url}" for member in members for url in member.peer_urls
         )
         options = options_to_join(name, initial)
-        told = f"added {name} with the id {added.id:x}; start it with an empty directory and: {options}"
-        return _done("add_learner", leader, told, effective={"id": f"{added.id:x}", "initial_cluster": initial})
+        text = f"added {name} with the id {added.id:x}; start it with an empty directory and: {options}"
+        return _done("add_learner", leader, text, effective={"id": f"{added.id:x}", "initial_cluster": initial})
 
     def set_voters(self, voters: Sequence[int], *, retain: bool, expect: Expect | None, wait_s: float) -> ActionReply:  # noqa: ARG002 (etcd checks neither)
         """Promote the learners among `voters`."""
@@ -239,7 +239,7 @@ class EtcdClient:
 
     def members(self) -> tuple[Member, ...]:
         """Return the members that the leader knows."""
-        url = self._url(self._leader(anew=True))
+        url = self._url(self._leader(refresh=True))
         return members_of(self._channels.read(url, "Cluster/MemberList", encode({1: 1}), within_s=_CALL_S))
 
     def place_of(self, node: int) -> dict[str, Any]:
@@ -261,7 +261,7 @@ class EtcdClient:
         """Remove a member by its id; one that is gone already is no error."""
         try:
             self._channels.change(
-                self._url(self._leader(anew=True)), "Cluster/MemberRemove", encode({1: member_id}), within_s=_CALL_S
+                self._url(self._leader(refresh=True)), "Cluster/MemberRemove", encode({1: member_id}), within_s=_CALL_S
             )
         except CtlError as error:
             if error.code != "node_not_found" and not error.outcome_unknown:
@@ -270,7 +270,7 @@ class EtcdClient:
     def add_urls(self, peer_urls: Sequence[str], *, as_learner: bool) -> None:
         """Add one member that is reached at all these URLs."""
         request = encode({1: peer_urls, 2: int(as_learner)})
-        self._channels.change(self._url(self._leader(anew=True)), "Cluster/MemberAdd", request, within_s=_CALL_S)
+        self._channels.change(self._url(self._leader(refresh=True)), "Cluster/MemberAdd", request, within_s=_CALL_S)
 
     def promote_if_ready(self, node: int) -> None:
         """Promote a learner, unless etcd finds that it lacks too much."""
@@ -397,8 +397,8 @@ class EtcdClient:
                 raise CtlError("not_observed", f"node {node} is defragmented, but has not caught up", hint="raftctl status")
         after = self._ask_status(url).size_bytes
         leader = self._leader()
-        told = f"its database had {human_bytes(before)}, and has {human_bytes(after)}"
-        return _done("defragment", leader, told, node=node, effective={"size_bytes": after, "size_bytes_before": before})
+        message = f"its database had {human_bytes(before)}, and has {human_bytes(after)}"
+        return _done("defragment", leader, message, node=node, effective={"size_bytes": after, "size_bytes_before": before})
 
     def clear_alarms(self, alarms: Container[tuple[int | None, str]]) -> ActionReply:
         """Clear alarms, each a node and a code, then grant a lease of a second: a write that leaves
@@ -409,8 +409,8 @@ class EtcdClient:
         cleared = self._clear(lambda member, name: code_of(member, name, numbers) in alarms)
         self._channels.change(self._url(leader), "Lease/LeaseGrant", encode({1: 1}), within_s=_CALL_S)
         what = f"cleared {counted(cleared, 'alarm')}" if cleared else "there was no alarm"
-        told = f"{what}; writes are accepted"
-        return _done("clear_alarms", leader, told)
+        text = f"{what}; writes are accepted"
+        return _done("clear_alarms", leader, text)
 
     def clear_alarms_of(self, member_id: int) -> None:
         """Clear the alarms of a member that was removed: etcd keeps them, and refuses writes. Those of
@@ -420,7 +420,7 @@ class EtcdClient:
 
     def _clear(self, is_meant: Callable[[int, str], bool]) -> int:
         """Return how many alarms were cleared. `is_meant` gets the id of the member and the name."""
-        url, count = self._url(self._leader(anew=True)), 0
+        url, count = self._url(self._leader(refresh=True)), 0
         for data in blobs(decode(self._channels.read(url, "Maintenance/Alarm", within_s=_CALL_S)), 2):
             member, kind = (number(decode(data), field) for field in (1, 2))
             if is_meant(member, NUMBERS.get(kind, "")):
@@ -442,10 +442,10 @@ class EtcdClient:
 
 
 def _done(
-    action: str, leader: NodeStatus, told: str, *, node: int | None = None, effective: dict[str, object] | None = None
+    action: str, leader: NodeStatus, text: str, *, node: int | None = None, effective: dict[str, object] | None = None
 ) -> ActionReply:
     return ActionReply(
-        action=action, node=node or leader.node_id, changed=True, observed=True, detail=told, effective=effective or {},
+        action=action, node=node or leader.node_id, changed=True, observed=True, detail=text, effective=effective or {},
         leader=leader.node_id, term=leader.term,
     )  # fmt: skip
 
@@ -453,5 +453,5 @@ def _done(
 def _alarm_events(before: Any, now: Sequence[str]) -> Iterator[RawEvent]:
     for code in sorted({*before, *now}):
         if (code in before) != (code in now):
-            told = {"code": code, "detail": "see raftctl doctor", "raised": code in now}
-            yield RawEvent("", "alarm", msgspec.json.encode(told))
+            fields = {"code": code, "detail": "see raftctl doctor", "raised": code in now}
+            yield RawEvent("", "alarm", msgspec.json.encode(fields))

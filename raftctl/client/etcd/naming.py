@@ -27,8 +27,8 @@ def node_named(typed: str, members: Mapping[int, Member]) -> int:
         if word in {str(number), member.name, str(member.id)} or word.lower().removeprefix("0x") == f"{member.id:x}"
     ]
     if len(found) > 1:
-        told = "; ".join(_described(number, members[number]) for number in found)
-        raise usage(f"{word} can mean {len(found)} members: {told}", "name it by its id")
+        message = "; ".join(_described(number, members[number]) for number in found)
+        raise usage(f"{word} can mean {len(found)} members: {message}", "name it by its id")
     if found:
         return found[0]
     if word.isdigit():

@@ -217,17 +217,17 @@ def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int
 
 def _foreign(reply: Reply, meant: str) -> NodeReport:
     theirs = f"{reply.status.header.cluster:x}"
-    told = f"answers as a member of the cluster {theirs}; the cluster that is meant has the id {meant}"
+    message = f"answers as a member of the cluster {theirs}; the cluster that is meant has the id {meant}"
     hint = "members that were restored one by one are clusters of their own: restore all of them from one snapshot"
-    return NodeReport(node_id=None, management=reply.url, error=NodeError("other_cluster", told, hint))
+    return NodeReport(node_id=None, management=reply.url, error=NodeError("other_cluster", message, hint))
 
 
 def _unlisted(reply: Reply) -> NodeReport:
     """A learner that is the only endpoint, or a member that was removed a moment ago."""
-    told, hint = "answers, but is no longer a member", "raftctl context refresh"
+    message, hint = "answers, but is no longer a member", "raftctl context refresh"
     if reply.status.is_learner:
-        told, hint = "is a learner, which does not tell who the members are", "name a voter: --endpoint URL"
-    return NodeReport(node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {told}", hint))
+        message, hint = "is a learner, which does not tell who the members are", "name a voter: --endpoint URL"
+    return NodeReport(node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {message}", hint))
 
 
 def _most_common(ids: Sequence[str]) -> str:

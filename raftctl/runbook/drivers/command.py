@@ -111,12 +111,12 @@ def run_words(words: list[str], where: str, limit_s: float, poll: Poll, tell: Ca
         )
     except OSError as error:
         raise CtlError("command_failed", f"{where}: {words[0]} cannot be started: {error}") from error
-    told, in_time = _watch(process, poll(limit_s), tell)
+    output, in_time = _watch(process, poll(limit_s), tell)
     if not in_time:
-        raise CtlError("command_failed", f"{where} was killed after {human_seconds(limit_s)}{_tail(told)}")
+        raise CtlError("command_failed", f"{where} was killed after {human_seconds(limit_s)}{_tail(output)}")
     if process.returncode != 0:
-        raise CtlError("command_failed", f"{where} failed with exit status {process.returncode}{_tail(told)}")
-    return told
+        raise CtlError("command_failed", f"{where} failed with exit status {process.returncode}{_tail(output)}")
+    return output
 
 
 def _environment(program: str) -> dict[str, str]:
@@ -259,8 +259,8 @@ def _end(process: subprocess.Popen[bytes]) -> None:
             return
 
 
-def _tail(told: str) -> str:
-    lines = told.strip().splitlines()[-_TAIL_LINES:]
+def _tail(output: str) -> str:
+    lines = output.strip().splitlines()[-_TAIL_LINES:]
     return f": {' | '.join(map(printable, lines))}" if lines else ""
 
 

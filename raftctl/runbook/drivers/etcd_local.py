@@ -123,8 +123,8 @@ def process_of(name: str, client_url: str, start: str | None) -> MemberProcess:
         )
     if (process.option("name") or "default") != name:
         place = f"the process at {printable(client_url)}" if pid is not None else "start in the context"
-        told = f"{place} is not the command line of the member {name}: {printable(shlex.join(process.words))}"
-        raise CtlError("refused", told, hint=_INSTEAD)
+        message = f"{place} is not the command line of the member {name}: {printable(shlex.join(process.words))}"
+        raise CtlError("refused", message, hint=_INSTEAD)
     return process
 
 
@@ -136,10 +136,10 @@ def _restarted(name: str, running: MemberProcess, start: str) -> MemberProcess:
         ("wal-dir", running.path("wal-dir"), process.path("wal-dir")),
     ):
         if (old and old.resolve()) != (new and new.resolve()):
-            told = (
+            message = (
                 f"{name} runs with {option} {old}, but start in the context has {new}: it would come back without its data"
             )
-            raise CtlError("refused", printable(told), hint="correct start in the context")
+            raise CtlError("refused", printable(message), hint="correct start in the context")
     return process
 
 
@@ -160,10 +160,10 @@ def _pid_at(port: int) -> int | None:
     """Return the process of ours that listens at a port; none in a container, whose paths differ."""
     sockets = listening_sockets(port)
     pids = [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()] if sockets else []
-    return next((pid for pid in pids if has_socket(pid, sockets) and _is_beside_us(Path(f"/proc/{pid}"))), None)
+    return next((pid for pid in pids if has_socket(pid, sockets) and _shares_our_namespaces(Path(f"/proc/{pid}"))), None)
 
 
-def _is_beside_us(process: Path) -> bool:
+def _shares_our_namespaces(process: Path) -> bool:
     try:
         return all((process / "ns" / kind).readlink() == Path(f"/proc/self/ns/{kind}").readlink() for kind in ("mnt", "net"))
     except OSError:
@@ -257,8 +257,10 @@ class LocalMember:
         """Raises: CtlError: command_failed, the process that was started has ended."""
         if self._started is not None and self._started.poll() is not None:
             lines = self._log.read_text("utf-8", "replace").strip().splitlines()[-_TAIL_LINES:]
-            told = " | ".join(map(printable, lines))
-            raise CtlError("command_failed", f"etcd ended with {self._started.returncode}: {told}", hint=f"log: {self._log}")
+            message = " | ".join(map(printable, lines))
+            raise CtlError(
+                "command_failed", f"etcd ended with {self._started.returncode}: {message}", hint=f"log: {self._log}"
+            )
 
     @property
     def _log(self) -> Path:
