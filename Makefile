@@ -102,9 +102,9 @@ storage-campaign: ## Three real processes killed, their disks failing and full, 
 	@$(IN_SANDBOX) $(BIN)/python scripts/storage_campaign.py --minutes $(MINUTES) --directory $(SANDBOX)/nodes
 	@rm -rf $(SANDBOX)
 
-spec: ## The TLA+ models of the core and of the rejoin, with and without each of their guards; needs Java; DEEP=1: all rows
+spec: ## The TLA+ models of the core and of the rejoin, with and without each of their guards; needs Java; DEEP=1: all rows; CHANGED=1: changed ones
 	@sh scripts/setup.sh dev
-	@$(BIN)/python scripts/tlc.py $(if $(DEEP),--all)
+	@$(BIN)/python scripts/tlc.py $(if $(DEEP),--all) $(if $(CHANGED),--changed)
 
 traces: ## Runs of the simulator are behaviours of the specification, altered ones and runs with known bugs are not; needs Java
 	@sh scripts/setup.sh dev
