@@ -1,8 +1,8 @@
 """The exit codes of `raft-engine`.
 
 `serve` ends with 4 for every problem of its data directory, as a service manager needs one code for
-"a restart will not help". The other commands distinguish the problems. The codes have the same
-meaning as those of raftctl: docs/cli.md.
+"a restart will not help"; with `--exit-on-failure`, a full disk is 10. The other commands
+distinguish the problems. The codes have the same meaning as those of raftctl: docs/cli.md.
 """
 
 from __future__ import annotations

@@ -34,6 +34,15 @@ def log_to_stderr(level: str, form: str) -> None:
     logging.basicConfig(level=level.upper(), handlers=[handler])
 
 
+def log_failure(message: str, form: str) -> None:
+    """Write why the node ends: in the log's format, and with its priority in the journal."""
+    record = logging.LogRecord("raft_engine.node", logging.ERROR, "", 0, message, None, None)
+    formatter = JsonFormatter() if form == "json" else logging.Formatter("raft-engine: error: %(message)s")
+    if is_journal(sys.stderr, os.environ):
+        formatter = JournalFormatter(formatter)
+    print(formatter.format(record), file=sys.stderr)  # noqa: T201 (logging may not be set up yet)
+
+
 def is_journal(stream: TextIO, environment: Mapping[str, str]) -> bool:
     """Return whether `stream` is connected to systemd's journal."""
     try:

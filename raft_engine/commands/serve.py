@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raft_engine.commands.allocator import limit_arenas
-from raft_engine.commands.exit_codes import DIRECTORY, DONE, ENGINE_FAILED
-from raft_engine.commands.logs import FORMATS, log_to_stderr
+from raft_engine.commands.exit_codes import DIRECTORY, DONE, ENGINE_FAILED, exit_code
+from raft_engine.commands.logs import FORMATS, log_failure, log_to_stderr
 from raft_engine.commands.open_files import allow_open_files
 from raft_engine.commands.path_arguments import written_path
-from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify
-from raft_engine.errors import StorageError, StorageFailed
+from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify, sandbox_hint
+from raft_engine.errors import RaftError, StorageError, StorageFailed
 
 if TYPE_CHECKING:
     from raft_engine.node_config import NodeConfig
@@ -31,6 +31,7 @@ CHECK_SUMMARY: Final = "Check a node's settings."
 GC_ALLOCATIONS: Final = 50_000
 """The number of new containers between two garbage collections. Writes create no reference cycles;
 CPython's default of 700 costs 2 % and long pauses."""
+_DISK_FULL: Final = ("ENOSPC", "EDQUOT", "SQLITE_FULL")
 
 
 def add_options(command: argparse.ArgumentParser) -> None:
@@ -54,6 +55,24 @@ def add_config(command: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
+    try:
+        return _serve(options)
+    except (StorageError, StorageFailed) as error:
+        hint = sandbox_hint(os.environ) if _failed_with(error, "EROFS") else ""
+        log_failure(f"{error}; {hint}" if hint else str(error), options.log_format)
+        # a disk that ended the engine is still full at the restart, and 4 would end the restarts
+        return ENGINE_FAILED if options.exit_on_failure and _failed_with(error, *_DISK_FULL) else DIRECTORY
+    except RaftError as error:
+        log_failure(str(error), options.log_format)
+        return exit_code(error)
+
+
+def _failed_with(error: RaftError, *names: str) -> bool:
+    """Return whether the disk reported one of these errors of the system or of SQLite."""
+    return isinstance(error, StorageFailed) and any(f"failed with {name}:" in str(error) for name in names)
+
+
+def _serve(options: argparse.Namespace) -> int:
     import uvloop
 
     from raft_engine.commands.addresses import check_apart
@@ -63,11 +82,8 @@ def run(options: argparse.Namespace) -> int:
     limit_arenas()
     allow_open_files()
     log_to_stderr(options.log_level, options.log_format)
-    try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            has_failed = runner.run(_run_node(config, options))
-    except (StorageError, StorageFailed) as error:
-        return _unusable(error)
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        has_failed = runner.run(_run_node(config, options))
     return ENGINE_FAILED if has_failed else DONE
 
 

@@ -29,6 +29,14 @@ def notify(environment: Mapping[str, str], *messages: str) -> None:
             return
 
 
+def sandbox_hint(environment: Mapping[str, str]) -> str:
+    """Return why a directory may be read-only for this service alone; "" without systemd."""
+    writable = environment.get("STATE_DIRECTORY")
+    if not writable:
+        return ""
+    return f"if the disk is fine, systemd's sandbox is the cause: put data_dir in {writable}, or add it to ReadWritePaths="
+
+
 def watchdog_s(environment: Mapping[str, str], pid: int) -> float | None:
     """Return how often systemd expects a sign of life of this process; None: never."""
     if environment.get("WATCHDOG_PID", str(pid)) != str(pid):

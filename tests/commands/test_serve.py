@@ -1,0 +1,57 @@
+"""What a service manager and its log get from a node that cannot start."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from raft_engine.__main__ import main
+from raft_engine.commands import serve
+from raft_engine.storage.files import storage_failed
+
+
+def serve_on_failing_disk(monkeypatch, number: int, *options: str) -> int:
+    def fail(_options):
+        raise storage_failed(OSError(number, os.strerror(number)), "opening the data directory", Path("/srv/orders"))
+
+    monkeypatch.setattr(serve, "_serve", fail)
+    return main(["serve", "--config", "node.toml", *options])
+
+
+def test_the_reason_is_a_line_of_the_json_log(tmp_path, capsys):
+    code = main(["serve", "--log-format", "json", "--config", str(tmp_path / "missing.toml")])
+    line = json.loads(capsys.readouterr().err)
+    assert (code, line["level"]) == (3, "error")
+    assert "missing.toml" in line["message"]
+
+
+def test_the_reason_is_an_error_in_the_journal(tmp_path, capfd, monkeypatch):
+    stream = os.fstat(sys.stderr.fileno())
+    monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")
+    main(["serve", "--config", str(tmp_path / "missing.toml")])
+    assert capfd.readouterr().err.startswith("<3>raft-engine: error: ")
+
+
+@pytest.mark.parametrize(
+    ("number", "options", "code"),
+    [
+        (errno.ENOSPC, ["--exit-on-failure"], 10),
+        (errno.EDQUOT, ["--exit-on-failure"], 10),
+        (errno.EIO, ["--exit-on-failure"], 4),
+        (errno.ENOSPC, [], 4),
+    ],
+)
+def test_a_service_is_restarted_until_its_disk_has_room(monkeypatch, number, options, code):
+    assert serve_on_failing_disk(monkeypatch, number, *options) == code
+
+
+@pytest.mark.parametrize("writable", ["/var/lib/raft", ""])
+def test_a_read_only_directory_names_the_sandbox_if_there_is_one(monkeypatch, capsys, writable):
+    monkeypatch.setenv("STATE_DIRECTORY", writable)
+    serve_on_failing_disk(monkeypatch, errno.EROFS)
+    assert ("ReadWritePaths=" in capsys.readouterr().err) == bool(writable)
