@@ -1,7 +1,9 @@
-"""The text of `raftctl/cli/command_table.py`: the tree of commands as plain data, out of the program itself.
+"""The text of `raftctl/cli/command_table.py`: the tree of commands as plain data, out of the
+program itself.
 
-The declarations in `commands/` are the truth; Typer reads them for help and for errors. This table is what the fast parser
-(`cli/fast_parser.py`) and the Tab key (`cli/fast_completion.py`) read instead, because loading Typer takes longer than most commands.
+The declarations in `commands/` are the truth; Typer reads them for help and for errors. This table
+is what the fast parser (`cli/fast_parser.py`) and the Tab key (`cli/fast_completion.py`) read
+instead, because loading Typer takes longer than most commands.
 """
 
 from __future__ import annotations
@@ -99,8 +101,8 @@ def _parameters(command: Any, annotations: Any) -> Iterator[tuple[Any, ...]]:
 def _value(parameter: Any, declared: inspect.Parameter | None) -> tuple[str, tuple[int | None, int | None] | None, str]:
     """Return the kind of a parameter's value, its bounds, and who or what completes it.
 
-    Kinds: `flag` (each name means true), `switch` (the last name means false), `text`, `number`, `path`, `many`, or a
-    reference to an enumeration.
+    Kinds: `flag` (each name means true), `switch` (the last name means false), `text`, `number`,
+    `path`, `many`, or a reference to an enumeration.
     """
     info = parameter.type_descriptor.parameter_info
     completes = info.autocompletion.__name__ if info.autocompletion is not None else ""

@@ -1,4 +1,5 @@
-"""The text of `raftctl/cli/help_pages.py`: what `--help` prints for every command, out of the program itself.
+"""The text of `raftctl/cli/help_pages.py`: what `--help` prints for every command, out of the
+program itself.
 
 Typer lays the pages out; `cli/fast_help.py` prints them without loading it.
 """

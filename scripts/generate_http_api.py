@@ -105,6 +105,14 @@ def _codes(operation: Mapping[str, Any]) -> set[str]:
 
 def _route(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], common: set[str]) -> Iterator[str]:
     yield from [f"### {name}", "", *textwrap.wrap(operation["summary"], 100), ""]
+    for item in _route_facts(name, operation, schemas, common):
+        yield from textwrap.wrap(item, 100, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
+    if name in EXAMPLES:
+        yield from ["", "```console", f"$ curl -s {EXAMPLES[name]}", "```"]
+    yield ""
+
+
+def _route_facts(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], common: set[str]) -> Iterator[str]:
     yield f"- Role: `{operation['x-role']}`"
     for parameter in operation["parameters"]:
         if parameter["name"] == "X-Raft-Cluster":
@@ -123,9 +131,6 @@ def _route(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], 
     yield f"- Reply: {' or '.join(replies)}, {', '.join(kinds)}"
     if codes := sorted(_codes(operation) - common):
         yield f"- Errors: {', '.join(f'`{code}`' for code in codes)}"
-    if name in EXAMPLES:
-        yield from ["", "```console", f"$ curl -s {EXAMPLES[name]}", "```"]
-    yield ""
 
 
 def _content(message: Mapping[str, Any]) -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 
 def filled(page: Path, blocks: Mapping[str, str]) -> str:
-    """Return the text of `page` with its blocks written anew. Raises: ValueError: it lacks one, or
+    """Return the text of `page` with its blocks regenerated. Raises: ValueError: it lacks one, or
     has another.
     """
     text = page.read_text("utf-8")

@@ -21,7 +21,10 @@ def sync(descriptor: int) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Wait until new, renamed and removed names in the directory are on the disk. Raises: OSError."""
+    """Wait until new, renamed and removed names in the directory are on the disk.
+
+    Raises: OSError.
+    """
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         sync(descriptor)

@@ -20,7 +20,7 @@ def host_named(text: str) -> str:
         if ":" in host:
             return f"[{host}]"
         if any(unicodedata.category(character)[0] not in "LMN" and character not in "-._" for character in host):
-            raise ValueError("it has a character that no name has")  # noqa: TRY301 (as the next line does)
+            raise ValueError("it contains an invalid character")  # noqa: TRY301 (as the next line does)
         named = host.encode("idna").decode("ascii").lower()
     except ValueError as error:
         raise ValueError(f"{text!r} is not the name of a host: {error}") from error

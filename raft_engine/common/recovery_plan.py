@@ -109,7 +109,7 @@ def decode_plan(data: bytes) -> RecoveryPlan:
     if plan is None:
         raise UnreadablePlanError(f"it is a plan of format {known}, this program knows {FORMAT}")
     if checksum != _checksum(content):
-        raise UnreadablePlanError("the plan was changed since it was written; have it written anew: raftctl recover plan")
+        raise UnreadablePlanError("the plan was changed since it was written; create it again: raftctl recover plan")
     return plan
 
 

@@ -22,8 +22,8 @@ FILE_BYTES_MAX: Final = 1024 * 1024
 NO_CHECK_TIME: Final = 0x200000
 """X509_V_FLAGNO_CHECK_TIME of OpenSSL: dates do not matter, chain and names do."""
 _OF_ANOTHER_KEY: Final = frozenset({"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"})
-"""What OpenSSL says of a key that does not belong to the certificate; the last one if it is of another
-kind, as EC and RSA.
+"""What OpenSSL says of a key that does not belong to the certificate; the last one if it is of
+another kind, as EC and RSA.
 """
 _LABEL: Final = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?")
 _NAME_CHARACTERS_MAX: Final = 220
@@ -124,11 +124,11 @@ def _certificates(path: Path) -> tuple[Certificate, ...]:
     try:
         found = read_certificates(data)
     except ValueError as error:
-        raise TlsFileError(f"{path} cannot be used: {error}", "copy the file again, or make it anew") from error
+        raise TlsFileError(f"{path} cannot be used: {error}", "copy the file again, or create a new one") from error
     if found:
         return found
     if b"PRIVATE KEY-----" in data:
-        raise TlsFileError(f"{path} holds a key and no certificate", "certificate and key may be interchanged")
+        raise TlsFileError(f"{path} holds a key and no certificate", "certificate and key may be swapped")
     raise TlsFileError(
         f"{path} holds no certificate in PEM form", f"if it is in DER form: openssl x509 -inform der -in {path} -out NEW"
     )
@@ -137,7 +137,7 @@ def _certificates(path: Path) -> tuple[Certificate, ...]:
 def _check_key(path: Path) -> None:
     data = _content(path)
     if b"ENCRYPTED" in data:
-        raise TlsFileError(f"{path} is encrypted, and there is nobody to ask", f"openssl pkey -in {path} -out NEW")
+        raise TlsFileError(f"{path} is encrypted, and passphrases are not supported", f"openssl pkey -in {path} -out NEW")
     if b"PRIVATE KEY-----" not in data:
         raise TlsFileError(f"{path} holds no private key in PEM form", "name the key of the certificate")
 
@@ -248,7 +248,7 @@ def _prepare(context: ssl.SSLContext, own: Credentials, least: ssl.TLSVersion, *
                 f"{own.key} is not the key of {own.cert}", "name the two files that were made together"
             ) from error
         both = f"{own.cert} with {own.key}" if own.key != own.cert else str(own.cert)
-        raise TlsFileError(f"{both} cannot be used: {_reason(error)}", "make certificate and key anew") from error
+        raise TlsFileError(f"{both} cannot be used: {_reason(error)}", "create a new certificate and key") from error
 
 
 def _reason(error: OSError) -> str:
@@ -370,5 +370,5 @@ def _refused(reason: str, other: str, own: Credentials, clock: str) -> Explanati
 
 def _known(own: Credentials) -> str:
     if own.ca is None:
-        return "known are the authorities of this system"
+        return "the system's authorities are trusted"
     return f"{own.ca} has {', '.join(authority.subject or authority.fingerprint for authority in own.authorities)}"

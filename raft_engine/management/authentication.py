@@ -103,7 +103,7 @@ class Authentication:
         """Raises: ProblemError: too many wrong tokens came from this network."""
         excess_s = self._guessing.get(network_of(client), 0.0) - self._now() - (FREE_GUESSES - 1) * SECONDS_PER_GUESS
         if excess_s > 0:
-            detail = f"too many wrong tokens came from {client or 'this address'}; this one was not looked at"
+            detail = f"too many wrong tokens came from {client or 'this address'}; this one was not checked"
             raise ProblemError("too_many_attempts", detail)
 
     def _count_guess(self, client: str) -> None:

@@ -189,7 +189,7 @@ def unescape(value: bytes, where: str) -> bytes:
     if b"%" not in value:
         return value
     if _BROKEN_ESCAPE.search(value):
-        raise malformed(f"{where} has a % without two hex digits behind it")
+        raise malformed(f"{where} has a % without two hex digits after it")
     return unquote_to_bytes(value)
 
 

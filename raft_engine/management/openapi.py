@@ -49,10 +49,10 @@ _PARAMETERS: Final[dict[str, str]] = {
     "consistency": "linearizable (default), lease or stale.",
     "timeout": "How long the answer may take: 500ms, 5s. Default 5s.",
     "prefix": "Only keys that begin with this.",
-    "limit": "At most so many items; default 100.",
-    "after": "Only keys after this one: `next` of the reply before.",
+    "limit": "Maximum number of items; default 100.",
+    "after": "Only keys after this one: `next` of the previous reply.",
     "prefix_base64": "The same as prefix, for keys that are not UTF-8.",
-    "after_base64": "The same as after, for keys that are not UTF-8: `next_base64` of the reply before.",
+    "after_base64": "The same as after, for keys that are not UTF-8: `next_base64` of the previous reply.",
 }
 _HEADERS: Final[dict[str, str]] = {
     "X-Raft-Cluster": "The id of its cluster; missing on a node that belongs to none yet.",

@@ -107,7 +107,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "backup_not_found": Row(404, "No such backup"),
     "range_not_satisfiable": Row(416, "The range is empty"),
     "digest_not_available": Row(409, "No digest is kept for this index"),
-    "too_many_attempts": Row(429, "Too many wrong tokens came from this address", 2, "repeat the request in some seconds"),
+    "too_many_attempts": Row(429, "Too many wrong tokens came from this address", 2, "repeat the request in a few seconds"),
     "not_ready": Row(503, "The node is not ready", 1),
     "start_failed": Row(500, "The Raft engine of this node could not start"),
     "fatal": Row(500, "The Raft engine of this node failed"),

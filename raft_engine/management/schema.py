@@ -114,7 +114,9 @@ class CertificateBody(msgspec.Struct, frozen=True):
 
 
 class TlsFailureBody(msgspec.Struct, frozen=True):
-    """Why a connection to another node failed. `reason` is one of those in `raft_tls_refused_total`."""
+    """Why a connection to another node failed. `reason` is one of those in
+    `raft_tls_refused_total`.
+    """
 
     reason: str
     detail: str
@@ -123,8 +125,8 @@ class TlsFailureBody(msgspec.Struct, frozen=True):
 
 class TlsBody(msgspec.Struct, frozen=True):
     """The TLS settings in use. `peers`: the certificate that each other node has shown last.
-    `links`: whether the connection to each member uses TLS. `failures`: the members to which none is
-    possible because of certificates or TLS.
+    `links`: whether the connection to each member uses TLS. `failures`: the members to which none
+    is possible because of certificates or TLS.
     """
 
     mode: str

@@ -28,7 +28,7 @@ def while_leading(raft: Raft | SyncRaft, work: Callable[[int], Any]) -> Awaitabl
     """Run `work(token)` while this node leads and has applied all earlier writes. Cancel it when
     the node no longer leads.
 
-    When `work` returns, it is not run again before this node is elected anew. Work that repeats
+    When `work` returns, it is not run again before this node is re-elected. Work that repeats
     needs a loop.
 
     The token grows with each leader. Pass it to the systems that the work writes to, and let them

@@ -266,7 +266,7 @@ class SharedLock:
             except RaftError:
                 continue
             if released.is_set():
-                break  # the renewal may have taken the lock anew
+                break  # the renewal may have taken the lock again
         holder.is_held = False
         _leave_now(holder)
 

@@ -405,7 +405,7 @@ class Replicated:
             if _SESSIONS in state:
                 sessions.replace(state[_SESSIONS])
         except (msgspec.MsgspecError, ValueError) as error:
-            raise Damaged(f"it is no state of {type(self).__name__}: {error}", path=f"snapshot {last_log_id}") from error
+            raise Damaged(f"it is not a state of {type(self).__name__}: {error}", path=f"snapshot {last_log_id}") from error
         self._set(typed)
         self._sessions = sessions
 

@@ -56,7 +56,7 @@ class Shared(Replicated):
             ttl_s: the lock expires if its holder has not renewed it for this time.
         """
         if ttl_s <= 0:
-            raise ValueError(f"ttl_s is {ttl_s:g}; a lock needs a positive time, which it survives without a renewal")
+            raise ValueError(f"ttl_s is {ttl_s:g}; it must be positive: a lock expires after this time unless it is renewed")
         return SharedLock(self, name, ttl_s)
 
     def may_take_long(self) -> bool:

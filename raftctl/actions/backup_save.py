@@ -123,7 +123,7 @@ class Saver:
         return Saved(source.node, summary, final, unrecorded, removed, others)
 
     def _completed(self, part: PartFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
-        """Fetch the rest, check all of it, and give the file its name. None: begin anew."""
+        """Fetch the rest, check all of it, and give the file its name. None: start over."""
         try:
             self._fetch(part, source)
             summary = self._checked(part, source)
@@ -131,7 +131,7 @@ class Saver:
             part.finish(final)
         except CtlError as error:
             if error.code == "damaged" and is_resumed:
-                self._session.output.note(f"{printable(error.message)}; beginning anew")
+                self._session.output.note(f"{printable(error.message)}; starting over")
             elif error.code in _LOST:
                 self._next_node(source.node, error)
             else:
@@ -223,7 +223,7 @@ class Saver:
             try:
                 streams.write_bytes(data)
             except streams.OutputLostError as lost:
-                raise CtlError("target_failed", f"{lost}; what was written is no backup") from lost
+                raise CtlError("target_failed", f"{lost}; what was written is not a backup") from lost
             digest.update(data)
 
         try:
@@ -233,7 +233,7 @@ class Saver:
             if error.code not in _LOST:
                 self._drop(source)
                 raise
-            message = f"node {source.node} was lost on the way ({error.message}); what was written is no backup"
+            message = f"node {source.node} was lost during the download ({error.message}); what was written is not a backup"
             raise CtlError("unreachable", message, hint="repeat the command") from error
         self._drop(source)
         if digest.hexdigest() != source.first.sha256:
@@ -303,7 +303,7 @@ class Saver:
         try:
             return Source(node, begun.id, first, read_description(first.data, f"the backup of node {node}"))
         except StorageError as error:
-            raise CtlError("damaged", f"what node {node} sent is no backup: {error.message}") from error
+            raise CtlError("damaged", f"what node {node} sent is not a backup: {error.message}") from error
 
     def _first(self, node: int, backup_id: str) -> BackupPart | None:
         """Return the beginning of a backup; None: it is still being made."""
@@ -327,7 +327,7 @@ class Saver:
                 if self._session.deadline.is_over:
                     raise CtlError(
                         "out_of_time",
-                        f"{begin} of {size} bytes were fetched when the time was over",
+                        f"{begin} of {size} bytes were fetched before the timeout",
                         hint="repeat the command: it goes on",
                     ) from error
                 if error.code != "unreachable" or tries == _SAME_NODE_TRIES:

@@ -111,7 +111,7 @@ def _named(directory: Path, cluster: str, suffix: str) -> Iterator[Path]:
 
 def described(path: Path) -> BackupDescription | None:
     """Return the description in a complete or unfinished file; None: it is not complete, or the
-    file is no backup.
+    file is not a backup.
     """
     try:
         with path.open("rb") as file:
@@ -121,13 +121,13 @@ def described(path: Path) -> BackupDescription | None:
 
 
 def _delete(path: Path) -> None:
-    """Delete a file, and free its space in steps: syncs on the same disk wait while it frees much at
-    once. A file that has another name, or that somebody reads, is left to the system. Raises:
+    """Delete a file, and free its space in steps: syncs on the same disk wait while it frees much
+    at once. A file that has another name, or that somebody reads, is left to the system. Raises:
     OSError.
     """
     with contextlib.ExitStack() as opened:
         file = None
-        with contextlib.suppress(OSError):  # a file that nobody may write can be deleted all the same
+        with contextlib.suppress(OSError):  # a read-only file can still be deleted
             file = opened.enter_context(path.open("r+b"))
         path.unlink()
         if file is not None and _is_ours_alone(file.fileno()):
@@ -235,4 +235,4 @@ class PartFile:
 
 
 def _failed(path: Path, why: str) -> CtlError:
-    return CtlError("target_failed", f"{path} {why}; nothing was saved", hint="free space there, or name another place")
+    return CtlError("target_failed", f"{path} {why}; nothing was saved", hint="free space there, or choose another location")

@@ -25,7 +25,7 @@ def snapshot_path(file: str) -> Path:
     """Return the absolute path of a file that can be written. Raises: CtlError: usage."""
     path = path_of(file, file, code="usage").absolute()
     if path.is_dir() or not path.parent.is_dir():
-        raise usage(f"{printable(file)} is no file in an existing directory", "name a file")
+        raise usage(f"{printable(file)} is not a file in an existing directory", "name a file")
     if not os.access(path.parent, os.W_OK):
         raise usage(f"{printable(str(path.parent))} cannot be written", "name a file in another directory")
     return path

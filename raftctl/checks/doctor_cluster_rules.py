@@ -204,7 +204,7 @@ def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
     places = {endpoint: host_and_port(endpoint) for endpoint in facts.endpoints if endpoint.lower().startswith("http://")}
     far = [endpoint for endpoint, place in places.items() if place is not None and not _LOOPBACK.fullmatch(place[0])]
     if far:
-        evidence = f"{listed(far)}: the traffic, including tokens, can be read and changed on the way"
+        evidence = f"{listed(far)}: the traffic, including tokens, can be read and changed in transit"
         severity, fix = (
             Severity.INFO,
             "use https: docs/security.md has the steps; until then a private network, such as a VPN",
@@ -259,9 +259,7 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
         )
     elif found and facts.version and facts.version not in found:
         evidence = f"raftctl has version {facts.version}, the nodes have {found[0]}"
-        fix = (
-            f"nothing during an upgrade, as versions that follow each other work together; otherwise use raftctl {found[0]}"
-        )
+        fix = f"nothing during an upgrade, as consecutive versions are compatible; otherwise use raftctl {found[0]}"
         yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
 
 

@@ -1,4 +1,4 @@
-"""Rules of `raftctl doctor` for clusters of etcd; some are those of our own engine.
+"""Rules of `raftctl doctor` for etcd clusters; some are shared with raft_engine.
 
 Source: etcd's CHANGELOG-3.5 (versions that corrupt data, learners promoted before 3.5.20).
 """

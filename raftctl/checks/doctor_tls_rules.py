@@ -93,7 +93,9 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
         is_able = report is not None and "tls" in (report.raw or {})
         step = "send SIGHUP to its process" if is_able else "upgrade it"
         fix = f'write [tls] with mode = "allow" into its node.toml, then {step}'
-        yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence="speaks no TLS, but other nodes do", fix=fix)
+        yield Diagnosis(
+            severity=Severity.WARN, node=status.node_id, evidence="does not use TLS, but other nodes do", fix=fix
+        )
     allowing = [status.node_id for status, tls in secure if tls.mode == "allow"]
     if without or not allowing:
         return

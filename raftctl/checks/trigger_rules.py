@@ -17,7 +17,7 @@ def check_member(observed: Observation, node: int) -> None:
     """
     members = sorted({*observed.membership.voters, *observed.membership.learners})
     if members and node not in members:
-        runs = " (a node with this id runs, but is no member)" if observed.status(node) is not None else ""
+        runs = " (a node with this id runs, but is not a member)" if observed.status(node) is not None else ""
         raise CtlError(
             "node_not_found", f"there is no member {node}{runs}; {are('member', members)}", hint="see: raftctl nodes"
         )

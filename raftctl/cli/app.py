@@ -211,7 +211,7 @@ _add(app, "rolling-restart", maintenance.rolling_restart, "Runbooks")
 _add(app, "drain", maintenance.drain, "Runbooks")
 _add_group(
     "recover",
-    "Continue with what is left of a cluster that lost its majority.",
+    "Recover a cluster that lost its majority.",
     "Runbooks",
     {"plan": recover.plan, "finish": recover.finish},
 )
@@ -237,7 +237,7 @@ _add_group(
 
 _add_group(
     "backup",
-    "Save, check and read backups, and put keys back.",
+    "Save, verify, read and restore backups.",
     "Data",
     {
         "save": backup.save,
@@ -265,7 +265,7 @@ _add_group(
 )
 _add_group(
     "cert",
-    "Make and show the certificates of a cluster.",
+    "Create and show the certificates of a cluster.",
     "Set-up",
     {"ca": cert.ca, "node": cert.node, "client": cert.client, "show": cert.show},
 )

@@ -1,4 +1,4 @@
-"""Help for clusters of etcd: only the commands that work there, each as it works there."""
+"""Help for etcd clusters: only the commands that work there, each as it works there."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ PAGES: Final[Mapping[str, Page]] = {
     ),
     "snapshot": Page("Save a snapshot to a file."),
     "snapshot save": Page(
-        "Save a snapshot to a file, verified.\n\nTo restore a cluster from it: etcdctl snapshot restore.",
+        "Save a snapshot to a file and verify it.\n\nTo restore a cluster from it: etcdctl snapshot restore.",
         options={"node": "Member that makes it; default: the follower that is least behind."},
     ),
     "compact": Page("Delete the history of keys before a revision.", options={"upto": "Oldest revision to keep."}),
@@ -63,7 +63,7 @@ PAGES: Final[Mapping[str, Page]] = {
     ),
     "alarm": Page("Clear alarms, so that writes are accepted again."),
     "alarm clear": Page(
-        "Clear alarms, and check that writes are accepted again.\n\nAfter a full database: compact, defragment, then this."
+        "Clear alarms, and check that writes are accepted again.\n\nIf the database was full, run compact and defragment first."
     ),
     "member": Page("Add, promote or remove members."),
     "member add": Page(
@@ -82,12 +82,12 @@ PAGES: Final[Mapping[str, Page]] = {
     ),
     "rejoin-node": Page(
         "Rebuild a member that is dead, corrupt or lost its data.\n\n"
-        "Its old id is removed, its directory emptied, and it is added anew. At the end the data of all members is compared.",
+        "Its old id is removed, its directory emptied, and it is added again. At the end the data of all members is compared.",
         "rejoin-node cp3 --dry-run",
         options={
             "node": _NODE,
             "driver": _DRIVER,
-            "backup": "Save the snapshot before it here; default: beside the journal.",
+            "backup": "File for the snapshot taken first; default: next to the journal.",
             "blank": None,
         },
     ),
@@ -98,7 +98,7 @@ PAGES: Final[Mapping[str, Page]] = {
         {"old": _NODE, "new": "Name and peer URL of the new member."},
     ),
     "rolling-restart": Page(
-        "Restart all members one at a time, the leader last.\n\nThe next one is restarted once the last one follows again.",
+        "Restart all members one at a time, the leader last.\n\nThe next one is restarted once the previous one is back.",
         "rolling-restart --dry-run",
         options={"only": "Only this member; repeatable.", "driver": _DRIVER},
     ),
@@ -109,7 +109,7 @@ PAGES: Final[Mapping[str, Page]] = {
     ),
     "backup": Page("Save a snapshot to a file, as snapshot save does."),
     "backup save": Page(
-        "Save a snapshot to a file, verified, as snapshot save does.",
+        "Save a snapshot to a file and verify it, as snapshot save does.",
         "backup save /backups/cp.db",
         {"FILE|DIR|-": "FILE"},
         {"target": "File to write.", "node": "Member that makes it; default: the follower that is least behind."}
@@ -119,7 +119,7 @@ PAGES: Final[Mapping[str, Page]] = {
         "Add a context for the client URLs given with --endpoint.\n\nIt keeps the numbers of the members.",
         "context add cp --engine etcd -e https://10.0.0.1:2379 --cacert ca.crt --cert client.crt",
     ),
-    "context refresh": Page("Set the endpoints of a context to the present members of its cluster."),
+    "context refresh": Page("Set the endpoints of a context to the current members of its cluster."),
     "trigger": Page("heartbeat and transfer-leader as a group."),
 }
 
@@ -152,7 +152,7 @@ def _function_of(path: str) -> str:
 
 
 def is_for_etcd(engine: Sequence[str], context: Sequence[str], endpoint: Sequence[str]) -> bool:
-    """Whether a command line is for a cluster of etcd. Its options as typed; the last one counts."""
+    """Whether a command line is for an etcd cluster. Its options as typed; the last one counts."""
     try:
         flags = Flags(
             engine=Engine(engine[-1].lower()) if engine else None,

@@ -1,7 +1,7 @@
 """Prints the help of a command without loading Typer.
 
 The pages are generated from the Typer declarations. They are laid out for a terminal of `COLUMNS`;
-Typer lays them out anew for a narrower one.
+Typer lays them out again for a narrower one.
 """
 
 from __future__ import annotations

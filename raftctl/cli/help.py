@@ -136,7 +136,7 @@ def _path(ctx: Any) -> str:
 
 
 def _is_for_etcd(ctx: Any) -> bool:
-    """Whether help is asked for on a cluster of etcd."""
+    """Whether help is asked for on an etcd cluster."""
     if not isinstance(ctx.find_root().obj, Invocation):  # the documentation is for our own engine
         return False
     words = ctx.meta.get(_WORDS, ())
@@ -233,12 +233,12 @@ def topic_page(topic: str, root: Any, ctx: Any) -> str:
     """Return the page `options` or `exit-codes`."""
     formatter = ctx.make_formatter()
     if topic == "options":
-        formatter.write("These options go with every command, before or after its name.\n")
+        formatter.write("Every command accepts these options, before or after its name.\n")
         rows = [
             record for one in root.get_params(ctx) if _is_common(one) and (record := one.get_help_record(ctx)) is not None
         ]
         _write_section(formatter, "Common options", rows)
-        formatter.write("\nAn option outweighs its RAFTCTL_* variable, that outweighs the context.\n")
+        formatter.write("\nAn option overrides its RAFTCTL_* variable, which overrides the context.\n")
     else:
         _write_section(
             formatter, "Exit codes", [(str(code.value), text.replace("`", "")) for code, text in EXIT_CODES.items()]

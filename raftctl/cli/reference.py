@@ -62,8 +62,8 @@ def _common(root: Any, context: Any) -> Iterator[str]:
     yield from [
         "## Common options",
         "",
-        "They go with every command, before or after its name; one without a meaning there is ignored. `--timeout` has another",
-        "default, or another meaning, where a command lists it.",
+        "Every command accepts them, before or after its name, and ignores those that do not apply.",
+        "Commands that list `--timeout` give it a different default or meaning.",
     ]
     yield ""
     yield from _table(options_of(root, context, GLOBAL_PANEL))

@@ -134,7 +134,7 @@ def failure(reply: Reply, where: str) -> CtlError:
         return CtlError(
             "not_an_endpoint",
             f"{where} answered with status {reply.status} and no explanation",
-            hint=f"{_CHECK_ENDPOINTS}; for a cluster of etcd: --engine etcd",
+            hint=f"{_CHECK_ENDPOINTS}; for an etcd cluster: --engine etcd",
             status=reply.status,
         )
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None

@@ -48,7 +48,9 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
         if name and status.cluster != name:
             message = f"answers as {theirs}, not of {printable(name)!r}"
         elif status.cluster_id not in {"", cluster_id}:
-            message = f"answers as {theirs} with the id {status.cluster_id[:8]}; the cluster that is meant has the id {cluster_id[:8]}"
+            message = (
+                f"answers as {theirs} with the id {status.cluster_id[:8]}; the expected cluster has the id {cluster_id[:8]}"
+            )
         else:
             continue
         if superseded is not None:

@@ -38,14 +38,14 @@ def save(
         int | None, typer.Option("--node", min=1, metavar="N", help="Node that makes it; default: an up-to-date follower.")
     ] = None,
     keep: Annotated[
-        int | None, typer.Option("--keep", min=1, metavar="N", help="Delete older backups of DIR beyond the latest N.")
+        int | None, typer.Option("--keep", min=1, metavar="N", help="Keep only the latest N backups in DIR.")
     ] = None,
     keep_within: Annotated[
         str | None,
         typer.Option(
             "--keep-within",
             metavar="TIME",
-            help="Delete backups of DIR older than 14d, say; with --keep, the latest N stay.",
+            help="Delete older backups in DIR, unless kept by --keep.",
         ),
     ] = None,
     forget: Annotated[
@@ -55,9 +55,9 @@ def save(
     stale: Annotated[bool, typer.Option("--stale", help="Without a quorum: save what one node has.")] = False,
     compare: Annotated[bool, typer.Option("--compare", help="First check that all nodes hold the same data.")] = False,
 ) -> None:
-    """Save a backup of the cluster, verified.
+    """Save a backup of the cluster and verify it.
 
-    It holds every write acknowledged before it began. Repeated after an interruption, it continues.
+    It holds every write acknowledged before it began. Run it again to resume after an interruption.
     Exit code: 0 verified and recorded in the cluster, 10 not recorded, 1 the target is full, 5 no
     node can make one, 7 out of time, 11 no quorum, 14 damaged.
     """
@@ -164,7 +164,7 @@ def _save_to_file(session: Session, saver: Saver, target: Target, keep: Retentio
         f"{printable(str(saved.path))}: verified, sha256 {saved.summary.sha256}",
         *(f"deleted: {printable(str(path))}" for path in saved.removed),
         *(
-            f"kept besides: {counted(count, 'backup')} of an earlier cluster {cluster_id[:8]}; --forget {cluster_id[:8]} deletes them"
+            f"also kept: {counted(count, 'backup')} of an earlier cluster {cluster_id[:8]}; --forget {cluster_id[:8]} deletes them"
             for cluster_id, count in (saved.others.items() if keep.is_limited else ())
         ),
     ]
@@ -181,7 +181,7 @@ def verify(
 ) -> None:
     """Check every byte and every key of a backup. Needs no cluster.
 
-    Exit code: 0 sound, 14 damaged, 10 sound but not recorded.
+    Exit code: 0 intact, 14 damaged, 10 intact but not recorded.
     """
     from raftctl.actions.backup_file import BackupFile, opened
     from raftctl.text import printable
@@ -195,7 +195,7 @@ def verify(
         _require_same_cluster(session, summary.about.cluster_id, name)
         unrecorded = backup_save.record(session, summary, name if str(file) == "-" else str(file.absolute()))
         if unrecorded:
-            session.output.warn(f"the backup is sound, but not recorded in the cluster: {unrecorded}")
+            session.output.warn(f"the backup is intact, but not recorded in the cluster: {unrecorded}")
             session.exit_code = ExitCode.DEGRADED
     cluster = printable(summary.about.cluster)
     view = [f"cluster {cluster}: {summary.text}", f"{printable(name)}: verified, sha256 {summary.sha256}"]
@@ -264,7 +264,7 @@ def get(
 ) -> None:
     """Print one value of a backup. Needs no cluster; a pipe gets its exact bytes.
 
-    Exit code: 13 no such key, 14 the backup is damaged. The value is printed all the same if its
+    Exit code: 13 no such key, 14 the backup is damaged. The value is still printed if its
     own checksum matches.
     """
     import base64
@@ -340,26 +340,22 @@ def _record_data(record: object) -> Any:
 def restore_keys(
     session: Session,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="Backup.")],
-    prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Put back the keys with this prefix.")] = None,
-    only: Annotated[list[str] | None, typer.Option("--only", metavar="KEY", help="Put back this key; repeatable.")] = None,
-    every: Annotated[bool, typer.Option("--all", help="Put back all keys.")] = False,
+    prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Restore the keys with this prefix.")] = None,
+    only: Annotated[list[str] | None, typer.Option("--only", metavar="KEY", help="Restore this key; repeatable.")] = None,
+    every: Annotated[bool, typer.Option("--all", help="Restore all keys.")] = False,
     delete_newer: Annotated[
         bool, typer.Option("--delete-newer", help="Delete chosen keys that the backup does not have.")
     ] = False,
     after: Annotated[
         int | None,
-        typer.Option(
-            "--after", min=0, metavar="REVISION", help="Only writes after it; keys changed since the backup are kept."
-        ),
+        typer.Option("--after", min=0, metavar="REVISION", help="Only later writes; keeps keys changed since the backup."),
     ] = None,
-    missing: Annotated[
-        bool, typer.Option("--missing", help="Only keys that the cluster does not have: bring back what was deleted.")
-    ] = False,
+    missing: Annotated[bool, typer.Option("--missing", help="Only keys that are missing from the cluster.")] = False,
     deletions: Annotated[
-        bool, typer.Option("--deletions", help="With --after: also delete what was deleted after it, before the backup.")
+        bool, typer.Option("--deletions", help="With --after: also replay deletions since that revision.")
     ] = False,
 ) -> None:
-    """Put keys of the running cluster back to their values in a backup.
+    """Restore keys from a backup into the running cluster.
 
     Newer values are replaced, too, except with --missing or --after. A key that is changed at the
     same time is skipped and listed (exit 10). Repeating is harmless. Keys below raftctl/ are left
@@ -384,7 +380,7 @@ def restore_keys(
     session.check_name(cluster)
     if summary.about.cluster != cluster and session.flags.confirm is None:
         message = f"the backup is of cluster {summary.about.cluster}, and this is {cluster}; nothing was changed"
-        raise CtlError("confirmation_mismatch", message, hint=f"if that is meant, add --confirm {cluster}")
+        raise CtlError("confirmation_mismatch", message, hint=f"if that is intended, add --confirm {cluster}")
     counts = restore.count()
     written, replaced, deleted, left = counts
     plan, kept = _plan_of(counts), _side_effects(counts, after)

@@ -26,10 +26,10 @@ def restore(
         typer.Option("--member", metavar="ID=RAFT,URL", help="An empty node; repeatable. The first one gets the backup."),
     ],
 ) -> None:
-    """Begin a new cluster with a backup, on empty nodes.
+    """Create a new cluster from a backup, on empty nodes.
 
     The first node gets the backup and leads alone; then the others join, and the data of all is
-    compared. Repeated after an interruption, it continues.
+    compared. Run it again to resume after an interruption.
     """
     from raftctl.actions.backup_file import BackupFile, opened
     from raftctl.actions.new_cluster import BackupUpload, check_members, observe_members

@@ -32,14 +32,14 @@ def ca(
     days: DaysOption = None,
     renew: RenewOption = False,
     drop_earlier: Annotated[
-        bool, typer.Option("--drop-earlier", help="Trust the latest authority alone, once it signed every certificate.")
+        bool, typer.Option("--drop-earlier", help="Trust only the latest authority; renew all certificates first.")
     ] = False,
     directory: CertDirOption = None,
 ) -> None:
-    """Make the certificate authority of a cluster.
+    """Create the certificate authority of a cluster.
 
-    Copy ca.crt to every node and client. ca.key signs certificates: keep it where raftctl runs, and
-    on no node.
+    Copy ca.crt to every node and client. ca.key signs certificates: keep it where raftctl runs,
+    never on a node.
     """
     from raftctl.credentials.certificate_folder import AUTHORITY_DAYS
 
@@ -72,7 +72,7 @@ def node(
     renew: RenewOption = False,
     directory: CertDirOption = None,
 ) -> None:
-    """Make the certificates of nodes, signed by the authority.
+    """Create node certificates, signed by the authority.
 
     --renew keeps the addresses of a node unless others are given.
     """
@@ -82,7 +82,7 @@ def node(
     wanted = [wanted_node(node_id, [*own, *shared], days or NODE_DAYS) for node_id, own in map(_parse_node, nodes)]
     _issue(session, _folder(session, directory), wanted, renew=renew)
     session.output.note(
-        "copy the two files of a node to its machine; it takes them up without a restart"
+        "copy the two files of a node to its machine; it loads them without a restart"
         if renew
         else "copy ca.crt and the two files of a node to its machine, and name them in [tls] of its node.toml"
     )
@@ -102,9 +102,9 @@ def client(
     renew: RenewOption = False,
     directory: CertDirOption = None,
 ) -> None:
-    """Make the certificates of clients, signed by the authority.
+    """Create client certificates, signed by the authority.
 
-    What a client may do is said in the tokens file of the nodes. --role keeps one in the same
+    The nodes' tokens file assigns each client a role. --role updates that file in the same
     directory: copy it to every node.
     """
     from raftctl.credentials.certificate_folder import CLIENT_DAYS, wanted_client
@@ -130,10 +130,10 @@ def show(
     ] = None,
     directory: CertDirOption = None,
 ) -> None:
-    """Show what certificates say: names, authority, dates, fingerprint.
+    """Show certificate details: names, authority, dates, fingerprint.
 
-    Of a node: the certificate that it presents, and whether raftctl trusts it. HOST:PORT may be its
-    raft address, too.
+    For a node, shows the certificate that it presents, and whether raftctl trusts it. HOST:PORT may
+    be its raft address, too.
     """
     from raftctl.config.paths import path_of
     from raftctl.credentials.certificate_folder import certificates_in
@@ -286,5 +286,5 @@ def _host(text: str) -> str:
     except ValueError as error:
         raise usage(f"--host: {error}", hint) from error
     if host in {"0.0.0.0", "::"}:  # noqa: S104 (refused)
-        raise usage(f"--host: {host} is no address of one machine", hint)
+        raise usage(f"--host: {host} is not the address of one machine", hint)
     return host

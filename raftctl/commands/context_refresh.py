@@ -11,10 +11,10 @@ _FILES: Final = ("token_file", "cacert", "cert", "key")
 
 
 def refresh(session: Session) -> None:
-    """Set the endpoints of a context to the present members of its cluster.
+    """Set the endpoints of a context to the current members of its cluster.
 
-    For members that were added, replaced or moved, and for a cluster that speaks TLS now: --cacert,
-    --cert, --key and --token-file are kept in the context, once a member has answered with them.
+    Use it after members were added, replaced or moved, or after enabling TLS. --cacert,
+    --cert, --key and --token-file are saved in the context once a member accepts them.
     All other settings stay.
     """
     import msgspec

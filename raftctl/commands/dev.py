@@ -27,7 +27,7 @@ def up(
             "--base-port", metavar="PORT", help="HTTP port of node 1; the others follow. Peer ports are 100 higher."
         ),
     ] = 9101,
-    tls: Annotated[bool, typer.Option("--tls", help="Make certificates, and speak TLS only.")] = False,
+    tls: Annotated[bool, typer.Option("--tls", help="Create certificates, and require TLS.")] = False,
 ) -> None:
     """Start a cluster on this machine, and add the context dev for it.
 

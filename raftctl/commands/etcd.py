@@ -1,4 +1,4 @@
-"""compact, defragment, alarm clear, snapshot save: what only clusters of etcd need."""
+"""compact, defragment, alarm clear, snapshot save: what only etcd clusters need."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def client_of(session: Session, instead: str) -> EtcdClient:
     there.
     """
     if session.settings.engine is not Engine.ETCD:
-        raise CtlError("not_supported", "this command is for clusters of etcd", hint=instead)
+        raise CtlError("not_supported", "this command is for etcd clusters", hint=instead)
     return cast("EtcdClient", session.client)
 
 
@@ -51,14 +51,14 @@ def defragment(session: Session, node: NodeOption = None) -> None:
     from raftctl.actions.perform import perform
     from raftctl.cluster.observation import ALL_NODES
 
-    client = client_of(session, "our own engine needs no defragmentation")
+    client = client_of(session, "raft_engine needs no defragmentation")
     perform(session, etcd_space.defragment(client, session.observe_with_leader(full_timeout_for=ALL_NODES), node))
 
 
 def clear_alarms(session: Session) -> None:
-    """Clear etcd's alarms, and check that it takes writes again.
+    """Clear etcd's alarms, and check that it accepts writes again.
 
-    After a full database: compact, defragment, then this.
+    If the database was full, run compact and defragment first.
     """
     from raftctl.actions import etcd_space
     from raftctl.actions.perform import perform
@@ -71,7 +71,7 @@ def clear_alarms(session: Session) -> None:
 def save_snapshot(
     session: Session, file: Annotated[str, typer.Argument(metavar="FILE", help="File to write.")], node: NodeOption = None
 ) -> None:
-    """Save a snapshot of etcd to a file, verified. Default: made by a follower."""
+    """Save and verify an etcd snapshot, by default from a follower."""
     from raftctl.actions.etcd_snapshot import save, snapshot_path
     from raftctl.actions.triggers import reachable_status
     from raftctl.text import human_bytes, printable

@@ -46,7 +46,7 @@ def put(
 ) -> None:
     """Write a value. It is durable on a quorum when the command returns."""
     if if_absent and if_revision is not None:
-        raise usage("--if-absent and --if-revision exclude each other")
+        raise usage("--if-absent and --if-revision are mutually exclusive")
     data = _value(value, file)
     request_id = str(uuid.uuid4())
     if session.flags.dry_run:

@@ -64,8 +64,8 @@ def rolling_restart(
 ) -> None:
     """Restart all nodes one at a time, the leader last.
 
-    The next node is restarted once the last one follows again. New settings in node.toml are taken
-    up; for a new version the processes must be restarted: see --driver.
+    The next node is restarted once the previous one is back. Changes to node.toml are applied;
+    for a new version the processes must be restarted: see --driver.
     """
     from raftctl.runbook.rolling_restart import RestartParams, RollingRestart, restart_order
     from raftctl.runbook.runner import start

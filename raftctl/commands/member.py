@@ -41,7 +41,7 @@ def set_address(
     session: Session,
     member: Annotated[str, typer.Argument(metavar="ID=RAFT,URL", help="Id, new raft address and new management URL.")],
 ) -> None:
-    """Change where the others find a member that has moved.
+    """Change the addresses of a member that has moved.
 
     Restart the node on its new addresses before or after; the others reconnect. Without a leader,
     see raft-engine set-address.

@@ -30,7 +30,7 @@ NodeOption = Annotated[
 ]
 NodeArgument = Annotated[
     int,
-    typer.Argument(min=1, metavar="NODE", help="Node id, or the name of a member of etcd.", autocompletion=complete_nodes),
+    typer.Argument(min=1, metavar="NODE", help="Node id, or the name of an etcd member.", autocompletion=complete_nodes),
 ]
 ToOption = Annotated[
     int, typer.Option("--to", min=1, metavar="N", help="Id of the new leader.", autocompletion=complete_nodes)
@@ -129,13 +129,13 @@ def _common(
     cacert: Annotated[Path | None, typer.Option("--cacert", metavar="FILE", help="CA certificate of the nodes.")] = None,
     cert: Annotated[Path | None, typer.Option("--cert", metavar="FILE", help="Client certificate.")] = None,
     tls_key: Annotated[
-        Path | None, typer.Option("--key", metavar="FILE", help="Key of the client certificate; default: beside it.")
+        Path | None, typer.Option("--key", metavar="FILE", help="Client key; default: the .key file next to --cert.")
     ] = None,
     engine: Annotated[
         Engine | None,
         typer.Option("--engine", metavar="ENGINE", case_sensitive=False, help="What the cluster runs: raft or etcd."),
     ] = None,
-    user: Annotated[str | None, typer.Option("--user", metavar="NAME", help="User of etcd.")] = None,
+    user: Annotated[str | None, typer.Option("--user", metavar="NAME", help="etcd user name.")] = None,
     password_file: Annotated[
         Path | None,
         typer.Option("--password-file", metavar="FILE", help="File with the user's password (or RAFTCTL_PASSWORD)."),

@@ -21,17 +21,15 @@ def plan(
     session: Session,
     report: Annotated[
         list[str],
-        typer.Argument(metavar="REPORT...", help="What raft-engine inspect DIR -o json printed, of each surviving node."),
+        typer.Argument(metavar="REPORT...", help="Output of raft-engine inspect DIR -o json for each surviving node."),
     ],
     lost: Annotated[
         list[str] | None,
-        typer.Option(
-            "--lost", metavar="NODE=WHY", help="A node whose data is destroyed, not only out of reach; repeatable."
-        ),
+        typer.Option("--lost", metavar="NODE=WHY", help="A node whose data is destroyed, not just unreachable; repeatable."),
     ] = None,
     to: Annotated[str | None, typer.Option("--to", metavar="FILE", help="Write the plan to a new file.")] = None,
 ) -> None:
-    """Show what is left of a cluster that lost its majority, and plan how to continue with it.
+    """Plan the recovery of a cluster that lost its majority.
 
     Changes nothing. The nodes must be stopped. raft-engine new-cluster carries out the plan on each
     of them.
@@ -54,13 +52,13 @@ def _reasons(given: list[str]) -> dict[int, str]:
 @timeout_means(_CATCH_UP_S, "Time for planning, and for the new nodes to catch up")
 def finish(
     session: Session,
-    plan_file: Annotated[str, typer.Argument(metavar="PLAN", help="What raftctl recover plan wrote.")],
+    plan_file: Annotated[str, typer.Argument(metavar="PLAN", help="Plan file from `raftctl recover plan`.")],
     add: Annotated[
         list[str] | None,
         typer.Option("--add", metavar="ID=RAFT,URL", help="An empty node in place of a lost one; repeatable."),
     ] = None,
 ) -> None:
-    """Bring a recovered cluster back to full strength.
+    """Add the remaining voters to a recovered cluster.
 
     The surviving nodes and those of --add become voters, and their data is compared.
     """
@@ -102,4 +100,4 @@ def read_plan(name: str) -> RecoveryPlan:
     except OSError as error:
         raise CtlError("usage", f"{name} cannot be read: {error.strerror}") from error
     except UnreadablePlanError as error:
-        raise usage(f"{name}: {error}", "have it written anew: raftctl recover plan") from error
+        raise usage(f"{name}: {error}", "create it again: raftctl recover plan") from error

@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 def token(
     session: Session,
     role: Annotated[str, typer.Argument(metavar="ROLE", help="monitor, read, write, operate or admin.")],
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Who has it: a person or a program.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Owner: a person or a program.")],
     to: Annotated[
         Path | None, typer.Option("--to", metavar="FILE", help="New file for the token; default: NAME.token; -: a pipe.")
     ] = None,
 ) -> None:
-    """Draw a token, and print the line for the tokens file of the nodes.
+    """Create a token, and print its tokens-file line.
 
-    The token itself is written to a file that only you can read. Nodes keep its hash alone.
+    The token itself is written to a file that only you can read. Nodes store only its hash.
     """
     from raftctl.config.paths import path_of
     from raftctl.config.reading import STANDARD_INPUT

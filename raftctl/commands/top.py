@@ -28,7 +28,7 @@ def top(
     interval: Annotated[str, typer.Option("--interval", metavar="TIME", help="Time between samples.")] = "1s",
     count: Annotated[int | None, typer.Option("--count", min=1, metavar="N", help="Stop after this many samples.")] = None,
 ) -> None:
-    """Show write rate, lag and events, refreshed continuously. The key q ends it.
+    """Show write rate, lag and events, refreshed continuously. Press q to quit.
 
     A pipe gets one line per sample; with -o json or -o jsonl it is a JSON document. With --count
     the exit code is 4 if no node answers the last poll.

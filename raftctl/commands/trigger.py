@@ -135,7 +135,7 @@ def _chosen(observed: Observation, node: int | None, *, everywhere: bool) -> Seq
     from raftctl.errors import CtlError, usage
 
     if everywhere and node is not None:
-        raise usage("--node and --all exclude each other")
+        raise usage("--node and --all are mutually exclusive")
     if everywhere:
         running = [status.node_id for status in observed.statuses if not status.stopped]
         if not running:

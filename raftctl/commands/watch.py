@@ -34,7 +34,7 @@ def watch(
 ) -> None:
     """Show events as they happen.
 
-    Elections, membership changes, snapshots, alarms, lost connections. The present state of each
+    Elections, membership changes, snapshots, alarms, lost connections. The current state of each
     node comes first. With -o json or -o jsonl each event is a JSON document on one line.
     """
     from raftctl.client.event_watch import KINDS, Watch

@@ -15,9 +15,9 @@ VARIABLES: Final[Mapping[str, tuple[str, str]]] = {
     "ENDPOINT": ("of the context", "As `--endpoint`; several are separated by commas or spaces."),
     "ENGINE": ("raft", "As `--engine`, for endpoints without a context."),
     "USER": ("of the context", "As `--user`."),
-    "PASSWORD": ("", "The password of that user itself. `--password-file` weighs more."),
+    "PASSWORD": ("", "The password of that user itself. `--password-file` takes precedence."),
     "PASSWORD_FILE": ("of the context", "As `--password-file`."),
-    "TOKEN": ("", "The bearer token itself. `--token-file` weighs more."),
+    "TOKEN": ("", "The bearer token itself. `--token-file` takes precedence."),
     "TOKEN_FILE": ("of the context", "As `--token-file`."),
     "CACERT": ("of the context", "As `--cacert`."),
     "CERT": ("of the context", "As `--cert`."),
@@ -28,7 +28,7 @@ VARIABLES: Final[Mapping[str, tuple[str, str]]] = {
     "COLOR": ("auto", "As `--color`."),
     "NO_INPUT": ("", "`1`: as `--no-input`."),
     "DEV_DIR": ("dev below RAFTCTL_STATE", "Directory of the cluster that `raftctl dev up` starts."),
-    "COMPLETE_OFFLINE": ("", "`1`: the Tab key asks no node."),
+    "COMPLETE_OFFLINE": ("", "`1`: tab completion does not contact nodes."),
 }
 """By name, without RAFTCTL_: its default, and what it means."""
 

@@ -52,9 +52,9 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     endpoints: tuple[str, ...]
     """Management URLs of some or all nodes; for etcd, client URLs."""
     engine: str | None = None
-    """`raft`, or `etcd` for a cluster of etcd."""
+    """`raft`, or `etcd` for an etcd cluster."""
     user: str | None = None
-    """User of etcd."""
+    """etcd user name."""
     password_file: str | None = None
     """File with the password of that user."""
     cluster_id: str | None = None
@@ -70,9 +70,9 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     key: str | None = None
     """Key of that certificate; without it, the file beside it whose name ends with `.key`."""
     timeout: str | None = None
-    """Limit of a command; otherwise `--help` of the command says it."""
+    """Time limit of a command; its `--help` shows the default."""
     request_timeout: str | None = None
-    """Limit of one request; otherwise 5s, and 1s for one of several nodes."""
+    """Time limit of one request; default 5s, or 1s for a status poll."""
     output: str | None = None
     """`table`, `wide`, `json`, `jsonl` or `name`."""
     backup_max_age: str | None = None
@@ -87,7 +87,7 @@ class ConfigFile(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fie
     """The whole file."""
 
     current_context: str | None = None
-    """The context of commands that name none."""
+    """The default context."""
     contexts: dict[str, ContextEntry] = {}
     """Clusters by name: the next table."""
 
@@ -192,4 +192,4 @@ def no_such_context(name: str, config: ConfigFile) -> CtlError:
     nearest = difflib.get_close_matches(name, config.contexts, 1)
     known = ", ".join(sorted(config.contexts)) or "none"
     hint = f"did you mean {nearest[0]}?" if nearest else "see: raftctl context list"
-    return CtlError("config", f"there is no context {name!r}; known are: {known}", hint=hint)
+    return CtlError("config", f"there is no context {name!r}; known contexts: {known}", hint=hint)

@@ -424,7 +424,7 @@ def _one_token(text: str, where: str) -> str:
     token = unquoted(text).removeprefix("Bearer ").strip()
     if not token or not token.isascii() or not token.isprintable() or " " in token:
         words = len(token.split())
-        what = "is empty" if not words else f"holds {words} words" if words > 1 else "has characters that no token has"
+        what = "is empty" if not words else f"holds {words} words" if words > 1 else "contains invalid characters"
         raise CtlError("config", f"{where} {what}; it must hold one token", hint="write the token alone, on one line")
     return token
 

@@ -186,7 +186,7 @@ class CertificateFolder:
             )
         other = next((host for host in hosts if re.fullmatch(rf"(node|client)-[^.]*\.{re.escape(domain)}", host)), None)
         if other is not None and other != f"{wanted.stem}.{domain}":
-            raise usage(f"{other} is the name of another certificate, and no host", "name the machine by its address")
+            raise usage(f"{other} is the name of another certificate, not of a host", "name the machine by its address")
         return list(dict.fromkeys([*hosts, *_THIS_MACHINE]))
 
     def _authority(self) -> Pair:

@@ -87,7 +87,7 @@ def _signer(authority: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateK
     except (ValueError, UnsupportedAlgorithm) as error:
         raise UnusableError("it holds no key") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise UnusableError("the key is on no elliptic curve")
+        raise UnusableError("the key is not an elliptic-curve key")
     latest = x509.load_pem_x509_certificates(authority.certificate)[0]
     if latest.public_key() != key.public_key():
         raise UnusableError("it is the key of another certificate")

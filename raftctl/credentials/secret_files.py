@@ -62,7 +62,7 @@ def write(files: Sequence[NewFile], *, replaces: bool = False, hint: str = "") -
         raise CtlError("refused", f"{error.filename2 or error.filename} exists; it was kept", hint=hint) from error
     except OSError as error:
         message = f"{error.filename or files[0].path} cannot be written: {error.strerror}"
-        raise CtlError("target_failed", message, hint="make it writable, or name another place") from error
+        raise CtlError("target_failed", message, hint="make it writable, or choose another location") from error
     finally:
         for draft, _file in drafts:
             with contextlib.suppress(OSError):

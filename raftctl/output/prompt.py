@@ -64,7 +64,7 @@ def _confirm_name(settings: Settings, output: Output, question: str, cluster: st
     if settings.flags.confirm is not None and settings.flags.yes:
         return
     if not asks and settings.flags.confirm is not None:
-        message = f"{question} needs --yes beside --confirm {cluster}, as there is no terminal to ask on"
+        message = f"{question} needs --yes as well as --confirm {cluster}, as there is no terminal to ask on"
         raise CtlError("confirmation_needed", message, hint="add --yes")
     if not asks or settings.flags.yes:
         missing = f"--confirm {cluster}" if settings.flags.yes else f"--yes --confirm {cluster}"

@@ -1,4 +1,4 @@
-"""rejoin-node on etcd: remove a member that is dead, wiped or corrupt, and add it anew with an
+"""rejoin-node on etcd: remove a member that is dead, wiped or corrupt, and add it again with an
 empty directory.
 
 A member that lost its data must never return under its old id: it has forgotten its votes and what
@@ -104,7 +104,7 @@ class EtcdRejoin(Runbook):
             Step(name="stop", title=f"Stop node {node}", do=self._stop, undo=self._start_again),
             Step(name="remove", title=f"Remove the old id of node {node}", do=remove_old),
             Step(name="wipe", title=f"Empty the data directory of node {node}", do=self._wipe),
-            Step(name="add", title=f"Add node {node} anew", do=add_again),
+            Step(name="add", title=f"Add node {node} again", do=add_again),
             Step(name="start", title=f"Start node {node}", do=self._start),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
             Step(name="prove", title="Compare the data of all members", do=self._prove),

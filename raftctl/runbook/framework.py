@@ -3,15 +3,15 @@ they fail.
 
 How to write one (`runbook/rejoin.py` is an example):
 
-    class Drain(Runbook):                                # one class per runbook, in a module of its own
-        name = "drain"                                   # the command; add it to `runbook/registry.py`
-        params: DrainParams                              # a msgspec.Struct with all parameters, kept in the journal
+    class Drain(Runbook):      # one class per runbook, in a module of its own
+        name = "drain"         # the command; add it to `runbook/registry.py`
+        params: DrainParams    # a msgspec.Struct with all parameters, kept in the journal
 
         def plan(self, session, observed, lock_holder):  # only reads: rules, sentences, danger tier
             return Plan(cluster=observed.cluster, what="draining node 3", findings=[…], steps=["…"],
-            node=3)
+                        node=3)
 
-        def steps(self, run):                            # the same list in every process
+        def steps(self, run):  # the same list in every process
             return [Step(name="hand-over", title="…", do=self._hand_over, undo=self._take_back), …]
 
 A command creates the runbook and calls `runner.start(session, Drain(params))`, which shows the

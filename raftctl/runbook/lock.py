@@ -184,7 +184,7 @@ class ClusterLock:
             resuming: this run held it before. The lock of its dead process on this machine is taken
                 over at once, and without a quorum the run continues, as no other run can take the
                 lock either.
-        An alarm of etcd makes it refuse every write. The run that mends this goes on without the
+        An alarm of etcd makes it refuse every write. The run that fixes this goes on without the
         lock, and takes it as soon as it can.
         Raises: CtlError: `locked`, naming holder, host, start and expiry; errors of the cluster.
         """

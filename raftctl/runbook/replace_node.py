@@ -244,5 +244,5 @@ class ReplaceNode(Runbook):
             f"  proof:     {proof['algorithm']} {proof['digest']}",
             f"             at entry {proof['index']} on node {data['new']} and on leader {proof['leader']}",
             f"  left over: process and data directory of node {data['node']}; the cluster no longer uses them",
-            "  next:      raftctl context refresh, so that the context names the present members",
+            "  next:      raftctl context refresh, so that the context names the current members",
         ]

@@ -183,7 +183,7 @@ class RollingRestart(Runbook):
         parts = [f"Restarted {node_list(data['restarted'])} of cluster {data['cluster']}. All members follow."]
         inside = [node for node in data["restarted"] if self.params.drivers.get(node, "http") == "http"]
         if inside:
-            parts.append(f"  taken up:  node.toml of {node_list(inside)}; the processes and their version are the same")
+            parts.append(f"  reloaded:  node.toml of {node_list(inside)}; the processes and their version are the same")
         return parts
 
 

@@ -73,7 +73,9 @@ def start(session: Session, runbook: Runbook) -> None:
             ended = trouble if isinstance(trouble, CtlError) else CtlError("interrupted", "interrupted; nothing was changed")
             raise run.ended(ended) from trouble
         if not lock.is_held:
-            run.note("no write is accepted, so the cluster is not locked: let nobody else change its members now")
+            run.note(
+                "no write is accepted, so the cluster is not locked: make sure that no other operator changes its members"
+            )
         _execute(session, runbook, run, journal, lock)
     finally:
         journal.close()

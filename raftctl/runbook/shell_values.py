@@ -4,8 +4,9 @@ A command runs without a shell, but `ssh` and `sh -c` give their words to one. T
 quoted for the place where it stands: outside quotes, or inside those that the template has for that
 shell. If two shells read it, `_` replaces the characters that they would interpret.
 
-Parameters of runbooks are words where the template has no quotes, as they were typed at a prompt: `curl vim` is two
-packages, and `~` and `*` count. None begins another command. A parameter that is the whole script is a script.
+Parameters of runbooks are words where the template has no quotes, as they were typed at a prompt:
+`curl vim` is two packages, and `~` and `*` count. None begins another command. A parameter that is
+the whole script is a script.
 Source: POSIX.1-2017, Shell Command Language, 2.2 (quoting).
 """
 

@@ -1,26 +1,8 @@
 """The TOML format of runbooks, and error messages for invalid files.
 
-    name = "patch-night"
-    about = "A snapshot on every node, then a restart of each node."
-
-    [parameters.unit]                 # a value for {unit}; without a default it must be given with --set unit=…
-    about = "Name of the service."
-    default = "raft"
-
-    [[steps]]
-    do = "snapshot"                   # heartbeat, snapshot, purge-log, elect, transfer-leader, drain, undrain, restart, wait, command, manual
-    nodes = "all"                     # all, voters, learners, followers, leader, or a list of ids
-
-    [[steps]]
-    do = "command"
-    nodes = [1, 2]
-    run = "ssh node{node} systemctl reload {unit}"    # no shell; may run again after a crash, so it must be safe to repeat
-    undo = "ssh node{node} systemctl reload {unit}"
-    time-limit = "2m"
-
 The whole file is checked before anything is done. An error names the step, its line and the valid
 values.
-Source: docs/runbooks.md.
+docs/runbooks.md has an example and all keys.
 """
 
 from __future__ import annotations

@@ -92,7 +92,7 @@ def _missing(choice: Choice) -> list[str]:
     since = (
         f"after {choice.level_until}"
         if choice.level_until is not None
-        else "at any time: this node kept no note of its leader"
+        else "at any time: this node has no record of contact with its leader"
     )
     return [
         f"May lack  writes that {node_list(gone)} acknowledged without the others {since}",

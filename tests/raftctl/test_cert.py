@@ -153,7 +153,7 @@ def test_the_last_day_of_a_certificate_is_one_day(raftctl, tmp_path):
         ("cert node 0=10.0.0.1", 2, "names no node"),
         ("cert node 1=", 2, "names no node"),
         ("cert node 1=*.example.com", 2, "wildcard"),
-        ("cert node 1=0.0.0.0", 2, "no address of one machine"),
+        ("cert node 1=0.0.0.0", 2, "not the address of one machine"),
         ("cert node 1=10.0.0.1 1=10.0.0.2", 2, "named twice"),
         ("cert client node-1", 2, "the name of a node"),
         ("cert client alice.smith", 2, "part of a DNS name"),

@@ -182,7 +182,7 @@ def test_plan_and_result_say_what_a_restart_of_the_engine_applies(cluster, raftc
     assert "restarts the engine of nodes 2 and 1 inside the process; it reads node.toml again" in steps
     assert "node 3 runs version 0.1, which reads node.toml only when its process starts" in steps
     assert "a new version needs a new process: --driver command, local or manual" in steps
-    assert "taken up:  node.toml of nodes 2, 3 and 1; the processes and their version are the same" in raftctl(RESTART).out
+    assert "reloaded:  node.toml of nodes 2, 3 and 1; the processes and their version are the same" in raftctl(RESTART).out
 
 
 def test_a_file_that_a_node_would_refuse_stops_nothing(cluster, raftctl):

@@ -167,7 +167,7 @@ def test_a_severe_trigger_wants_the_name_as_well(cluster, raftctl, options):
 
 def test_a_name_that_was_given_is_not_asked_for_again(cluster, raftctl):
     told = raftctl("allow-next-revert --to 3 --confirm demo", code=2).err
-    assert "needs --yes beside --confirm demo" in told
+    assert "needs --yes as well as --confirm demo" in told
     assert "hint: add --yes\n" in told
 
 

@@ -266,7 +266,7 @@ class ListedStock(Replicated):
 def test_a_state_whose_attribute_had_another_type_is_refused_with_its_name():
     stock = Stock()
     stock.goods = {"apples": 1}
-    with pytest.raises(Damaged, match=r"no state of ListedStock: goods: Expected `array`.* another name"):
+    with pytest.raises(Damaged, match=r"not a state of ListedStock: goods: Expected `array`.* another name"):
         ListedStock().restore(stock.snapshot(), at(1, 1))
 
 

@@ -22,16 +22,16 @@ _OTHER: Final = ("etcd raised it", "etcdctl alarm list")
 
 
 def code_of(member: int, name: str, numbers: Mapping[int, int]) -> tuple[int | None, str]:
-    """Return node and code of an alarm. `numbers`: of the present members. No node: etcd cannot tell
-    which member it is, or that member was removed.
+    """Return node and code of an alarm. `numbers`: of the current members. No node: etcd cannot
+    tell which member it is, or that member was removed.
     """
     node = numbers.get(member)
     return node, name if node is not None or not member else LEFTOVER
 
 
 def alarms_of(said: Status, numbers: Mapping[int, int], answering: Container[int], *, tells: bool) -> Iterator[Alarm]:
-    """Yield the alarms of the member that said this, and if it `tells`, those of members that are not
-    `answering`.
+    """Yield the alarms of the member that said this, and if it `tells`, those of members that are
+    not `answering`.
     """
     for member, name in said.alarms:
         node, code = code_of(member, name.lower(), numbers)

@@ -145,7 +145,8 @@ class Channels:
 
     def _log_in(self, login: Login, url: str) -> None:
         """Get a token, which all members know. Another member is asked if this one is a learner or
-        down. Without a leader nobody can log in, but many versions tell their status to anybody.
+        down. Without a leader no client can log in, but many versions report their status without a
+        login.
         """
         for place in dict.fromkeys((url, *self._open)):
             call = self._channel(place).unary_unary("/etcdserverpb.Auth/Authenticate")

@@ -117,7 +117,7 @@ class EtcdClient:
         )  # fmt: skip
 
     def _leader(self, *, refresh: bool = False) -> NodeStatus:
-        """Return the leader, as last seen or asked anew. Raises: CtlError: no_leader."""
+        """Return the leader, as last seen or polled again. Raises: CtlError: no_leader."""
         observed = self.observe() if refresh or self._seen is None else self._seen
         leader = observed.leader or self.observe(full_timeout_for=range(1)).leader
         if leader is None:
@@ -126,8 +126,8 @@ class EtcdClient:
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
         """Return etcd's own hash (CRC-32C) of each member at one revision, with the revision of its
-        last compaction. Only hashes after the same compaction are comparable. A compaction may reach
-        up to the latest revision: then only the present one, 0, has a hash.
+        last compaction. Only hashes after the same compaction are comparable. A compaction may
+        reach up to the latest revision: then only the present one, 0, has a hash.
         """
         urls = {node: self._poller.urls[node] for node in nodes}
         within_s = max(wait_s, self._request_timeout_s)
@@ -199,8 +199,8 @@ class EtcdClient:
     # -- members -----------------------------------------------------------------------------------
 
     def add_member(self, name: str, peer_url: str) -> ActionReply:
-        """Add a learner. The reply has the options with which it must be started. A URL can be added
-        only once, so a lost reply shows in the list.
+        """Add a learner. The reply has the options with which it must be started. A URL can be
+        added only once, so a lost reply shows in the list.
         """
         leader, again = self._leader(), poll(_SETTLED_S, every_s=1.0)
         members = self.members()
@@ -283,7 +283,9 @@ class EtcdClient:
 
     @staticmethod
     def may_pass(error: CtlError) -> bool:
-        """Whether the same call may soon be accepted: members elect a leader, or one is not ready yet."""
+        """Whether the same call may soon be accepted: members elect a leader, or one is not ready
+        yet.
+        """
         return error.code in _PASSING or error.outcome_unknown
 
     def is_silent(self, url: str) -> bool:
@@ -356,8 +358,8 @@ class EtcdClient:
     # -- space -------------------------------------------------------------------------------------
 
     def compact(self, upto: int) -> ActionReply:
-        """Delete old revisions. After a lost reply it is asked again, and says if it was done. Raises:
-        CtlError: not_observed, the second reply was lost too.
+        """Delete old revisions. After a lost reply it is asked again, and says if it was done.
+        Raises: CtlError: not_observed, the second reply was lost too.
         """
         leader = self._leader()
         request = encode({1: upto, 2: 1})
@@ -413,13 +415,15 @@ class EtcdClient:
         return _done("clear_alarms", leader, text)
 
     def clear_alarms_of(self, member_id: int) -> None:
-        """Clear the alarms of a member that was removed: etcd keeps them, and refuses writes. Those of
-        different data may name any member or none, and end when the one that differed is gone.
+        """Clear the alarms of a member that was removed: etcd keeps them, and refuses writes. Those
+        of different data may name any member or none, and end when the one that differed is gone.
         """
         self._clear(lambda member, name: member == member_id or name == "corrupt")
 
     def _clear(self, is_meant: Callable[[int, str], bool]) -> int:
-        """Return how many alarms were cleared. `is_meant` gets the id of the member and the name."""
+        """Return how many alarms were cleared. `is_meant` gets the id of the member and the
+        name.
+        """
         url, count = self._url(self._leader(refresh=True)), 0
         for data in blobs(decode(self._channels.read(url, "Maintenance/Alarm", within_s=_CALL_S)), 2):
             member, kind = (number(decode(data), field) for field in (1, 2))

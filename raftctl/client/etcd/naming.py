@@ -1,5 +1,5 @@
-"""Finds the member of etcd that a person means by a number, a name or an id; and names the options of a
-new one.
+"""Finds the member of etcd that a person means by a number, a name or an id; and names the options
+of a new one.
 """
 
 from __future__ import annotations

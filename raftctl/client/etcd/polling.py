@@ -112,7 +112,7 @@ class Poller:
             except CtlError as error:
                 return error
             except ValueError as error:
-                return CtlError("not_an_endpoint", f"{url} replied with something else than etcd does: {error}")
+                return CtlError("not_an_endpoint", f"{url} did not reply like etcd: {error}")
             return Reply(url, status, members)
 
         found = dict(zip(urls, call_all(ask, urls), strict=True))
@@ -217,7 +217,7 @@ def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int
 
 def _foreign(reply: Reply, meant: str) -> NodeReport:
     theirs = f"{reply.status.header.cluster:x}"
-    message = f"answers as a member of the cluster {theirs}; the cluster that is meant has the id {meant}"
+    message = f"answers as a member of the cluster {theirs}; the expected cluster has the id {meant}"
     hint = "members that were restored one by one are clusters of their own: restore all of them from one snapshot"
     return NodeReport(node_id=None, management=reply.url, error=NodeError("other_cluster", message, hint))
 
@@ -226,7 +226,7 @@ def _unlisted(reply: Reply) -> NodeReport:
     """A learner that is the only endpoint, or a member that was removed a moment ago."""
     message, hint = "answers, but is no longer a member", "raftctl context refresh"
     if reply.status.is_learner:
-        message, hint = "is a learner, which does not tell who the members are", "name a voter: --endpoint URL"
+        message, hint = "is a learner, which cannot list the members", "name a voter: --endpoint URL"
     return NodeReport(node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {message}", hint))
 
 

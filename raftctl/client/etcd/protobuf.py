@@ -85,7 +85,7 @@ def number(fields: Fields, field: int) -> int:
     """Return a number; 0 if it was not sent. Raises: ValueError: it is no number."""
     value = fields.get(field, [0])[-1]
     if not isinstance(value, int):
-        raise ValueError(f"field {field} of a protobuf message is no number")  # noqa: TRY004 (damaged input, not a wrong call)
+        raise ValueError(f"field {field} of a protobuf message is not a number")  # noqa: TRY004 (damaged input, not a wrong call)
     return value
 
 

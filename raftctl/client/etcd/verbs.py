@@ -30,7 +30,7 @@ _SWITCHES: Final = "etcd has no such switches; to move leadership away: raftctl 
 _SNAPSHOTS: Final = "etcd makes its snapshots itself; to save one to a file: raftctl snapshot save FILE"
 _INSTEAD: Final[Mapping[str, str]] = {
     "elect": "name the next leader: raftctl transfer-leader --to N",
-    "allow_next_revert": "a member that lost its data must be removed and added anew, never started under its old id",
+    "allow_next_revert": "a member that lost its data must be removed and added again, never started under its old id",
     "demote": "raftctl member remove N, then raftctl member add NAME=PEER-URL",
     "set_address": "etcdctl member update ID --peer-urls=URL",
     "snapshot": _SNAPSHOTS,

@@ -37,8 +37,8 @@ _INSTEAD: Final = "use --driver command or manual"
 
 
 class MemberProcess(msgspec.Struct, frozen=True):
-    """How a member is started. `variables`: those whose names begin with ETCD_. `before`: the command
-    line with which it ran, if `words` is another one.
+    """How a member is started. `variables`: those whose names begin with ETCD_. `before`: the
+    command line with which it ran, if `words` is another one.
     """
 
     words: list[str]
@@ -67,7 +67,8 @@ def _variable(option: str) -> str:
 
 def _options(words: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Yield name and value of each option. One that another option follows is a switch, as
-    --client-cert-auth: Go's flag package knows which are, and the versions of etcd have different ones.
+    --client-cert-auth: Go's flag package knows which are, and the versions of etcd have different
+    ones.
     """
     left = list(reversed(words[1:]))
     while left:
@@ -79,7 +80,7 @@ def _options(words: Sequence[str]) -> Iterator[tuple[str, str]]:
 
 
 def joining(process: MemberProcess, initial_cluster: str) -> MemberProcess:
-    """Return the same process with the present members as its first ones.
+    """Return the same process with the current members as its first ones.
 
     Args:
         initial_cluster: `NAME=PEER-URL` of all members, separated by commas.
@@ -157,7 +158,9 @@ def _is_of_this_machine(host: str) -> bool:
 
 
 def _pid_at(port: int) -> int | None:
-    """Return the process of ours that listens at a port; none in a container, whose paths differ."""
+    """Return the process of ours that listens at a port; none in a container, whose paths
+    differ.
+    """
     sockets = listening_sockets(port)
     pids = [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()] if sockets else []
     return next((pid for pid in pids if has_socket(pid, sockets) and _shares_our_namespaces(Path(f"/proc/{pid}"))), None)
