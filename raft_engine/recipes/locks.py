@@ -97,7 +97,7 @@ class Holder:
         take = self._shared.lock_queue if self._shared.has_sessions else self._shared.lock_take
         return take(self._name, self.owner, self._ttl_ms, changed if is_expired else 0)
 
-    def got_it(self, state: LockState, asked_at: float) -> bool:
+    def acquired(self, state: LockState, asked_at: float) -> bool:
         """Return whether `take` was successful, according to its result."""
         if state.owner != self.owner:
             self._see(state)
@@ -126,7 +126,7 @@ class Holder:
     def renew(self) -> Any:
         return self._shared.lock_take(self._name, self.owner, self._ttl_ms, 0)
 
-    def still_has_it(self, state: LockState) -> bool:
+    def is_still_holder(self, state: LockState) -> bool:
         """Return whether nothing else held the lock before it was renewed."""
         return (state.owner, state.token) == (self.owner, self.token)
 
@@ -187,7 +187,7 @@ class SharedLock:
         self._shared.turns[holder.owner] = wake
         try:
             asked_at = time.monotonic()
-            while not holder.got_it(await holder.take(), asked_at):
+            while not holder.acquired(await holder.take(), asked_at):
                 while not (turn.is_set() or holder.must_ask_again()):
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(POLL_S):
@@ -204,7 +204,7 @@ class SharedLock:
             begun = time.monotonic()
             try:
                 async with asyncio.timeout(max(0.0, renewed + self._ttl_s - begun)):
-                    if not holder.still_has_it(await holder.renew()):
+                    if not holder.is_still_holder(await holder.renew()):
                         break
                 renewed = begun
             except (RaftError, TimeoutError):
@@ -235,7 +235,7 @@ class SharedLock:
         self._shared.turns[holder.owner] = turn.set
         try:
             asked_at = time.monotonic()
-            while not holder.got_it(holder.take(), asked_at):
+            while not holder.acquired(holder.take(), asked_at):
                 while not (turn.is_set() or holder.must_ask_again()):
                     turn.wait(POLL_S)
                 turn.clear()
@@ -260,7 +260,7 @@ class SharedLock:
                 return
             begun = time.monotonic()
             try:
-                if not holder.still_has_it(holder.renew()):
+                if not holder.is_still_holder(holder.renew()):
                     break
                 renewed = begun
             except RaftError:

@@ -61,7 +61,7 @@ def up(
     _ = session.settings.context  # an unknown one is an error before anything is started
     started = [number for number in sandbox.state.nodes if sandbox.start(number)]
     session.output.note(f"{_started(started, nodes)} in {path}; waiting for a leader")
-    observed = _until_led(session, sandbox)
+    observed = _wait_until_healthy(session, sandbox)
     ClusterIdentity(CONTEXT).learn({node.management: node.status for node in observed.nodes if node.status is not None})
     text = f"context {CONTEXT} is current" if current else _not_current()
     data = {"directory": str(path), "context": CONTEXT, "current": current, **cluster_data(observed)}
@@ -88,7 +88,7 @@ def _started(numbers: list[int], nodes: int) -> str:
     return f"started {node_list(numbers)}, the others were running," if numbers else "all nodes were running"
 
 
-def _until_led(session: Session, sandbox: Sandbox) -> Observation:
+def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
     """Return the cluster once it is healthy."""
     from raftctl.checks.health import Condition, health_of
     from raftctl.client.http_types import Tls

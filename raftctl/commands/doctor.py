@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from raftctl.commands.options import AllContextsOption
     from raftctl.output.tables import Table
 
-_LOOK_AGAIN_S = 0.5
+_POLL_AGAIN_S = 0.5
 """Between the two polls: several election timeouts, so that a node that keeps campaigning is
 noticed.
 """
@@ -102,8 +102,8 @@ def _gather(session: Session) -> DoctorInput:
 
 def _second_poll(session: Session) -> Observation | None:
     """Return a second poll of all nodes, None if there was no time for it."""
-    if session.deadline.left_s > 1.5 * _LOOK_AGAIN_S:
-        poll(_LOOK_AGAIN_S, every_s=_LOOK_AGAIN_S)()
+    if session.deadline.left_s > 1.5 * _POLL_AGAIN_S:
+        poll(_POLL_AGAIN_S, every_s=_POLL_AGAIN_S)()
         observed = session.client.observe()
         if not any(node.is_unknown for node in observed.nodes):
             return observed

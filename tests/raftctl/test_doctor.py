@@ -20,7 +20,7 @@ REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
 
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch):
-    monkeypatch.setattr(command, "_LOOK_AGAIN_S", 0.0)
+    monkeypatch.setattr(command, "_POLL_AGAIN_S", 0.0)
 
 
 def found(raftctl, code=10):

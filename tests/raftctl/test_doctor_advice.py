@@ -26,7 +26,7 @@ from tests.raftctl.literal_operator import FAR, REFUSED, Operator, World, certif
 
 @pytest.fixture
 def cluster(monkeypatch, raftctl):
-    monkeypatch.setattr(command, "_LOOK_AGAIN_S", 0.0)
+    monkeypatch.setattr(command, "_POLL_AGAIN_S", 0.0)
     monkeypatch.setattr(event_watch, "RETRY_S", 0.01)
     monkeypatch.setattr(package, "__version__", package.__version__)
     clock = Clock()

@@ -52,7 +52,7 @@ def missing(recorded, now, where=""):
 
 @pytest.mark.parametrize("line", RECORDED)
 def test_what_programs_parse_stays(cluster, raftctl, monkeypatch, line):
-    monkeypatch.setattr(doctor, "_LOOK_AGAIN_S", 0.0)
+    monkeypatch.setattr(doctor, "_POLL_AGAIN_S", 0.0)
     cluster.nodes[1]["kv"] = {"keys": 2, "bytes": 100}
     cluster.nodes[2]["runtime_config"]["enable_elect"] = False
     cluster.target(3)["matching"] = log_id(20)

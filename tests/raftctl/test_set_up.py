@@ -216,7 +216,7 @@ def test_dev_up_counts_what_it_started(cluster, raftctl, monkeypatch, tmp_path, 
 
     monkeypatch.setattr(Sandbox, "check_ports", lambda *_: None)
     monkeypatch.setattr(Sandbox, "start", start)
-    monkeypatch.setattr(dev, "_until_led", lambda session, _: session.client.observe())
+    monkeypatch.setattr(dev, "_wait_until_healthy", lambda session, _: session.client.observe())
     assert told in raftctl("dev up --dir", str(tmp_path / "sandbox")).err
 
 
@@ -226,7 +226,7 @@ def test_a_variable_may_name_the_context_that_is_made_and_no_unknown_one(cluster
     started = []
     monkeypatch.setattr(Sandbox, "check_ports", lambda *_: None)
     monkeypatch.setattr(Sandbox, "start", lambda _, number: started.append(number) or True)
-    monkeypatch.setattr(dev, "_until_led", lambda session, _: session.client.observe())
+    monkeypatch.setattr(dev, "_wait_until_healthy", lambda session, _: session.client.observe())
     raftctl.config.unlink()
     monkeypatch.setenv("RAFTCTL_CONTEXT", "prod")
     assert "there is no context 'prod'" in raftctl("dev up --dir", str(tmp_path / "sandbox"), code=3).err
@@ -264,13 +264,13 @@ def test_dev_up_does_not_wait_for_a_failed_node_and_says_how_to_start_it_anew(cl
         log_path=lambda node: tmp_path / f"n{node}" / "node.log",
     )
     with pytest.raises(CtlError) as caught:
-        dev._until_led(Session(Flags()), sandbox)
+        dev._wait_until_healthy(Session(Flags()), sandbox)
     assert f"{tmp_path}/n2/node.log; raftctl dev down, then raftctl dev up" in caught.value.hint
     cluster.nodes[2].update(state="follower", fatal=None, alarms=[{"code": "older_copy", "detail": "d"}])
     sandbox.directory = tmp_path
     monkeypatch.setattr(Deadline, "again", lambda *_, **__: False)
     with pytest.raises(CtlError) as caught:
-        dev._until_led(Session(Flags()), sandbox)
+        dev._wait_until_healthy(Session(Flags()), sandbox)
     assert f"raftctl -e {url(1)} doctor shows the fix" in caught.value.hint
 
 
@@ -400,5 +400,5 @@ def test_the_credentials_of_another_cluster_are_no_business_of_the_local_one(clu
     endpoint = 'endpoints = ["https://10.0.0.1:9101"]\ntoken-file = "token"\n'
     raftctl.config.write_text(f'current-context = "orders"\n[contexts.orders]\n{endpoint}', "utf-8")
     sandbox = SimpleNamespace(endpoints=[url(1)], check_alive=lambda: None, all_listen=lambda: True, client_files=None)
-    assert dev._until_led(Session(Flags()), sandbox).leader is not None
+    assert dev._wait_until_healthy(Session(Flags()), sandbox).leader is not None
     assert [] == [headers["authorization"] for headers in cluster.headers if "authorization" in headers]

@@ -71,7 +71,7 @@ async def test_the_lock_of_a_dead_process_expires_and_its_other_requests_with_it
     holder, *others = (Holder(one, "nightly", 0.3) for _ in range(4))
     for number, other in enumerate((holder, *others)):
         other.owner = f"gone.{number}"
-        assert other.got_it(await other.take(), 0.0) is (other is holder)
+        assert other.acquired(await other.take(), 0.0) is (other is holder)
     async with two.lock("nightly") as lock:
         assert lock.token > holder.token
         assert [] == waiting_for(two, "nightly")
@@ -118,10 +118,10 @@ async def test_the_holder_of_a_lost_lock_is_interrupted(three):
 async def test_a_lock_that_was_released_in_between_counts_as_lost(three):
     one, _, _ = three
     held = Holder(one, "nightly", 60)
-    assert held.got_it(await held.take(), 0.0)
-    assert held.still_has_it(await held.renew())
+    assert held.acquired(await held.take(), 0.0)
+    assert held.is_still_holder(await held.renew())
     await held.leave()
-    assert not held.still_has_it(await held.renew())
+    assert not held.is_still_holder(await held.renew())
 
 
 def test_threads_share_a_lock_without_asyncio(tmp_path):
