@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from raft_engine.common.certificates import read_certificate, read_certificates
 from tests.certificates import CLIENT, DAY, Authority
+from tests.properties import examples
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +49,7 @@ def test_a_certificate_is_renewed_in_its_last_quarter_or_month(authority, days, 
     assert found.not_after - left * DAY.total_seconds() == found.renewal_due
 
 
-@settings(max_examples=200, derandomize=True, deadline=None)
+@settings(max_examples=examples(200), derandomize=True, deadline=None)
 @given(data=st.data())
 def test_damaged_certificates_raise_only_value_errors(authority, data):
     der = bytearray(ssl.PEM_cert_to_DER_cert(authority.pem.decode()))
@@ -60,7 +61,7 @@ def test_damaged_certificates_raise_only_value_errors(authority, data):
         return
 
 
-@settings(max_examples=200, derandomize=True, deadline=None)
+@settings(max_examples=examples(200), derandomize=True, deadline=None)
 @given(st.binary(max_size=100))
 def test_random_bytes_raise_only_value_errors(data):
     try:

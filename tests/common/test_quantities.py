@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft_engine.common.quantities import seconds, whole_number
+from tests.properties import examples
 
 
 @pytest.mark.parametrize(
@@ -57,7 +58,7 @@ def test_what_is_no_whole_number_is_refused(written):
         whole_number(written)
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(st.text(max_size=20))
 def test_any_text_is_a_duration_or_refused(text):
     with contextlib.suppress(ValueError):

@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft_engine.common.text import UnreadableTextError, decode, parse_toml, read_text
+from tests.properties import examples
 
 WRITTEN = 'cluster = "müller"\nnode_id = 1\n'
 
@@ -65,14 +66,14 @@ def test_invalid_toml_is_reported_in_the_parsers_words():
         parse_toml("a = " + "[" * 100_000, "x")
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(st.binary(max_size=200))
 def test_any_bytes_are_read_or_refused_in_words(data):
     with contextlib.suppress(UnreadableTextError):
         assert "\r" not in decode(data, "file")
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(
     st.text(alphabet=st.characters(codec="utf-8", exclude_characters="\r\0\ufeff"), max_size=50),
     st.sampled_from(["utf-8-sig", "utf-16", "utf-32"]),

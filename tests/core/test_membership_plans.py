@@ -13,6 +13,7 @@ from raft_engine.core.events import MembershipChangeRequested
 from raft_engine.types.ids import NodeId
 from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 from tests.core.builder import Node, address, leader, members, outcomes, peer
+from tests.properties import examples
 
 VOTERS, LEARNERS, STRANGERS = {1, 2, 3}, {4, 5}, {6, 7}
 IDS = sorted(VOTERS | LEARNERS | STRANGERS)
@@ -82,7 +83,7 @@ def ask(node: Node, request: Request):
     )
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=examples(300), deadline=None, derandomize=True)
 @given(requests)
 def test_a_request_comes_to_what_it_says_or_is_refused_and_changes_nothing(request: Request):
     node = leader(membership=members(*VOTERS, learners=LEARNERS), config={"removed_leader_step_down_ms": -1})

@@ -25,6 +25,7 @@ from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import refused
 from tests.management.wire import until
+from tests.properties import examples
 
 VALUE = bytes(range(256)) * 4000
 
@@ -84,7 +85,7 @@ async def test_what_is_no_range_of_this_backup_gets_all_of_it(http, headers):
 
 
 @given(st.integers(1, 50), st.none() | st.integers(0, 60), st.none() | st.integers(0, 60))
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 def test_a_range_is_the_part_that_it_names(size, first, last):
     """Offsets as in RFC 9110 14.1.2, against a list of all of them."""
     fields = Fields(range=b"bytes=%b-%b" % tuple(b"" if end is None else b"%d" % end for end in (first, last)))

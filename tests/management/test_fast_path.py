@@ -20,6 +20,7 @@ from raft_engine.management.kv_table import ITEM
 from raft_engine.management.server import ManagementServer
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import FakeNode, refused
+from tests.properties import examples
 
 DATE = re.compile(rb"date: [^\r]*\r\n")
 PUT = b"PUT /v1/kv/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv"
@@ -325,7 +326,11 @@ lines = st.one_of(
 )
 
 
-@settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(
+    max_examples=examples(200),
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(
     method=st.sampled_from(["PUT", "GET", "HEAD", "DELETE", "PUT "]),
     target=st.one_of(

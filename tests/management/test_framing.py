@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from raft_engine.management.server import ManagementServer
 from tests.management.fakes import FakeNode
 from tests.management.piped import converse
+from tests.properties import examples
 
 UPGRADE = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAEAAEAAAAIAAAAA\r\n"
 HEADS = [b"", b"Accept: */*\r\n", UPGRADE, b"Expect: 100-continue\r\n", b"If-None-Match: *\r\n", b"Idempotency-Key: a b\r\n"]
@@ -73,7 +74,9 @@ def stored(node: FakeNode) -> list:
     return node.store.scan(b"", b"", 10)[0]
 
 
-@settings(max_examples=100, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=examples(100), deadline=None, derandomize=True, suppress_health_check=[HealthCheck.function_scoped_fixture]
+)
 @given(
     requests=st.lists(st.one_of(puts, puts, others), min_size=1, max_size=6), at=st.lists(st.integers(0, 20_000), max_size=8)
 )

@@ -16,6 +16,7 @@ from raft_engine.management import admission, connection
 from raft_engine.management.server import ManagementServer
 from tests.management.fakes import FakeNode
 from tests.management.wire import problem_of, request, status_of
+from tests.properties import examples
 
 
 async def test_a_write_goes_through_a_socket_and_comes_back(endpoint):
@@ -204,7 +205,11 @@ words = st.sampled_from(
 texts = st.text(st.characters(min_codepoint=33, max_codepoint=255), max_size=30)
 
 
-@settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(
+    max_examples=examples(150),
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(
     method=st.one_of(words, texts),
     path=st.one_of(words, texts.map(lambda text: "/" + text)),
@@ -230,7 +235,7 @@ async def test_nothing_a_client_sends_is_answered_with_a_500(endpoint, method, p
     assert reply == b"" or status_of(reply) < 500
 
 
-@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=examples(100), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.binary(min_size=1, max_size=300))
 async def test_no_bytes_are_answered_with_a_500(endpoint, data):
     reply = await endpoint.send(data)

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.etcd_local import MemberProcess, joining, process_of
+from tests.properties import examples
 
 NAMES = st.from_regex(r"[a-z][a-z-]{0,12}", fullmatch=True)
 VALUES = st.text("ab=-/:1 ", max_size=8)
@@ -23,7 +24,7 @@ OPTIONS = st.lists(
 CLUSTER = "m1=http://a:1,m2=http://b:1,m2=http://b:2"
 
 
-@settings(max_examples=150, derandomize=True)
+@settings(max_examples=examples(150), derandomize=True)
 @given(OPTIONS)
 def test_options_are_read_however_they_are_written(options):
     words = ["etcd"]

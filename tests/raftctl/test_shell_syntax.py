@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from raftctl.errors import CtlError
 from raftctl.runbook.shell_syntax import check_plain
+from tests.properties import examples
 
 WORDS = st.lists(
     st.text(st.characters(exclude_characters="{}", exclude_categories=["Cs"]), max_size=12), min_size=1, max_size=5
@@ -17,14 +18,14 @@ WORDS = st.lists(
 
 
 @seed(1)
-@settings(max_examples=300, deadline=None, database=None)
+@settings(max_examples=examples(300), deadline=None, database=None)
 @given(WORDS)
 def test_what_is_quoted_is_taken_as_it_is(words):
     check_plain(shlex.join(words), {"node"}, "here")
 
 
 @seed(1)
-@settings(max_examples=200, deadline=None, database=None)
+@settings(max_examples=examples(200), deadline=None, database=None)
 @given(WORDS, st.sampled_from(["&&", "||", "|", ";", "&", ">", ">>", "2>&1", "< in", "$(date)", "#"]), WORDS)
 def test_an_operator_between_quoted_words_is_refused(before, operator, after):
     with pytest.raises(CtlError, match="needs a shell"):

@@ -26,6 +26,7 @@ from raft_engine.types.entry import RecordError, decode_record, decode_records
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.snapshot import SnapshotMeta
+from tests.properties import examples
 
 HEADER = SegmentHeader(LogIndex(1), BEFORE_LOG, 12345)
 RECORDS = [
@@ -79,7 +80,7 @@ def test_random_bytes_are_a_record_or_a_record_error(data):
 
 
 @given(damaged(SEGMENT))
-@settings(max_examples=400)
+@settings(max_examples=examples(400))
 def test_a_damaged_segment_never_yields_an_entry_that_was_not_written(data):
     written = {item.record for item in RECORDS}
     try:
@@ -102,7 +103,7 @@ def test_random_bytes_as_a_segment_are_understood_or_refused(data):
 
 
 @given(damaged(SEGMENT), st.booleans())
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 def test_a_damaged_segment_is_loaded_or_refused(data, is_newest):
     try:
         load_segment(data, Path("00000000000000000001.seg"), None, Marks(), is_newest=is_newest)
@@ -111,7 +112,7 @@ def test_a_damaged_segment_is_loaded_or_refused(data, is_newest):
 
 
 @given(damaged(SNAPSHOT))
-@settings(max_examples=400)
+@settings(max_examples=examples(400))
 def test_a_damaged_snapshot_is_refused(data):
     if data == SNAPSHOT:
         return

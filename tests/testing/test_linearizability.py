@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft_engine.testing.linearizability import History, Operation, StaleRead, check, check_stale
+from tests.properties import examples
 
 
 def put(process, value, called, returned=None, key="k"):
@@ -219,7 +220,7 @@ def test_whatever_a_register_answers_passes(seed, open_share):
 
 
 @given(st.integers(0, 2**32), st.sampled_from([0.0, 0.3]))
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 def test_a_changed_answer_is_judged_as_by_trying_every_order(seed, open_share):
     chance = random.Random(seed)
     history = random_history(chance, 6, 1, 3, open_share)

@@ -16,6 +16,7 @@ from raft_engine.errors import TransportError
 from raft_engine.testing.fuzz import input_of
 from raft_engine.testing.fuzz_targets import TARGETS
 from raft_engine.transport.connection import Connection
+from tests.properties import examples
 
 FRAME_BYTES_MAX = 4096
 FRAMES = TARGETS["frame"].samples
@@ -60,7 +61,7 @@ def split(data: bytes, cuts: list[int]) -> list[bytes]:
     return [data[start:end] for start, end in zip([0, *ends], ends, strict=False)]
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(st.lists(st.sampled_from(FRAMES), max_size=6), st.lists(st.integers(0, 8000), max_size=12))
 def test_frames_cut_anywhere_come_out_whole_and_in_order(frames, cuts):
     found, connection = received(split(b"".join(frames), cuts))
