@@ -87,6 +87,7 @@ def test_the_error_for_a_neighbouring_directory_names_the_right_one(named, meant
     assert f"hint: raft-engine inspect {right}\n" in capsys.readouterr().err
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("options", ["", "-o json", "--entries 1..", "--export -"])
 def test_a_reader_that_has_seen_enough_is_no_error(options, directory):
     command = f"set -o pipefail; {sys.executable} -m raft_engine inspect {directory} {options} | true"
@@ -151,6 +152,7 @@ CHANGING = re.compile(rf"O_WRONLY|O_RDWR|O_CREAT|O_TRUNC|^(?!({HARMLESS})\()")
 """A call that may change a file, among those that name or write one."""
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("state", ["at rest", "in use", "after a crash"])
 def test_the_whole_program_asks_the_system_for_nothing_that_changes_a_file(state, directory, tmp_path):
     strace = shutil.which("strace")

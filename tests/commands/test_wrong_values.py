@@ -47,6 +47,7 @@ EACH = [
 ]
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(("command", "action"), EACH, ids=[f"{command} {action.dest}" for command, action in EACH])
 def test_a_wrong_value_is_an_error_in_words(tmp_path, monkeypatch, capfd, command, action):
     make_directory(tmp_path / "n1")

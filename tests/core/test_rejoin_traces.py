@@ -20,6 +20,7 @@ def test_with_every_rule_nothing_is_lost(name):
     TRACES[name]()
 
 
+@pytest.mark.sampled(12)
 @puts_a_bug_into_the_source
 @pytest.mark.parametrize("guard", STORIES_OF_LOSS, ids=lambda guard: guard.name)
 def test_without_the_rule_the_loss_is_seen(guard):

@@ -177,6 +177,7 @@ while True:
 """
 
 
+@pytest.mark.exhaustive
 def test_a_killed_process_leaves_the_state_of_the_index_it_names(open_store, tmp_path):
     """It may be behind what was applied, as the log has the rest; but data and index always belong
     together.

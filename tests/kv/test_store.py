@@ -168,6 +168,7 @@ def test_another_command_with_a_used_idempotency_key_is_not_reported_as_done(log
     assert log.store.get(b"k") == (b"v", 1)
 
 
+@pytest.mark.sampled(2)
 def test_the_oldest_idempotency_key_is_forgotten_first():
     store = new_store()
     writes = [encode_put(b"k", b"v", None, b"%d" % i) for i in range(REMEMBERED_MAX + 1)]
@@ -316,6 +317,7 @@ def test_a_list_in_another_thread_never_shows_half_an_entry(eager_threads):
     assert mixed == []
 
 
+@pytest.mark.exhaustive
 def test_what_one_entry_wrote_is_there_for_other_threads_all_at_once(eager_threads):
     """Every entry writes both keys, so whoever has seen one new value must find the other at least
     as new.

@@ -71,6 +71,7 @@ async def test_recorded_requests_store_their_value(endpoint, packets):
         assert [(reply.status, reply.body) for reply in replies[1::2]] == [(200, b"hello")] * 2
 
 
+@pytest.mark.exhaustive
 async def test_java(endpoint):
     if shutil.which("javac") is None:
         pytest.skip("no JDK is installed")

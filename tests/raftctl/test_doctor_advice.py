@@ -365,6 +365,7 @@ def test_every_rule_has_a_case():
     assert {*doctor_cluster_rules.RULES, *doctor_tls_rules.RULES, *doctor_node_rules.RULES} == CASES.keys()
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("rule", "case"), EACH, ids=[f"{rule}: {case}" for rule, case in EACH])
 def test_following_the_advice_ends_with_a_healthy_cluster(cluster, raftctl, rule, case):
     CASES[rule][case](cluster)

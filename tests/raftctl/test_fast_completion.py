@@ -61,7 +61,7 @@ def check(shell, words, incomplete, monkeypatch, capsys):
     return short is not None
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("shell", SHELLS)
 def test_every_command_is_completed_as_typer_does_it(cluster, raftctl, monkeypatch, capsys, shell):
     for path in COMMANDS:
@@ -69,7 +69,7 @@ def test_every_command_is_completed_as_typer_does_it(cluster, raftctl, monkeypat
             assert check(shell, path.split(), incomplete, monkeypatch, capsys), (path, incomplete)
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(23)
 @pytest.mark.parametrize("path", COMMANDS)
 def test_the_values_of_every_option_are_completed_as_typer_does_it(cluster, raftctl, monkeypatch, capsys, path):
     for parameter in (*COMMANDS[path][3], *COMMON):

@@ -9,6 +9,7 @@ from raftctl.cli.command_table import COMMANDS
 from raftctl.cli.fast_completion import TOPICS
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("columns", ["80", "200"])
 def test_every_page_is_what_typer_prints(raftctl, monkeypatch, columns):
     monkeypatch.setenv("COLUMNS", columns)

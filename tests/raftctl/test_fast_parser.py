@@ -79,7 +79,7 @@ def shortest(path):
 PATHS = [path for path, row in COMMANDS.items() if row[1]]
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(19)
 @pytest.mark.parametrize("path", PATHS)
 def test_the_fast_parser_takes_each_command_with_each_of_its_options(path, calls):
     least = shortest(path)

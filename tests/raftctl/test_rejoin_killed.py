@@ -82,7 +82,7 @@ def test_the_points_cover_a_whole_run(cluster, raftctl, killer):
     assert 50 < killer.count < POINTS
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("point", range(POINTS))
 def test_a_run_that_died_is_finished_by_another_process(cluster: RejoinCluster, raftctl, killer: Killer, point: int):
     died = begin(raftctl, killer, point)
@@ -97,7 +97,7 @@ def test_a_run_that_died_is_finished_by_another_process(cluster: RejoinCluster, 
     assert_rebuilt(cluster)
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("point", range(POINTS))
 def test_a_run_that_died_is_undone_by_another_process_while_there_is_a_way_back(
     cluster: RejoinCluster, raftctl, killer: Killer, point: int
@@ -138,7 +138,7 @@ def test_the_journal_of_an_earlier_version_is_continued(cluster: RejoinCluster, 
     assert {"resume": "done", "abort": "undone"}[verb] == outcome()
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("second", range(1, 50, 4))
 @pytest.mark.parametrize("first", [22, 36, 43])
 def test_the_process_that_resumes_may_be_killed_too(
@@ -155,7 +155,7 @@ def test_the_process_that_resumes_may_be_killed_too(
     assert_rebuilt(cluster)
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("second", range(0, 42, 2))
 @pytest.mark.parametrize(("first", "verb"), [(28, "resume"), (37, "abort"), (43, "resume"), (44, "abort")])
 def test_an_undo_that_died_is_finished(cluster: RejoinCluster, raftctl, killer: Killer, first: int, second: int, verb: str):
@@ -178,7 +178,7 @@ def test_an_undo_that_died_is_finished(cluster: RejoinCluster, raftctl, killer: 
     assert_as_before(cluster)
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("point", range(18, 39))
 def test_a_node_started_by_another_operator_is_stopped_again_or_left_as_it_is(
     cluster: RejoinCluster, raftctl, killer: Killer, point: int
@@ -193,7 +193,7 @@ def test_a_node_started_by_another_operator_is_stopped_again_or_left_as_it_is(
         assert_rebuilt(cluster)
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("verb", ["resume", "abort"])
 @pytest.mark.parametrize("point", [*range(8, 22), *range(22, POINTS, 6)])
 def test_a_run_for_the_leader_that_died_is_gone_on_with(
@@ -212,7 +212,7 @@ def test_a_run_for_the_leader_that_died_is_gone_on_with(
     assert cluster.wipes - cluster.restores == len(cluster.retired[1]) == (outcome() == "done")
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("verb", ["resume", "abort"])
 @pytest.mark.parametrize("count", [2, 4, 5])
 @pytest.mark.parametrize("point", range(13, POINTS, 5))
@@ -266,7 +266,7 @@ def test_the_points_cover_a_whole_run_of_way_b(cluster, raftctl, killer):
     assert 40 < killer.count < BLANK_POINTS
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("point", range(BLANK_POINTS))
 def test_a_run_of_way_b_that_died_is_finished(cluster: RejoinCluster, raftctl, killer: Killer, point: int):
     died = begin_blank(cluster, raftctl, killer, point)
@@ -279,7 +279,7 @@ def test_a_run_of_way_b_that_died_is_finished(cluster: RejoinCluster, raftctl, k
     assert_let_in(cluster)
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("point", range(BLANK_POINTS))
 def test_a_run_of_way_b_that_died_is_undone_while_there_is_a_way_back(
     cluster: RejoinCluster, raftctl, killer: Killer, point: int

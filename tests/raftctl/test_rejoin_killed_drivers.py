@@ -69,7 +69,7 @@ def test_the_points_cover_a_whole_run_by_commands(cluster, raftctl, killer, comm
     assert 50 < killer.count < POINTS
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("point", range(POINTS))
 def test_a_run_by_commands_that_died_is_finished(cluster: RejoinCluster, raftctl, killer: Killer, commands, point: int):
     configure(raftctl)
@@ -82,7 +82,7 @@ def test_a_run_by_commands_that_died_is_finished(cluster: RejoinCluster, raftctl
     assert_rebuilt(cluster)
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize(
     ("point", "restore"), [*((point, RESTORE) for point in range(POINTS)), *((point, "") for point in range(25, 65, 2))]
 )
@@ -169,7 +169,7 @@ def test_a_person_rebuilds_a_node(cluster: RejoinCluster, raftctl, killer, perso
     assert_rebuilt(cluster)
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(13)
 @pytest.mark.parametrize("verb", ["resume", "abort"])
 @pytest.mark.parametrize("point", range(0, POINTS, 3))
 def test_a_run_by_a_person_that_died_is_gone_on_with(

@@ -65,6 +65,7 @@ def test_what_was_seen_is_one_json_document_and_nothing_else(cluster, raftctl, n
     assert (result.document["schema"], result.data["observed"], result.err) == ("raftctl/v1", True, "")
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", ALL)
 def test_what_is_accepted_and_never_seen_exits_with_7(cluster, raftctl, monkeypatch, name):
     monkeypatch.setattr(deadline, "time", Clock())

@@ -110,6 +110,7 @@ def line_of(path):
     return words
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", [parameter[0][0] for parameter in COMMON if parameter[2] != "flag"])
 def test_every_common_option(tried, name):
     for value in WRONG:
@@ -143,6 +144,7 @@ def test_every_option_and_argument_of_a_command(tried, monkeypatch, tmp_path, pa
             tried(path, *words, "--yes", "--no-input", "--dry-run", *given)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", sorted(VARIABLES))
 def test_every_variable(tried, monkeypatch, tmp_path, name):
     monkeypatch.chdir(tmp_path)
@@ -151,6 +153,7 @@ def test_every_variable(tried, monkeypatch, tmp_path, name):
         tried(READS if name == "ENDPOINT" else WRITES)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("where", "key"),
     [

@@ -353,6 +353,7 @@ async def test_an_engine_that_is_started_again_takes_up_the_settings_in_its_file
         assert [] == [alarm for alarm in node.alarms if "settings" in alarm.code]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("old", "new", "code", "told"),
     [
@@ -633,6 +634,7 @@ def test_check_config_says_what_is_wrong_and_ends_with_code_3(tmp_path, capsys):
     assert "clutser is not a setting; did you mean 'cluster'?" in capsys.readouterr().err
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("code", "old", "new"),
     [

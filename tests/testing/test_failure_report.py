@@ -27,8 +27,8 @@ def campaign(name, options):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.exhaustive
 @puts_a_bug_into_the_source
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("name", "seed"),
     [
