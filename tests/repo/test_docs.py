@@ -92,7 +92,7 @@ def test_every_target_that_is_shown_can_be_made():
 def test_the_node_file_that_is_shown_is_taken_as_it_is(tmp_path: Path):
     (text,) = blocks((ROOT / "docs" / "operating.md").read_text("utf-8"), "toml")
     path = tmp_path / "node.toml"
-    path.write_text(text.replace("/var/lib/orders", str(tmp_path / "data")), "utf-8")
+    path.write_text(text.replace("/var/lib/", f"{tmp_path}/"), "utf-8")
     (tmp_path / "tokens").write_text("admin alice cert:client-alice.orders\n", "utf-8")
     assert load_node_config(path).cluster == tomllib.loads(text)["cluster"]
 

@@ -43,10 +43,10 @@ _NAMES: Final = frozenset(
 )
 _RETIRED: Final = re.compile(r"[\w.:@%+=,/~-]*retired-[0-9TZ-]+")
 _EXAMPLES: Final = {
-    "stop": "systemctl stop raft",
-    "wipe": "raft-engine wipe --config FILE --recover-until {recover_until}",
-    "start": "systemctl start raft",
-    "restore": "raft-engine restore --config FILE --retired {retired}",
+    "stop": "ssh HOST sudo systemctl stop raft-engine",
+    "wipe": "ssh HOST sudo -u raft raft-engine wipe --config FILE --recover-until {recover_until}",
+    "start": "ssh HOST sudo systemctl start raft-engine",
+    "restore": "ssh HOST sudo -u raft raft-engine restore --config FILE --retired {retired}",
 }
 _TAIL_LINES: Final = 5
 _LOOK_S: Final = 0.1
