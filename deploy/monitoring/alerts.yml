@@ -1,5 +1,5 @@
 # Alerts for Prometheus. One job per cluster, with the label service="raft": see docs/monitoring.md.
-# Check after a change: promtool test rules deploy/monitoring/alerts_test.yml
+# Check after a change: promtool test rules deploy/monitoring/*_test.yml
 groups:
   - name: raft
     rules:
@@ -30,7 +30,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} does not answer"
-          action: start the node; if its data is gone, raftctl rejoin-node
+          action: start the node; if its data is gone, then raftctl rejoin-node --blank
+      - alert: RaftNodeRestarts
+        # A service manager brings a crashed node back before RaftNodeDown is due.
+        expr: last_over_time(raft_boot_count[15m]) - min_over_time(raft_boot_count[15m]) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} started {{ $value }} times in 15 minutes"
+          action: its log has the reason; with systemd, journalctl -u raft-engine -p warning
       - alert: RaftEngineFailed
         expr: raft_fatal == 1
         labels: {severity: warning}

@@ -25,6 +25,20 @@ tests:
       - {eval_time: 10m, alertname: RaftBackupTooOld}
       - {eval_time: 10m, alertname: RaftDiskFillsUp}
       - {eval_time: 10m, alertname: RaftEngineFailed}
+  - name: one node crashes again and again, one is upgraded, one gets a new directory
+    interval: 1m
+    input_series:
+      - {series: 'raft_boot_count{job="orders",instance="n1"}', values: '4 5 5 7 stale'}
+      - {series: 'raft_boot_count{job="orders",instance="n2"}', values: '4 4 5 5 5'}
+      - {series: 'raft_boot_count{job="orders",instance="n3"}', values: '9 9 1 1 1'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: RaftNodeRestarts
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders, instance: n1}
+            exp_annotations:
+              summary: n1 of orders started 3 times in 15 minutes
+              action: its log has the reason; with systemd, journalctl -u raft-engine -p warning
   - name: one node stops, then all
     interval: 15s
     input_series:
@@ -65,7 +79,7 @@ tests:
           - exp_labels: {severity: warning, job: orders, service: raft, instance: n3}
             exp_annotations:
               summary: n3 of orders does not answer
-              action: start the node; if its data is gone, raftctl rejoin-node
+              action: start the node; if its data is gone, then raftctl rejoin-node --blank
   - name: a follower stays behind
     interval: 15s
     input_series:
@@ -140,47 +154,3 @@ tests:
             exp_annotations:
               summary: The disk of s4 will be full within 4 hours
               action: free or add space; raftctl snapshot and purge-log shorten the log
-  - name: a certificate expires
-    interval: 4m
-    input_series:
-      - {series: 'raft_tls_not_after_seconds{job="orders",instance="n1",which="own",subject="node-1.orders"}', values: '691200x500'}
-    alert_rule_test:
-      - {eval_time: 23h, alertname: RaftCertificateExpires}
-      - eval_time: 30h
-        alertname: RaftCertificateExpires
-        exp_alerts:
-          - exp_labels: {severity: warning, job: orders, subject: node-1.orders}
-            exp_annotations:
-              summary: node-1.orders of orders expires in 6d 18h 0m 0s
-              action: renew it; raftctl doctor prints the command
-  - name: a certificate of one day is renewed in its last quarter
-    interval: 15m
-    input_series:
-      - {series: 'raft_tls_not_after_seconds{job="orders",instance="n1",which="own",subject="node-1.orders"}', values: '86400x90'}
-      - {series: 'raft_tls_renewal_due_seconds{job="orders",instance="n1",which="own",subject="node-1.orders"}', values: '64800x90'}
-    alert_rule_test:
-      - {eval_time: 17h, alertname: RaftCertificateExpires}
-      - eval_time: 19h
-        alertname: RaftCertificateExpires
-        exp_alerts:
-          - exp_labels: {severity: warning, job: orders, subject: node-1.orders}
-            exp_annotations:
-              summary: node-1.orders of orders expires in 5h 0m 0s
-              action: renew it; raftctl doctor prints the command
-  - name: the last backup is too old, or there was none
-    interval: 4m
-    input_series:
-      - {series: 'raft_backup_timestamp_seconds{job="orders",instance="n1"}', values: '0x500'}
-      - {series: 'raft_committed_index{job="orders",instance="n1"}', values: '100x500'}
-      - {series: 'raft_committed_index{job="stock",instance="n1"}', values: '100x500'}
-    alert_rule_test:
-      - eval_time: 27h
-        alertname: RaftBackupTooOld
-        exp_alerts:
-          - exp_labels: {severity: warning, job: orders}
-            exp_annotations: {summary: The last backup of orders is 1d 3h 0m 0s old, action: raftctl backup save}
-      - eval_time: 27h
-        alertname: RaftNoBackup
-        exp_alerts:
-          - exp_labels: {severity: info, job: stock}
-            exp_annotations: {summary: stock has never been backed up, action: raftctl backup save}

@@ -146,7 +146,7 @@ def test_it_tells_what_is_wrong_and_what_to_do(browser, stub):
     text = browser.shows("degraded: node 1 leads; 2 of 3 voters up; no more may fail", "does not answer")
     assert "Node 3 (127.0.0.1:3): does not answer" in text
     assert "connection refused" in text
-    assert "raftctl rejoin-node 3" in text
+    assert "raftctl rejoin-node 3 --blank" in text
     assert "Node 2: low_space" in text
     assert "2 MiB are free" in text
     assert "free some space" in text
