@@ -3,19 +3,20 @@
 name: raft
 x-node: &node
   image: raft-engine
-  build: {context: ../.., dockerfile: deploy/container/Dockerfile}
+  pull_policy: never  # n1 builds it; no registry has it
   restart: on-failure
   read_only: true
+  tmpfs: [/tmp]  # for raft-engine inspect
   cap_drop: [ALL]
   security_opt: [no-new-privileges:true]
   stop_grace_period: 60s
-  ulimits: {nofile: 65536}
   healthcheck:
-    test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:9101/livez', timeout=2)"]
+    test: python -c "import urllib.request as r; r.urlopen('http://127.0.0.1:9101/livez', timeout=2)"
     interval: 10s
 services:
   n1:
     <<: *node
+    build: {context: ../.., dockerfile: deploy/container/Dockerfile}
     ports: ["127.0.0.1:9101:9101"]
     volumes: ["n1:/var/lib/raft"]
     configs: [{source: n1, target: /etc/raft/node.toml}]
@@ -30,55 +31,8 @@ services:
     volumes: ["n3:/var/lib/raft"]
     configs: [{source: n3, target: /etc/raft/node.toml}]
 volumes: {n1: {}, n2: {}, n3: {}}
+# Files, as Compose cannot write `content:` into a read-only container.
 configs:
-  n1:
-    content: |
-      cluster = "demo"
-      node_id = 1
-      data_dir = "/var/lib/raft/data"
-      [listen]
-      management = "0.0.0.0:9101"
-      raft = "0.0.0.0:9201"
-      [advertise]
-      management = "http://127.0.0.1:9101"
-      raft = "n1:9201"
-      [bootstrap.members]
-      1 = { management = "http://127.0.0.1:9101", raft = "n1:9201" }
-      2 = { management = "http://127.0.0.1:9102", raft = "n2:9201" }
-      3 = { management = "http://127.0.0.1:9103", raft = "n3:9201" }
-      [security]
-      insecure_allow_plaintext = true  # the network of these containers is their own
-  n2:
-    content: |
-      cluster = "demo"
-      node_id = 2
-      data_dir = "/var/lib/raft/data"
-      [listen]
-      management = "0.0.0.0:9101"
-      raft = "0.0.0.0:9201"
-      [advertise]
-      management = "http://127.0.0.1:9102"
-      raft = "n2:9201"
-      [bootstrap.members]
-      1 = { management = "http://127.0.0.1:9101", raft = "n1:9201" }
-      2 = { management = "http://127.0.0.1:9102", raft = "n2:9201" }
-      3 = { management = "http://127.0.0.1:9103", raft = "n3:9201" }
-      [security]
-      insecure_allow_plaintext = true  # the network of these containers is their own
-  n3:
-    content: |
-      cluster = "demo"
-      node_id = 3
-      data_dir = "/var/lib/raft/data"
-      [listen]
-      management = "0.0.0.0:9101"
-      raft = "0.0.0.0:9201"
-      [advertise]
-      management = "http://127.0.0.1:9103"
-      raft = "n3:9201"
-      [bootstrap.members]
-      1 = { management = "http://127.0.0.1:9101", raft = "n1:9201" }
-      2 = { management = "http://127.0.0.1:9102", raft = "n2:9201" }
-      3 = { management = "http://127.0.0.1:9103", raft = "n3:9201" }
-      [security]
-      insecure_allow_plaintext = true  # the network of these containers is their own
+  n1: {file: n1.toml}
+  n2: {file: n2.toml}
+  n3: {file: n3.toml}

@@ -59,7 +59,9 @@ spec:
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
+        runAsGroup: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
         seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
@@ -68,7 +70,8 @@ spec:
               podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: raft}}}
       containers:
         - name: node
-          image: raft-engine
+          image: raft-engine  # in your registry, with a tag for each version
+          imagePullPolicy: IfNotPresent
           command: [/bin/sh, -c]
           args:
             - |

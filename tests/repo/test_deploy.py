@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 import kubernetes_validate
@@ -18,6 +19,7 @@ from scripts.generate_metrics import example
 ROOT = Path(__file__).resolve().parents[2]
 SYSTEMD = ROOT / "deploy" / "systemd"
 MONITORING = ROOT / "deploy" / "monitoring"
+COMPOSE = ROOT / "deploy" / "container" / "compose.yaml"
 NAME = re.compile(r"\b(?:raft|process)_\w+")
 
 
@@ -39,9 +41,21 @@ def test_the_alerts_are_raised_in_recorded_situations():
     if shutil.which("promtool") is None:
         pytest.skip("needs promtool (Debian: prometheus)")
     told = subprocess.run(
-        ["promtool", "test", "rules", MONITORING / "alerts_test.yml"], capture_output=True, text=True, check=False
+        ["promtool", "test", "rules", *MONITORING.glob("*_test.yml")], capture_output=True, text=True, check=False
     )
     assert told.returncode == 0, told.stdout + told.stderr
+
+
+@pytest.mark.parametrize("page", ["services.md", "runbooks.md"])
+def test_the_documented_driver_wipes_as_the_user_of_the_unit(page):
+    [user] = re.findall(r"^User=(.*)", (SYSTEMD / "raft-engine.service").read_text(), re.MULTILINE)
+    commands = re.findall(r"^(?:wipe|restore) = .*", (ROOT / "docs" / page).read_text(), re.MULTILINE)
+    assert [f"sudo -u {user} raft-engine " in command for command in commands] == [True, True]
+
+
+def test_the_documented_data_directory_is_that_of_the_unit():
+    [name] = re.findall(r"^StateDirectory=(.*)", (SYSTEMD / "raft-engine.service").read_text(), re.MULTILINE)
+    assert f'data_dir = "/var/lib/{name}"' in (ROOT / "docs" / "operating.md").read_text()
 
 
 def test_alerts_and_dashboard_use_metrics_that_exist():
@@ -58,17 +72,78 @@ def test_alerts_and_dashboard_use_metrics_that_exist():
     assert used <= exist
 
 
+def test_the_figures_of_the_dashboard_are_of_the_present():
+    """Of a range, Grafana shows the last value there was: a dead cluster would keep its leader."""
+    panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
+    assert all(target.get("instant") for panel in panels if panel["type"] == "stat" for target in panel["targets"])
+
+
+def test_the_dashboard_tells_a_restart_from_load_and_shows_a_dead_cluster(tmp_path):
+    if shutil.which("promtool") is None:
+        pytest.skip("needs promtool (Debian: prometheus)")
+    text = (MONITORING / "dashboard.json").read_text().replace("$cluster", "c").replace("$__rate_interval", "1m")
+    queries = {panel["title"]: panel["targets"][0]["expr"] for panel in json.loads(text)["panels"]}
+    series = {
+        'raft_committed_index{job="c",instance="1"}': "9000x8",
+        'raft_committed_index{job="c",instance="2"}': "9000x5 5000 9000 9000",
+        'up{job="c",instance="1"}': "1x8 0x40",
+        'up{job="c",instance="2"}': "1x8 0x40",
+    }
+    expected = [("Committed entries", "2m", 0), ("Nodes down", "10m", 2), ("Leader", "10m", 0)]
+    situation = {
+        "interval": "15s",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [
+            {"expr": queries[title], "eval_time": at, "exp_samples": [{"labels": "{}", "value": value}]}
+            for title, at, value in expected
+        ],
+    }
+    rules = [{"record": f"panel_{number}", "expr": query} for number, query in enumerate(queries.values())]
+    (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "every query is valid", "rules": rules}]}))
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [situation]}))
+    told = subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], capture_output=True, text=True, check=False)
+    assert told.returncode == 0, told.stdout + told.stderr
+
+
 def test_kubernetes_takes_the_manifests():
     for document in yaml.safe_load_all((ROOT / "deploy/kubernetes/raft.yaml").read_text()):
         kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
 
 
-def test_the_containers_have_valid_settings(tmp_path):
-    configs = yaml.safe_load((ROOT / "deploy/container/compose.yaml").read_text())["configs"]
-    for name, config in configs.items():
-        path = tmp_path / name
-        path.write_text(config["content"])
-        assert load_node_config(path).node_id == int(name.removeprefix("n"))
+def test_the_containers_have_valid_settings_in_files():
+    """Compose refuses `content:` for a read-only service, but only when it creates the container."""
+    for name, config in yaml.safe_load(COMPOSE.read_text())["configs"].items():
+        assert load_node_config(COMPOSE.parent / config["file"]).node_id == int(name.removeprefix("n"))
+
+
+def test_the_health_check_is_one_text():
+    """Podman 4.3 splits the items of a list at their spaces."""
+    services = yaml.safe_load(COMPOSE.read_text())["services"].values()
+    assert all(isinstance(service["healthcheck"]["test"], str) for service in services)
+
+
+def test_the_containers_can_write_temporary_files():
+    assert all("/tmp" in service["tmpfs"] for service in yaml.safe_load(COMPOSE.read_text())["services"].values())
+
+
+@pytest.mark.exhaustive
+def test_compose_takes_its_file():
+    if shutil.which("docker-compose") is None:
+        pytest.skip("needs docker-compose")
+    if subprocess.check_output(["docker-compose", "version", "--short"], text=True).startswith("1."):
+        pytest.skip("needs docker-compose 2 or later")
+    checked = subprocess.run(["docker-compose", "-f", COMPOSE, "config", "-q"], capture_output=True, text=True, check=False)
+    assert checked.returncode == 0, checked.stderr
+
+
+def test_the_builder_of_the_image_gets_the_package_alone():
+    patterns = [line for line in (ROOT / ".dockerignore").read_text().splitlines() if not line.startswith("#")]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    setuptools = project["tool"]["setuptools"]
+    needed = {"LICENSE", "MANIFEST.in", "README.md", "pyproject.toml", "setup.py", *project["build-system"]["backend-path"]}
+    needed |= {name.rstrip("*") for name in setuptools["packages"]["find"]["include"]}
+    needed |= {path.split("/")[0] for paths in setuptools["data-files"].values() for path in paths}
+    assert (patterns[0], {line[1:] for line in patterns if line.startswith("!")}) == ("*", needed)
 
 
 @pytest.mark.parametrize("page", ["raftctl.1", "raft-engine.1"])
