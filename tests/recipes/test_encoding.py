@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from raft_engine.recipes import encoding
 from raft_engine.recipes.locks import LockState, Waiter
+from tests.properties import examples
 
 KEYS = st.text(max_size=3) | st.integers(-5, 300)
 LEAVES = st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text(max_size=5) | st.binary(max_size=5)
@@ -30,7 +31,7 @@ VALUES = st.recursive(
 )
 
 
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=examples(60), deadline=None, derandomize=True)
 @given(state=st.dictionaries(st.text(max_size=5), VALUES, max_size=20))
 def test_slices_are_the_same_bytes_as_the_whole(state):
     slice_was, sorted_was = encoding.SLICE, encoding.SORTED_AT_ONCE

@@ -197,6 +197,7 @@ def test_a_damaged_index_is_made_again_from_the_records(at, tmp_path):
     assert path.read_bytes() == whole
 
 
+@pytest.mark.exhaustive
 def test_with_any_byte_of_an_index_flipped_the_log_is_the_same(tmp_path):
     entries = filled(tmp_path, 120)
     path = indexes(tmp_path)[0]
@@ -359,6 +360,7 @@ def test_rot_in_a_sealed_segment_is_found_when_it_is_read(tmp_path):
     log.close()
 
 
+@pytest.mark.exhaustive
 def test_rot_in_any_byte_of_a_sealed_segment_is_found_by_verifying(tmp_path):
     filled(tmp_path)
     segment = segments(tmp_path)[1]

@@ -91,6 +91,7 @@ def test_a_simulation_of_ones_own_is_explained_by_the_faults_that_matter():
     assert "its process is killed" in report.chart
 
 
+@pytest.mark.exhaustive
 def test_the_documented_simulation_of_ones_own_runs():
     (block,) = re.findall(
         r"^```python\n(.*?)^```", (ROOT / "docs" / "simulation.md").read_text("utf-8"), re.MULTILINE | re.DOTALL
