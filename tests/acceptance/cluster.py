@@ -51,6 +51,8 @@ nothing, and may be asked again.
 LAST_LINES = 30
 """Of each log and each output, in the report of a test that failed."""
 LAST_RUNS = 6
+NO_AUTHORITIES = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+"""For clients of plain HTTP: by default each would parse all public root certificates."""
 
 REFUSED, CONFLICT, NO_LEADER = 5, 6, 11
 
@@ -201,7 +203,7 @@ class Node:
 
     def __post_init__(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
-        self.client = httpx.Client()
+        self.client = httpx.Client(verify=NO_AUTHORITIES)
         self.speak(None)
 
     def speak(self, tls: ssl.SSLContext | None) -> None:
@@ -209,7 +211,7 @@ class Node:
         self.tls = tls
         self.client.close()
         self.client = httpx.Client(
-            base_url=self.url, timeout=httpx.Timeout(60, connect=20), trust_env=False, verify=tls or True
+            base_url=self.url, timeout=httpx.Timeout(60, connect=20), trust_env=False, verify=tls or NO_AUTHORITIES
         )
 
     @property
@@ -676,7 +678,7 @@ class Load:
         assert reached, f"only {len(self.acknowledged)} of {goal} writes were acknowledged"
 
     def _write(self, writer: int) -> None:
-        with httpx.Client(timeout=3, trust_env=False, verify=self.tls or True) as client:
+        with httpx.Client(timeout=3, trust_env=False, verify=self.tls or NO_AUTHORITIES) as client:
             number = 0
             at = writer
             while not self._stop.is_set():
