@@ -54,8 +54,6 @@ def save_until_done(cluster: Cluster, directory: Path, dice: random.Random) -> N
         victim.start()
 
 
-@pytest.mark.sampled(2)
-@pytest.mark.essential
 @pytest.mark.parametrize("files", [1, 4])
 def test_every_finished_file_holds_what_was_acknowledged_before_it_began(
     make_cluster: ClusterMaker, tmp_path: Path, files: int

@@ -23,8 +23,6 @@ def cluster(make_cluster: ClusterMaker) -> Cluster:
     return cluster
 
 
-@pytest.mark.sampled(3)
-@pytest.mark.essential
 @pytest.mark.parametrize("victim", [1, 2, 3])
 def test_killing_a_node_under_load_loses_no_acknowledged_write(cluster: Cluster, victim: int):
     with Load(cluster, "load/") as load:

@@ -9,8 +9,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.acceptance.cluster import QUICK, ROOT, Cluster, Load, Node, missing, wait_until
 from tests.acceptance.conftest import ClusterMaker
 
@@ -75,7 +73,6 @@ def take_writes(nodes: list[Node]) -> bool:
     return any(node.put("old", b"x", timeout="2s").status_code == 200 for node in nodes)
 
 
-@pytest.mark.essential
 def test_what_the_plan_promises_is_there_and_the_dead_stay_dead(make_cluster: ClusterMaker):
     cluster = make_cluster(**QUICK)
     cluster.begin()

@@ -144,6 +144,7 @@ def test_a_member_is_added_promoted_and_removed(tmp_path: Path):
         assert leader_of(cluster) != leader
 
 
+@pytest.mark.exhaustive
 @needs_etcdctl
 def test_a_full_database_takes_writes_again(tmp_path: Path):
     with EtcdCluster(tmp_path, 1, ("--quota-backend-bytes", str(12 << 20))) as cluster:
@@ -161,6 +162,7 @@ def test_a_full_database_takes_writes_again(tmp_path: Path):
         assert "nospace" not in cluster.raftctl("doctor").stdout
 
 
+@pytest.mark.exhaustive
 @needs_etcdctl
 def test_users(tmp_path: Path):
     with EtcdCluster(tmp_path, 2, ("--bcrypt-cost", "4")) as cluster:
@@ -204,6 +206,7 @@ def test_users(tmp_path: Path):
         channels.close()
 
 
+@pytest.mark.exhaustive
 def test_client_certificates(tmp_path: Path):
     authority = Authority(tmp_path)
     cert, key = authority.node(1, purposes=SERVER)

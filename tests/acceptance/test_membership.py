@@ -30,7 +30,6 @@ def roles(cluster: Cluster) -> dict[int, str]:
     return {node["node_id"]: node["role"] for node in cluster.raftctl("status", "-o", "json").data["nodes"]}
 
 
-@pytest.mark.essential
 def test_a_node_is_added_promoted_demoted_and_removed_under_load(grown: Cluster):
     with Load(grown, "load/") as load:
         load.more(30)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import httpx
-import pytest
 
 from raft_engine.__main__ import main
 from tests.acceptance.cluster import Cluster, Node
@@ -20,7 +19,6 @@ def give_new_ports(cluster: Cluster, node: Node) -> str:
     return f"{node.node_id}={node.raft_address},{node.url}"
 
 
-@pytest.mark.essential
 def test_nodes_that_move_one_after_another_are_found_and_nothing_is_lost(make_cluster: ClusterMaker):
     cluster = make_cluster()
     cluster.begin()

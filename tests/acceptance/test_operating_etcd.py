@@ -64,6 +64,7 @@ def test_all_members_are_restarted_the_leader_last(cluster: EtcdCluster):
     assert "NAME" in cluster.done("nodes")
 
 
+@pytest.mark.exhaustive
 def test_options_of_the_context_are_taken_up_and_wrong_ones_undone(cluster: EtcdCluster):
     config = cluster.folder / "config.toml"
     before = config.read_text("utf-8")
@@ -145,6 +146,7 @@ def test_a_corrupt_member_with_two_peer_urls_is_rebuilt(cluster: EtcdCluster, tm
     assert "alarm" not in cluster.done("status")
 
 
+@pytest.mark.exhaustive
 def test_an_alarm_that_a_removed_member_left_is_seen_and_cleared(cluster: EtcdCluster):
     raise_alarm(cluster, "abc")
     assert "of the removed member abc" in cluster.done("status")

@@ -26,7 +26,6 @@ def named(node: Node) -> str:
     return f"{node.node_id}={node.raft_address},{node.url}"
 
 
-@pytest.mark.essential
 def test_every_node_is_restarted_under_load_and_nothing_is_lost(cluster: Cluster):
     with Load(cluster, "load/") as load:
         load.more(30)

@@ -186,7 +186,6 @@ def test_without_a_terminal_it_needs_yes_and_the_cluster_s_name(shared: Cluster)
 # -- a lost directory ------------------------------------------------------------------------------
 
 
-@pytest.mark.essential
 def test_a_node_that_lost_its_directory_rejoins_with_a_new_incarnation(cluster: Cluster):
     fill(cluster)
     node = cluster.followers()[0]

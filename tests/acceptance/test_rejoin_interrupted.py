@@ -83,8 +83,6 @@ def test_a_rejoin_whose_reader_goes_away_goes_on_as_if_it_had_stayed(
 # -- kill -9 of raftctl ----------------------------------------------------------------------------
 
 
-@pytest.mark.sampled(20)
-@pytest.mark.essential
 @pytest.mark.parametrize("request_", STEPS)
 def test_a_run_whose_raftctl_was_killed_is_resumed(gated: Gated, request_: str):
     cluster = gated.cluster

@@ -53,7 +53,6 @@ def reload(tool: Cluster) -> None:
         os.kill(pid, signal.SIGHUP)
 
 
-@pytest.mark.essential
 def test_certificates_and_their_authority_are_replaced_without_a_restart(secure: Cluster):
     context = secure.raftctl("context", "show", "-o", "json").data
     folder = context["cacert"].removesuffix("/ca.crt")

@@ -102,6 +102,7 @@ def test_a_wheel_is_compiled_for_the_python_that_builds_it(clone: Path):
     assert said == ""
 
 
+@pytest.mark.exhaustive
 @needs_a_compiler
 @pytest.mark.parametrize(
     ("source", "reason"),
@@ -134,6 +135,7 @@ def test_compiling_requires_mypy_and_the_dependencies_whose_types_it_reads(clone
     assert call(clone, "get_requires_for_build_wheel").stdout.splitlines()[-1] == "['mypy>=2.5,<3', 'msgspec>=0.19']"
 
 
+@pytest.mark.exhaustive
 def test_the_switch_forces_either_build(clone: Path):
     assert wheel(clone, RAFT_ENGINE_COMPILED="0")[0] == "small-1-py3-none-any.whl"
     forced = call(clone, "build_wheel", str(clone), RAFT_ENGINE_COMPILED="1", CC="no-such-compiler")
@@ -145,6 +147,7 @@ def test_the_switch_forces_either_build(clone: Path):
     assert (wrong.returncode, wrong.stderr.splitlines()[0]) == (1, "error: RAFT_ENGINE_COMPILED is 'yes'")
 
 
+@pytest.mark.exhaustive
 def test_a_source_archive_can_be_built_from(clone: Path):
     shutil.copy(ROOT / "MANIFEST.in", clone)
     name = call(clone, "build_sdist", str(clone)).stdout.split()[-1]

@@ -37,6 +37,7 @@ def test_systemd_takes_every_unit(tmp_path):
     assert (checked.returncode, ours) == (0, [])
 
 
+@pytest.mark.exhaustive
 def test_the_alerts_are_raised_in_recorded_situations():
     if shutil.which("promtool") is None:
         pytest.skip("needs promtool (Debian: prometheus)")

@@ -26,7 +26,7 @@ REGRESSIONS = [
 HASH = "from raft_engine.testing.sim.weather import simulate; print(*(simulate(s, 5).trace_hash.hexdigest() for s in (7, 8, 9)))"
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize("seed", range(6))
 def test_nothing_impossible_happens_under_faults(seed):
     simulation = Simulation(seed, nodes=(3, 4, 5)[seed % 3])
@@ -42,7 +42,7 @@ def test_nothing_impossible_happens_while_members_change_and_lose_their_disks(se
     assert simulation.acknowledged
 
 
-@pytest.mark.sampled(7)
+@pytest.mark.sampled(14)
 @pytest.mark.parametrize("seed", range(1, 15))
 def test_nothing_impossible_happens_while_directories_are_copied_and_machines_cloned(seed):
     assert simulate(seed, 10.0, weather="copies").acknowledged
@@ -68,7 +68,7 @@ def test_a_seed_that_once_failed_passes(seed):
     assert simulate(int(number), 57.0, weather=weather or "any").acknowledged
 
 
-@pytest.mark.sampled(10)
+@pytest.mark.sampled(30)
 @pytest.mark.parametrize("seed", range(2000, 2030))
 def test_nothing_impossible_happens_in_any_weather(seed):
     simulate(seed, 20.0)

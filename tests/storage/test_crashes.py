@@ -174,6 +174,7 @@ def calls_of(script: list[Callable], directory: Path) -> int:
     return files.calls
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_killed_at_any_call_the_log_holds_a_prefix(name, tmp_path):
     script = SCRIPTS[name]
