@@ -92,7 +92,6 @@ def test_a_paused_leader_is_replaced_and_follows_when_it_wakes_up(cluster: Clust
     assert [missing(load, node) for node in cluster] == [[], [], []]
 
 
-@pytest.mark.essential
 def test_two_of_three_gone_means_no_write_is_acknowledged_and_stale_reads_go_on(cluster: Cluster):
     cluster.put("before", b"1")
     cluster.settled()

@@ -91,6 +91,7 @@ def test_a_plan_shows_quorum_and_tolerance_before_and_after(shared: Cluster):
     assert roles(shared)[3] == "voter"
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [

@@ -62,6 +62,7 @@ def test_a_purge_says_what_was_asked_and_what_was_done(shared: Cluster):
     assert str(end + 500) in said
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [

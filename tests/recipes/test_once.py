@@ -158,6 +158,7 @@ async def test_a_call_that_was_not_sent_in_time_is_refused(tmp_path, monkeypatch
     await services.stop()
 
 
+@pytest.mark.exhaustive
 async def test_thousands_of_calls_at_once_are_all_carried_out(tmp_path, monkeypatch):
     monkeypatch.setattr(once, "WITHIN_S", 300.0)  # a busy machine takes its time
     services = Services(tmp_path, 1, machine=Shared)

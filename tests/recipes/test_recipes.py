@@ -296,6 +296,7 @@ class SharedWork:
         return b"".join(machine.snapshot())
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(3))
 def test_shared_data_stays_the_same_on_all_nodes_under_faults(seed):
     simulation = Simulation(seed, faults=Faults(crashes_per_s=1), workload=SharedWork())

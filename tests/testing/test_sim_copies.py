@@ -125,6 +125,7 @@ def test_a_copy_of_a_wiped_node_asks_the_first_members(simulation, follower):
     assert not follower.takes_no_part
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("node_id", [1, 2, 3])
 def test_no_member_hears_a_clone(simulation, node_id):
     original = simulation.nodes[node_id]

@@ -53,6 +53,7 @@ def test_an_isolated_node_has_not_returned(simulation, follower):
     assert 0 == simulation.returns.completed.total()
 
 
+@pytest.mark.exhaustive
 def test_an_older_copy_counts_when_it_has_caught_up():
     simulation = Simulation(2, faults=Faults(rollbacks_per_s=3, crashes_per_s=0))
     simulation.run(30)
@@ -71,6 +72,7 @@ def test_a_campaign_of_rejoins_ends_when_enough_are_back_by_every_way(capsys):
     assert sum(back) >= 12
 
 
+@pytest.mark.exhaustive
 def test_a_node_whose_time_of_day_went_back_between_two_wipes_comes_back_and_keeps_both(simulation, follower):
     for times in (1, 2):
         simulation.operators.rejoin(follower, simulation.leader(), lambda: None, simulation.chaos.dice(times))

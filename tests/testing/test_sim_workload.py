@@ -99,6 +99,7 @@ def test_a_snapshot_that_is_not_the_state_is_found():
     assert "state machine safety" == failed.value.promise
 
 
+@pytest.mark.exhaustive
 def test_a_result_that_depends_on_more_than_the_entry_is_found_and_explained():
     def again(schedule, watch):
         Moody.moods = 0
