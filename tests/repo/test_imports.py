@@ -7,6 +7,7 @@ from __future__ import annotations
 import ast
 import importlib
 import importlib.util
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,11 +15,15 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 OURS = ("raft_engine", "raftctl", "tests", "scripts", "benchmarks")
+INDENTED_IMPORT = re.compile(rf" from ({'|'.join(OURS)})\b")
 
 
 def late_imports(path: Path) -> Iterator[tuple[int, str, str]]:
     """Give line, module and name of what functions import from this project."""
-    for function in ast.walk(ast.parse(path.read_text("utf-8"))):
+    text = path.read_text("utf-8")
+    if not INDENTED_IMPORT.search(text):
+        return
+    for function in ast.walk(ast.parse(text)):
         if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
             for node in ast.walk(function):
                 if isinstance(node, ast.ImportFrom) and node.module and node.module.partition(".")[0] in OURS:
