@@ -44,9 +44,8 @@ async def test_a_write_and_a_read_take_no_more_calls_than_they_used_to(tmp_path)
     nodes = await _start(tmp_path, ending)
     running = [asyncio.create_task(node.run()) for node in nodes]
     try:
-        leader = await _leader(nodes)
-        write_cost = await _cost(leader, PUTS, b"}")
-        read_cost = await _cost(leader, GETS, b"v" * 256)
+        write_cost = await _cost(nodes, PUTS)
+        read_cost = await _cost(nodes, GETS)
     finally:
         ending.set()
         await asyncio.gather(*running)
@@ -87,33 +86,40 @@ async def _leader(nodes: list[Node]) -> Node:
             await asyncio.sleep(0.01)
 
 
-async def _cost(leader: Node, burst: bytes, end: bytes) -> Counter[str]:
+async def _cost(nodes: list[Node], burst: bytes) -> Counter[str]:
     """Return how often a request calls each function: in the burst with the fewest calls, for some
-    have timers in them.
-
-    Args: end: the last reply's.
+    have timers in them. A burst with a refusal, as in an election, is sent again.
     """
+    costs = []
+    for _ in range(5 * BURSTS):
+        calls, replies = await _send(await _leader(nodes), burst)
+        if replies.count(b"HTTP/1.1 200 OK") == BURST:
+            costs.append(_each(calls))
+        if len(costs) == BURSTS:
+            return min(costs, key=Counter.total)
+    raise AssertionError(f"only {len(costs)} bursts succeeded; the last replies: {replies[-1000:]!r}")
+
+
+async def _send(leader: Node, burst: bytes) -> tuple[Counter[CodeType], bytes]:
+    """Return the calls until every request is answered or the connection ends, and the replies."""
+    calls: Counter[CodeType] = Counter()
+
+    def count(frame, event, _argument):
+        if event == "call":
+            calls[frame.f_code] += 1
+
     host, _, port = leader.advertised.management.removeprefix("http://").partition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
-    costs = []
-    for _ in range(BURSTS):
-        calls: Counter[CodeType] = Counter()
-
-        def count(frame, event, _argument, calls=calls):
-            if event == "call":
-                calls[frame.f_code] += 1
-
-        sys.setprofile(count)
-        try:
-            writer.write(burst)
-            received = b""
-            while received.count(b"HTTP/1.1 200 OK") < BURST or not received.endswith(end):
-                received += await reader.read(1 << 16)
-        finally:
-            sys.setprofile(None)
-        costs.append(calls)
-    writer.close()
-    return min((_each(calls) for calls in costs), key=Counter.total)
+    replies = b""
+    sys.setprofile(count)
+    try:
+        writer.write(burst)
+        while replies.count(b"HTTP/1.1 ") < BURST and (more := await reader.read(1 << 16)):
+            replies += more
+    finally:
+        sys.setprofile(None)
+        writer.close()
+    return calls, replies
 
 
 def _each(calls: Counter[CodeType]) -> Counter[str]:
