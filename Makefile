@@ -4,7 +4,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all quick acceptance verify fix simulate simulate-slice simulate-rejoins crash-points fuzz storage-campaign spec traces mutants bench scale soak profile compiled compiled-quick compiled-test compiled-wheel clean
+.PHONY: help demo test test-all test-plain quick acceptance verify fix simulate simulate-slice simulate-rejoins crash-points fuzz storage-campaign spec traces mutants bench scale soak profile compiled compiled-quick compiled-test compiled-wheel clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -23,6 +23,7 @@ SANDBOX = $(CURDIR)/.demo/$@
 IN_SANDBOX = rm -rf $(SANDBOX) && mkdir -p $(SANDBOX)/tmp $(SANDBOX)/home && env HOME=$(SANDBOX)/home TMPDIR=$(SANDBOX)/tmp \
 	XDG_CONFIG_HOME=$(SANDBOX)/config XDG_STATE_HOME=$(SANDBOX)/state XDG_CACHE_HOME=$(SANDBOX)/cache XDG_DATA_HOME=$(SANDBOX)/data \
 	RAFTCTL_CONFIG=$(SANDBOX)/config.toml RAFTCTL_STATE=$(SANDBOX)/state/raftctl RAFTCTL_DEV_DIR=$(SANDBOX)/dev
+TEST_PLAIN = $(BIN)/python -m pytest -q -n 4 --dist worksteal --ignore tests/acceptance
 # In the copy, so that nothing of the plain source can be imported by mistake.
 PYTHON_COMPILED = env --chdir=.compiled PYTHONPATH=$(CURDIR)/.compiled $(CURDIR)/$(BIN)/python
 TEST_COMPILED = $(PYTHON_COMPILED) -m pytest -q -p no:cacheprovider
@@ -42,20 +43,23 @@ demo: ## Three real nodes, every trigger, a node killed, a node rejoined; then e
 
 test: ## The tests, on the plain source, in about five minutes; what explores every case is left to test-all
 	@sh scripts/setup.sh dev
-	@$(IN_SANDBOX) $(BIN)/python -m pytest -q -n 4 --dist worksteal -m "not exhaustive and not acceptance"
+	@$(IN_SANDBOX) $(TEST_PLAIN) -m "not exhaustive"
 	@$(IN_SANDBOX) $(BIN)/python -m pytest -q -n 3 --dist loadfile -m "not exhaustive" tests/acceptance
 	@rm -rf $(SANDBOX)
 
 test-all: ## Every test and campaign that a change must pass; real processes on the compiled build: about half an hour
 	@sh scripts/setup.sh dev
 	@sh scripts/install_etcd.sh
-	@$(IN_SANDBOX) $(BIN)/python -m pytest -q -n 4 --dist worksteal -m "not acceptance"
-	@rm -rf $(SANDBOX)
 	@sh scripts/campaigns.sh
+
+test-plain: ## Every case of the tests that start no cluster of processes
+	@sh scripts/setup.sh dev
+	@$(IN_SANDBOX) $(TEST_PLAIN)
+	@rm -rf $(SANDBOX)
 
 quick: ## The tests that start no cluster of processes
 	@sh scripts/setup.sh dev
-	@$(IN_SANDBOX) $(BIN)/python -m pytest -q -n 4 --dist worksteal -m "not exhaustive and not acceptance"
+	@$(IN_SANDBOX) $(TEST_PLAIN) -m "not exhaustive"
 	@rm -rf $(SANDBOX)
 
 acceptance: $(NEEDED_BY_BUILD) ## Three real processes, killed, cut off and filled up; BUILD=compiled: on the compiled build

@@ -1,53 +1,60 @@
 #!/bin/sh
-# What `make test-all` runs after the tests of the plain source: real processes and simulated
-# clusters, on the compiled build, and the specification. What cannot run here is left out, and the
-# last line says so.
+# What `make test-all` runs: the tests of the plain source, the specification, and real processes
+# and simulated clusters on the compiled build. What cannot run here is left out, and the last line
+# says so.
 #
-# Real processes wait for timeouts and disks much of the time. The campaigns only compute and have
-# no deadlines, so they run beside them at the lowest priority. A failure of either fails the whole.
+# Tests wait for timeouts and disks part of the time. The compiler and the campaigns only compute
+# and have no deadlines, so they run beside the tests at the lowest priority.
 set -eu
 cd "$(dirname "$0")/.."
 left_out=""
 build=plain
-campaigns="simulate-slice simulate-rejoins"
 log=.demo/campaigns.log
 
 section() {
     printf '\n== %s (%s)\n' "$*" "$(date -u +%H:%M:%S)"
 }
 
+# side_by_side TESTS OTHERS: two lists of arguments for make. Waits for both; fails if either does.
+# shellcheck disable=SC2086 # the lists are to be split
+side_by_side() {
+    failed=""
+    : >"$log"
+    # A background job would ignore Ctrl-C.
+    env --default-signal=INT,QUIT nice -n 19 make --no-print-directory $2 >>"$log" 2>&1 &
+    background=$!
+    trap 'kill "$background" 2>/dev/null || :; wait; exit 130' HUP INT TERM
+
+    section "make $1"
+    make --no-print-directory $1 || failed=" [make $1]"
+
+    section "meanwhile: make $2"
+    tail -n +1 -f --pid="$background" "$log" &
+    wait "$background" || failed="$failed [make $2]"
+    trap - HUP INT TERM
+    wait
+    rm -f "$log"
+    if [ -n "$failed" ]; then
+        printf '\nfailed:%s\n' "$failed" >&2
+        exit 1
+    fi
+}
+
+others=""
 if command -v cc >/dev/null && .venv/bin/python -c 'import os, sys, sysconfig; sys.exit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))'; then
     build=compiled
-    section make compiled
-    make --no-print-directory compiled
+    others="compiled "
 else
     left_out="$left_out the compiled build (needs cc and Python.h; the plain one took its place)"
 fi
 if command -v java >/dev/null; then
-    campaigns="$campaigns traces spec"
+    others="${others}traces spec CHANGED=1 "
 else
     left_out="$left_out spec, traces (need Java)"
 fi
 
 mkdir -p .demo
-: >"$log"
-# A background job would ignore Ctrl-C. `-o compiled` leaves the copy alone while it is in use.
-# shellcheck disable=SC2086 # a list of targets
-env --default-signal=INT,QUIT nice -n 19 \
-    make --no-print-directory -o compiled $campaigns BUILD=$build CHANGED=1 >>"$log" 2>&1 &
-background=$!
-trap 'kill "$background" 2>/dev/null || :; wait; exit 130' HUP INT TERM
-
-failed=""
-section "make acceptance BUILD=$build, with the campaigns beside it"
-make --no-print-directory -o compiled acceptance BUILD=$build || failed=" acceptance"
-
-section "make $campaigns BUILD=$build CHANGED=1"
-tail -n +1 -f --pid="$background" "$log" &
-wait "$background" || failed="$failed campaigns"
-wait
-rm -f "$log"
-
-[ -z "$failed" ] || printf '\nfailed:%s\n' "$failed" >&2
+side_by_side test-plain "${others}simulate-rejoins BUILD=$build"
+# `-o compiled` leaves the copy alone while it is in use.
+side_by_side "-o compiled acceptance BUILD=$build" "-o compiled simulate-slice BUILD=$build"
 [ -z "$left_out" ] || printf '\nleft out:%s\n' "$left_out"
-[ -z "$failed" ]

@@ -48,9 +48,10 @@ def answer(method: str, url: str) -> httpx.Response:
             return httpx.request(method, url, timeout=30)
         except httpx.ConnectError:
             assert time.monotonic() < until, f"{url} does not answer"
+            time.sleep(0.05)  # nobody announces a listening socket
 
 
-@pytest.mark.acceptance
+@pytest.mark.exhaustive
 def test_raftctl_brings_back_a_replica_of_the_fastapi_service_that_lost_its_disk(start, tmp_path):
     ports = free_ports(6)
     raft_ports, http_ports = ports[:3], ports[3:]
@@ -84,7 +85,7 @@ def test_raftctl_brings_back_a_replica_of_the_fastapi_service_that_lost_its_disk
     assert "equal on all 3 nodes" in raftctl("verify", "digest")
 
 
-@pytest.mark.acceptance
+@pytest.mark.exhaustive
 def test_any_flask_server_counts_on(start, tmp_path):
     ports = free_ports(6)
     raft_ports, http_ports = ",".join(map(str, ports[:3])), ports[3:]
