@@ -302,7 +302,8 @@ def test_a_sandbox_that_cannot_be_removed_wholly_says_what_remains_and_can_be_pu
 def test_a_node_that_had_to_be_killed_is_not_simply_stopped(raftctl, monkeypatch, tmp_path):
     from raftctl import local_cluster
 
-    monkeypatch.setattr(local_cluster, "_STOP_S", 0.2)
+    waits_s, poll = iter([0.0, 60.0]), local_cluster.poll  # after SIGTERM, after SIGKILL
+    monkeypatch.setattr(local_cluster, "poll", lambda _seconds, every_s: poll(next(waits_s), every_s=every_s))
     sandbox = Sandbox.create(tmp_path / "dev", 1, free_sandbox_port())
     deaf = "import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); print(flush=True); signal.pause()"
     with subprocess.Popen([sys.executable, "-c", deaf], stdout=subprocess.PIPE) as process:
