@@ -86,7 +86,7 @@ def tallies(seeds: Iterator[int], run: Callable[[int], Tally], jobs: int) -> Ite
         waiting: list[multiprocessing.pool.AsyncResult[Tally]] = []
         for seed in seeds:
             waiting.append(pool.apply_async(run, (seed,)))
-            if len(waiting) >= 2 * jobs:
+            if len(waiting) >= 16 * jobs:  # a long seed must not leave the other jobs idle
                 yield waiting.pop(0).get()
         for result in waiting:
             yield result.get()
