@@ -61,7 +61,7 @@ def decode_marks(value: bytes, path: Path) -> Marks:
     try:
         return msgspec.msgpack.decode(value, type=Marks)
     except UNREADABLE as error:
-        raise Damaged(f"the log's marks cannot be read: {error}", path=str(path)) from error
+        raise Damaged(f"the log's marks cannot be read: {error}", path=str(path), hint=REBUILD_NODE_HINT) from error
 
 
 def check_segment_names(paths: list[Path], marks: Marks, directory: Path) -> None:

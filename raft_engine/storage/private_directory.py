@@ -68,7 +68,8 @@ def check_private(directory: Path, files: Files) -> int:
         raise WrongDirectory(
             f"the data directory belongs to user {owner}, this process runs as user {os.geteuid()}",
             path=str(directory),
-            hint=f"run the node as its owner, or chown -R {os.geteuid()} {quote(str(directory))}; if it is the root of a volume, name a "
+            hint=f"run this as its owner: sudo -u '#{owner}' …; only if no service of that user needs it: "
+            f"chown -R {os.geteuid()} {quote(str(directory))}; if it is the root of a volume, name a "
             "directory inside it, which the node makes for itself",
         )
     others = {name for name in files.names(directory) if not is_audit_file(name)}

@@ -28,6 +28,7 @@ import msgspec
 
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.storage.interface import LogRun
+from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
 from raft_engine.storage.segment_seal import LEAST_MARK, PLAIN_MARK, Seals
 from raft_engine.types.entry import DATA_BYTES_MAX, HEADER, HEADER_BYTES, RECORD_VERSION, EntryKind
 from raft_engine.types.ids import LogIndex, NodeId, Term
@@ -113,12 +114,12 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     Raises: Damaged, NewerFormat.
     """
     if len(data) < SEGMENT_HEADER_BYTES:
-        raise Damaged("the log segment is too short to be one", path=path, offset=0)
+        raise Damaged("the log segment is too short to be one", path=path, offset=0, hint=REBUILD_NODE_HINT)
     magic, version, _, _, first_index, term, node_id, index, salt, crc = _SEGMENT_HEADER.unpack_from(data)
     if magic == _MAGIC and version > VERSION:
         raise NewerFormat(f"log format {version} is newer than this program knows ({VERSION})", path=path)
     if magic != _MAGIC or version < 1 or zlib.crc32(data[: SEGMENT_HEADER_BYTES - 4]) != crc or index + 1 != first_index:
-        raise Damaged("the log segment's header is damaged", path=path, offset=0)
+        raise Damaged("the log segment's header is damaged", path=path, offset=0, hint=REBUILD_NODE_HINT)
     return SegmentHeader(
         LogIndex(first_index), LogId(Term(term), NodeId(node_id), LogIndex(index)), salt, version == VERSION
     )

@@ -198,6 +198,7 @@ def test_a_directory_of_another_user(make_cluster):
     os.chown(node.data, 65534, -1)
     said = refused(node)
     assert said.startswith("the data directory belongs to user 65534, this process runs as user 0")
+    assert "run this as its owner: sudo -u '#65534'" in said
     assert f"chown -R 0 {node.data}" in said
 
 

@@ -230,6 +230,14 @@ def test_a_damaged_segment_header_is_found(offset, tmp_path):
         open_log(tmp_path)
 
 
+@pytest.mark.parametrize("content", [b"", bytes(4096)], ids=["empty", "zeros"])
+def test_a_segment_without_its_header_names_the_remedy(content, tmp_path):
+    filled(tmp_path, 2)
+    segments(tmp_path)[0].write_bytes(content)
+    with pytest.raises(Damaged, match="raftctl rejoin-node"):
+        open_log(tmp_path)
+
+
 # --- files that are missing or misplaced ----------------------------------------------------------
 
 
