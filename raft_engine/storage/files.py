@@ -23,9 +23,9 @@ from raft_engine.storage.spare_descriptors import SPARES
 
 FILE_MODE: Final = 0o600
 DIRECTORY_MODE: Final = 0o700
-ZERO_CHUNK_BYTES: Final = 1024 * 1024
-"""The number of bytes zeroed in one call: large enough to be efficient, small enough not to occupy
-the disk's queue for long."""
+ZERO_CHUNK_BYTES: Final = 64 * 1024
+"""The number of bytes zeroed in one call. Linux caches a file in units as large as the writes that
+filled it (folios), and ext4 visits every block of a unit for each later write and sync."""
 
 NO_SPACE_ADVICE: Final = (
     "free space on this disk, then start the node again; if there is space, a quota is used up, or the inodes are (df -i)"
