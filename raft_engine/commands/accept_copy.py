@@ -32,7 +32,7 @@ from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest
 from raft_engine.types.ids import NodeId
 
-SUMMARY: Final = "Let a node take part on a copied data directory, though other voters cannot confirm it."
+SUMMARY: Final = "Accept a copied data directory when the other voters cannot confirm it."
 ASK_TIMEOUT_S: Final = 2.0
 
 

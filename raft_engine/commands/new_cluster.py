@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from raft_engine.storage.identity import Identity
     from raft_engine.types.membership import Membership
 
-SUMMARY: Final = "Make this stopped node the first of a new cluster, or an empty node that joins it; old data is kept."
+SUMMARY: Final = "Start a new cluster from a stopped node, or prepare the node to join one. Old data is kept."
 _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{32}")
 
 

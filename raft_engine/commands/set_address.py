@@ -22,7 +22,7 @@ from raft_engine.storage.moved_members import read_moved, write_moved
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 
-SUMMARY: Final = "Tell a stopped node the new addresses of members, while no leader can change them."
+SUMMARY: Final = "Change member addresses on a stopped node, when the cluster has no leader."
 
 
 def add_options(command: argparse.ArgumentParser) -> None:

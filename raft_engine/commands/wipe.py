@@ -34,8 +34,8 @@ from raft_engine.storage.wipe_plans import PARTS
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId
 
-SUMMARY: Final = "Retire log and snapshots of a stopped node; its vote is kept, and it recovers from the others."
-RESTORE_SUMMARY: Final = "Undo a wipe or a new-cluster of a stopped node: bring back what it retired."
+SUMMARY: Final = "Move a stopped node's log and snapshots aside. It keeps its vote and catches up from the leader."
+RESTORE_SUMMARY: Final = "Undo wipe or new-cluster on a stopped node, using the data they moved aside."
 _LOG_ID: Final = re.compile(r"T(\d+)-N(\d+)\.(\d+)")
 
 
