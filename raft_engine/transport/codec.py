@@ -109,7 +109,7 @@ class FrameWriter:
 
         Raises: TransportError: it would be larger than a receiver accepts.
         """
-        if isinstance(message, AppendRequest) and message.entries:
+        if type(message) is AppendRequest and message.entries:
             return self.encode_append(message, message.entries)
         return self._head(_KIND_OF[type(message)], _encoder.encode(message), 0)
 
@@ -174,7 +174,7 @@ class FrameReader:
 def _decode_body(kind: int, body: memoryview, records: memoryview) -> Message:
     try:
         message: Message = _DECODERS[kind].decode(body)
-        if isinstance(message, AppendRequest):
+        if type(message) is AppendRequest:
             if message.entries:
                 raise TransportError("an AppendRequest has entries in its body; they belong behind it, with checksums")
             if records:

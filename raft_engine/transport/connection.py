@@ -92,6 +92,16 @@ class Connection(asyncio.Protocol):
         self._outgoing_bytes += len(frame)
         return True
 
+    def send_now(self, frame: bytes) -> bool:
+        """As `send` followed by `flush`, without a callback of the event loop."""
+        transport = self._transport
+        if self.is_open and transport is not None and not self._outgoing and not transport.get_write_buffer_size():
+            transport.write(frame)
+            return True
+        is_queued = self.send(frame)
+        self.flush()
+        return is_queued
+
     def flush(self) -> None:
         """Send the queued frames now."""
         frames = self._outgoing
@@ -147,6 +157,13 @@ class Connection(asyncio.Protocol):
             self._rest += data
             buffer = self._rest
         try:
+            if (
+                buffer is data
+                and self.is_open
+                and LENGTH.size <= len(data) == LENGTH.unpack_from(data)[0] <= self._frame_bytes_max
+            ):
+                self._on_frame(memoryview(data))  # exactly one frame, as nearly always
+                return
             taken = self._take_frames(buffer)
         except TransportError as error:
             self.is_broken = True

@@ -189,7 +189,7 @@ class TcpTransport:
         """Send a request over the connection to `target`, or an answer over the one on which its
         request came.
         """
-        found = self._incoming(target) if isinstance(message, RESPONSES) else self._outgoing(target)
+        found = self._incoming(target) if type(message) in RESPONSES else self._outgoing(target)
         if found is None:
             self.dropped_count += 1
             return
@@ -207,8 +207,8 @@ class TcpTransport:
             self.dropped_count += 1
             return
         try:
-            self._queue(found[0], found[1].encode_append(request, entries))
-            found[0].flush()
+            if not found[0].send_now(found[1].encode_append(request, entries)):
+                self.dropped_count += 1
         except TransportError as error:
             self._drop(target, error)
 
@@ -220,16 +220,18 @@ class TcpTransport:
         return self._listener.answer_connection(target) if self._listener else None
 
     def _queue(self, connection: Connection, frame: bytes) -> None:
-        if connection.send(frame):
+        """Send the first frame since the last `flush` at once, as it is mostly the only one.
+        Further ones share a system call.
+        """
+        if connection.send(frame) if connection in self._unsent else connection.send_now(frame):
             self._unsent.add(connection)
         else:
             self.dropped_count += 1
 
     def flush(self) -> None:
         """Send queued messages now."""
-        unsent, self._unsent = self._unsent, set()
-        for connection in unsent:
-            connection.flush()
+        while self._unsent:
+            self._unsent.pop().flush()
 
     def _drop(self, target: PeerId, error: TransportError) -> None:
         self.dropped_count += 1

@@ -9,6 +9,8 @@ Source: Raft paper figure 2, 13; dissertation 3.10, 6.4, 9.6; openraft `raft/mes
 
 from __future__ import annotations
 
+from typing import final
+
 import msgspec
 
 from raft_engine.types.entry import Entry
@@ -49,6 +51,7 @@ class VoteResponse(msgspec.Struct, frozen=True):
     leader: NodeId = NodeId(0)
 
 
+@final
 class AppendRequest(msgspec.Struct, frozen=True):
     """Entries after `prev`, or none (a heartbeat). The entries follow the message as records and
     are not encoded in it.
@@ -68,6 +71,7 @@ class AppendRequest(msgspec.Struct, frozen=True):
     wants_answer: bool = True
 
 
+@final
 class AppendResponse(msgspec.Struct, frozen=True):
     """`vote` is that of the answering node; session, check and round repeat the request.
 
