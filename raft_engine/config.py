@@ -52,6 +52,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Client writes appended to the log in one batch."""
     api_batch_linger_ms: float = 0
     """How long a write may wait for others to share its batch; 0: it does not wait."""
+    replication_linger_ms: int = 8
+    """While writes follow each other quickly, a node that answers after the quorum gets one request
+    in this time, with all their entries. If a faster node stalls, the writes in progress wait up
+    to this much longer. 0: every node gets every batch at once."""
     busy_poll_us: int = 100
     """While single writes follow each other, the event loop polls for this long after each step
     before it sleeps. This gives a tenth more writes for a fifth more processor time; 0: it always
@@ -157,6 +161,7 @@ _LEAST: Final[Mapping[str, int]] = {
     "max_inflight_requests": 1,
     "max_append_entries": 1,
     "api_batch_linger_ms": 0,
+    "replication_linger_ms": 0,
     "busy_poll_us": 0,
     "replication_lag_threshold": 0,
     "snapshot_logs_since_last": 0,
@@ -176,6 +181,7 @@ _LEAST: Final[Mapping[str, int]] = {
 }
 
 MOST: Final[Mapping[str, tuple[int, str]]] = {
+    "replication_linger_ms": (100, "a write waits this long when a follower stalls"),
     "busy_poll_us": (BUSY_POLL_US_MAX, "longer than the next step of a write takes, it only keeps a processor busy"),
 }
 """The maximum, and its reason."""

@@ -2,16 +2,17 @@
 
 Commands start in the order given. Those of one kind also finish in that order; across kinds,
 completions come in any order. The core keeps whatever depends on a completion until the event that
-reports it. One message may be delayed: an `AppendRequest` that wants no answer is held until the
-next tick, and dropped when a later one says as much. Entries are readable once their
-`AppendEntries` has started, and durable only when `LogIoFlushed` reports them.
-`upto` is inclusive, `after` is exclusive.
+reports it. Two messages may be delayed. An `AppendRequest` that wants no answer is held until the
+next tick, and dropped when a later one says as much. `ReplicateEntries` for a target that the
+quorum does not wait for are joined (`runtime/replication_linger.py`). Entries are readable once
+their `AppendEntries` has started, and durable only when `LogIoFlushed` reports them. `upto` is
+inclusive, `after` is exclusive.
 Source: openraft `engine/command.rs`.
 """
 
 from __future__ import annotations
 
-import enum
+from typing import final
 
 import msgspec
 
@@ -33,6 +34,7 @@ class SaveHardState(msgspec.Struct, frozen=True):
     hard_state: HardState
 
 
+@final
 class AppendEntries(msgspec.Struct, frozen=True):
     """`entries` directly follow the last entry of the log."""
 
@@ -66,16 +68,18 @@ class ResetLog(msgspec.Struct, frozen=True):
 # --- network: no completion is reported, answers arrive as messages -------------------------------
 
 
+@final
 class SendMessage(msgspec.Struct, frozen=True):
     target: PeerId
     message: Message
 
 
+@final
 class ReplicateEntries(msgspec.Struct, frozen=True):
     """Read entries after `prev.index` up to `upto` and send them to `target` as one AppendRequest.
 
     Entries beyond a byte limit are sent as several requests in order, all of this session, each
-    with its own `prev`; only the first has `check`.
+    with its own `prev`; only the first has `check`. `may_wait`: faster nodes make the quorum.
     """
 
     target: PeerId
@@ -86,6 +90,7 @@ class ReplicateEntries(msgspec.Struct, frozen=True):
     prev: LogId
     upto: LogIndex
     committed: LogIndex
+    may_wait: bool = False
 
 
 class SendSnapshotChunk(msgspec.Struct, frozen=True):
@@ -110,6 +115,7 @@ class SetPeers(msgspec.Struct, frozen=True):
 # --- state machine: in order ----------------------------------------------------------------------
 
 
+@final
 class Apply(msgspec.Struct, frozen=True):
     """Apply entries after `after` up to `upto`; report `Applied`."""
 
@@ -146,12 +152,14 @@ class Respond(msgspec.Struct, frozen=True):
     outcome: Outcome
 
 
+@final
 class RespondWrites(msgspec.Struct, frozen=True):
     """The answers to the writes of one Apply: (ticket, log id, result)."""
 
     writes: list[tuple[Ticket, LogId, object]]
 
 
+@final
 class RespondReads(msgspec.Struct, frozen=True):
     """One answer to reads that were requested together."""
 
@@ -187,23 +195,3 @@ Command = (
     | RespondReads
     | Report
 )
-
-
-class CommandKind(enum.Enum):
-    """Commands of one kind finish in order; different kinds run concurrently."""
-
-    LOG = "log"
-    NETWORK = "network"
-    STATE_MACHINE = "state_machine"
-    CALLER = "caller"
-
-
-def command_kind(command: Command) -> CommandKind:
-    """Return which worker executes `command`."""
-    if isinstance(command, SaveHardState | AppendEntries | TruncateLog | PurgeLog | ResetLog):
-        return CommandKind.LOG
-    if isinstance(command, SendMessage | ReplicateEntries | SendSnapshotChunk | SetPeers):
-        return CommandKind.NETWORK
-    if isinstance(command, Apply | BuildSnapshot | StoreSnapshotChunk | InstallSnapshot):
-        return CommandKind.STATE_MACHINE
-    return CommandKind.CALLER

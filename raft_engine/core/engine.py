@@ -7,7 +7,8 @@
 
 The Engine holds no rule. For each event it calls the affected rules in order; a lower layer never
 calls a higher one. Actions that need a durable write wait in `RaftState.pending_io`, and are
-executed here when the write is durable.
+executed here when the write is durable. Frequent events are recognised by `type(…) is`: an
+`isinstance` that fails asks the metaclass of the struct, which takes several times as long.
 Source: openraft `engine/mod.rs`; etcd `raft.go` (`Step`, `Ready`).
 """
 
@@ -162,37 +163,34 @@ class Engine:
         state = self.state
         if state.shut_down:
             return []
-        if isinstance(event, MessageReceived):
+        if type(event) is MessageReceived:
             self._on_message(event.sender, event.message, now)
         else:
             self._on_event(event, now)
         pending = state.pending_io
         while pending and pending[0][0] <= state.flushed_io:
             self._do(pending.popleft()[1], now)
-        asked = self._out.commands
-        commands = asked.copy()  # `take` inlined, as every event passes here
-        asked.clear()
-        return commands
+        return self._out.take()
 
     def _on_event(self, event: LocalEvent, now: Millis) -> None:
         state, out = self.state, self._out
-        if isinstance(event, LogIoFlushed):
+        if type(event) is LogIoFlushed:
             state.flushed_io = max(state.flushed_io, event.io_id)
-        elif isinstance(event, Applied):
+        elif type(event) is Applied:
             committing.on_applied(state, event.upto, event.results, out)
             if state.read_waiters:
                 committing.serve_reads(state, out)
             snapshotting.by_policy(state, now, out)
-        elif isinstance(event, ClientWritesRequested):
+        elif type(event) is ClientWritesRequested:
             replication.on_writes_requested(state, event.writes, now, out)
-        elif isinstance(event, Ticked):
+        elif type(event) is Ticked:
             ticking.on_ticked(state, now, out)
-        elif isinstance(event, ReadsRequested):
+        elif type(event) is ReadsRequested:
             reading.on_reads_requested(state, event, now, out)
         elif isinstance(event, PeerConnected):
             participation.admit(state, event.peer)
             replication.on_peer_connected(state, event, now, out)
-        elif isinstance(event, PeerLost):
+        elif type(event) is PeerLost:
             replication.on_peer_lost(state, event, out)
             election.on_leader_lost(state, event.peer, now)
             purging.resume(state, out)
@@ -249,7 +247,7 @@ class Engine:
             snapshotting.on_snapshot_requested(state, event, now, out)
         elif isinstance(event, PurgeLogRequested):
             purging.on_purge_log_requested(state, event, now, out)
-        elif isinstance(event, TransferLeaderRequested):
+        elif type(event) is TransferLeaderRequested:
             leadership_transfer.on_transfer_requested(state, event, now, out)
         elif isinstance(event, StepDownRequested):
             membership_change.on_step_down_requested(state, event, now, out)
@@ -270,13 +268,13 @@ class Engine:
         state, out = self.state, self._out
         if state.excluded and not participation.is_heard(state, sender):
             return
-        if isinstance(message, AppendRequest):
+        if type(message) is AppendRequest:
             following.on_append_request(state, sender, message, now, out)
             if state.transfer_waiter is not None:
                 leadership_transfer.on_leader_known(state, out)
             if state.purge_upto != state.purge_submitted:
                 purging.resume(state, out)
-        elif isinstance(message, AppendResponse):
+        elif type(message) is AppendResponse:
             replication.on_append_response(state, sender, message, now, out)
             self._after_answer(now)
         elif isinstance(message, VoteRequest):
@@ -324,9 +322,9 @@ class Engine:
 
     def _do(self, action: FlushAction, now: Millis) -> None:
         state, out = self.state, self._out
-        if isinstance(action, SendWhenFlushed):
+        if type(action) is SendWhenFlushed:
             out.push(SendMessage(action.target, action.message))
-        elif isinstance(action, EntriesFlushed):
+        elif type(action) is EntriesFlushed:
             state.flushed = max(state.flushed, action.upto)
             leader = state.leader
             if leader is not None and state.flushed > state.committed:

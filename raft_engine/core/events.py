@@ -7,6 +7,8 @@ Source: openraft `engine/mod.rs`, `core/notification.rs`.
 
 from __future__ import annotations
 
+from typing import final
+
 import msgspec
 
 from raft_engine.types.hard_state import HardState
@@ -19,6 +21,7 @@ from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation
 from raft_engine.types.snapshot import SnapshotMeta
 
 
+@final
 class Ticked(msgspec.Struct, frozen=True):
     """Time has passed. Sent about five times per heartbeat interval; ignored while `enable_tick` is
     off.
@@ -28,6 +31,7 @@ class Ticked(msgspec.Struct, frozen=True):
 # --- from peers -----------------------------------------------------------------------------------
 
 
+@final
 class MessageReceived(msgspec.Struct, frozen=True):
     """A message for this incarnation. The transport has checked cluster and receiver."""
 
@@ -41,6 +45,7 @@ class PeerConnected(msgspec.Struct, frozen=True):
     peer: PeerId
 
 
+@final
 class PeerLost(msgspec.Struct, frozen=True):
     """The connection to `peer` broke or failed. Messages in flight may be lost. May come
     repeatedly.
@@ -69,6 +74,7 @@ class PeerRolledBack(msgspec.Struct, frozen=True):
 # --- from the log, in the order of the commands ---------------------------------------------------
 
 
+@final
 class LogIoFlushed(msgspec.Struct, frozen=True):
     """Every log command up to `io_id`, inclusive, is durable."""
 
@@ -78,6 +84,7 @@ class LogIoFlushed(msgspec.Struct, frozen=True):
 # --- from the state machine -----------------------------------------------------------------------
 
 
+@final
 class Applied(msgspec.Struct, frozen=True):
     """Entries up to `upto`, inclusive, are applied. `results` has one item per entry of the `Apply`
     command, in order.
@@ -130,6 +137,7 @@ class ClientWrite(msgspec.Struct, frozen=True, gc=False):
     data: bytes
 
 
+@final
 class ClientWritesRequested(msgspec.Struct, frozen=True):
     """All writes that arrived since the last batch."""
 
@@ -151,6 +159,7 @@ class WriteRequested(msgspec.Struct, frozen=True):
     marker: bytes = b""
 
 
+@final
 class ReadsRequested(msgspec.Struct, frozen=True):
     """All reads of one kind that arrived since the last batch.
 
@@ -192,6 +201,7 @@ class PurgeLogRequested(msgspec.Struct, frozen=True):
     expect: Expectation = NOTHING_EXPECTED
 
 
+@final
 class TransferLeaderRequested(msgspec.Struct, frozen=True):
     ticket: Ticket
     to: NodeId

@@ -48,7 +48,7 @@ class LogIdList:
             return self.purged
         if index < self.purged.index or index > self.last.index:
             return None
-        run = bisect_right(self._first, index) - 1
+        run = -1 if index >= self._first[-1] else bisect_right(self._first, index) - 1
         return LogId(self._terms[run], self._nodes[run], LogIndex(index))
 
     def at(self, index: int) -> LogId:

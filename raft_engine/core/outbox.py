@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from raft_engine.core.commands import Command, Report, Respond, RespondReads
 from raft_engine.types.ids import NodeId, Ticket
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal
@@ -12,12 +10,13 @@ from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal
 class Outbox:
     """Collects commands; the Engine takes them when the event is handled."""
 
-    __slots__ = ("commands", "push")
+    __slots__ = ("commands",)
 
     def __init__(self) -> None:
-        self.commands: Final[list[Command]] = []
-        self.push: Final = self.commands.append
-        """Add a command. Bound once, as nearly every event calls it."""
+        self.commands: list[Command] = []
+
+    def push(self, command: Command) -> None:
+        self.commands.append(command)
 
     def respond(self, ticket: Ticket, outcome: Outcome) -> None:
         self.commands.append(Respond(ticket, outcome))
@@ -30,6 +29,5 @@ class Outbox:
 
     def take(self) -> list[Command]:
         """Return the collected commands and clear them."""
-        commands = self.commands.copy()
-        self.commands.clear()
+        commands, self.commands = self.commands, []
         return commands

@@ -74,6 +74,8 @@ class Progress:
     """The value of `promised` when the permission was given, which covers no later loss."""
     awaits_answer: bool = False
     """A newly connected target gets no entries before it has reported the end of its log."""
+    is_spare: bool = False
+    """The quorum did not need its last acknowledgement."""
     replaced_by: str = ""
     rolled_back: str = ""
     """Why the process that answers for this node must not count."""
@@ -150,6 +152,7 @@ class Progress:
 
     def _enter(self, mode: Mode) -> None:
         self.mode = mode
+        self.is_spare = False
         self.inflight.clear()
         self.snapshot = None
         self.snapshot_sent_at = None

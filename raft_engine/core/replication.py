@@ -27,7 +27,7 @@ from raft_engine.core.events import ClientWrite, PeerConnected, PeerLost, PeerRe
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.progress import NEVER, Mode, Progress
-from raft_engine.core.quorum import highest_agreed
+from raft_engine.core.quorum import highest_agreed, majority
 from raft_engine.core.state import EntriesFlushed, RaftState
 from raft_engine.core.voting import adopt_higher_term
 from raft_engine.errors import Panicked, RolledBack
@@ -204,7 +204,9 @@ def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis,
             request = AppendRequest(vote, session, check, round_, prev, committed)
             out.push(SendMessage(progress.peer, request))
         else:
-            entries = ReplicateEntries(progress.peer, vote, session, check, round_, prev, LogIndex(upto), committed)
+            entries = ReplicateEntries(
+                progress.peer, vote, session, check, round_, prev, LogIndex(upto), committed, progress.is_spare
+            )
             out.push(entries)
 
 
@@ -286,11 +288,27 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
         is_news = progress.mode is not Mode.REVERTED and progress.accept(response.matching.index)
         if is_news and progress.matching > state.committed:
             advance_commit(state, leader, out)
+        if is_news:
+            progress.is_spare = _is_spare(leader, progress)
         if progress.snapshot is not None:
             _notice_installed(state, progress, progress.snapshot, out)
     else:
         _on_conflict(state, progress, response, now, out)
     send(state, leader, progress, now, out)
+
+
+def _is_spare(leader: LeaderState, progress: Progress) -> bool:
+    """Return whether a quorum of other nodes holds what this target has just acknowledged. The
+    leader counts even before its sync, as it answers no write without that.
+    """
+    for voters in leader.voter_sets:
+        holders = 0
+        for target in voters:
+            if target is None or (target is not progress and target.matching >= progress.matching):
+                holders += 1
+        if holders < majority(len(voters)):
+            return False
+    return True
 
 
 def _led_by_another_run(state: RaftState, progress: Progress, last: LogId) -> str:
@@ -469,4 +487,12 @@ def has_quorum_contact(state: RaftState, leader: LeaderState, now: Millis) -> bo
     """Return whether a quorum answered within the longest election timeout (check quorum; etcd
     `CheckQuorum`).
     """
-    return quorum_silence(leader, now) < state.config.election_timeout_max_ms
+    since = now - state.config.election_timeout_max_ms
+    for voters in leader.voter_sets:
+        heard = 0
+        for target in voters:
+            if target is None or (target.acked_at > since and target.counts):
+                heard += 1
+        if heard < majority(len(voters)):
+            return leader.elected_at > since
+    return True

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, final
 
 import msgspec
 
@@ -56,6 +56,7 @@ READ_IDS: Final = 1 << 40
 # Actions that wait until the log is durable. Each is executed when the write with its number is.
 
 
+@final
 class SendWhenFlushed(msgspec.Struct, frozen=True):
     """A vote or acknowledgement, which is sent only when it is durable."""
 
@@ -73,6 +74,7 @@ class VoteFlushed(msgspec.Struct, frozen=True):
     vote: Vote
 
 
+@final
 class EntriesFlushed(msgspec.Struct, frozen=True):
     upto: int
 

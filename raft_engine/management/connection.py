@@ -119,7 +119,7 @@ class Connection(ParsingConnection):
                 if self.timeout_keep_alive_task is not None:
                     self._unset_keepalive_if_required()
             at = request.end
-            slot = Slot(lane, self._send_replies, lane.now(), request.key, request.value is None)
+            slot = Slot(lane, self._send_replies, request)
             self._slots.append(slot)
             slot.begin(request)
 

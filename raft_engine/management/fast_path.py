@@ -241,7 +241,8 @@ class FastPath:
                 return self.whole("GET", found_reply(None, None))
             value, revision = found
             self.context.requests[_GET_DONE] += 1
-            return _FOUND % (self._head_of_ok(), store.last_applied.index, revision, len(value), value)
+            head = self._ok if self.now() < self._ok_until else self._head_of_ok()
+            return _FOUND % (head, store.last_applied.index, revision, len(value), value)
         except Exception as error:  # noqa: BLE001 (everything has an answer)
             return self.problem("GET", as_problem(error))
 
@@ -287,19 +288,23 @@ class FastPath:
         return self._ok
 
 
-class Slot(msgspec.Struct, eq=False, gc=False):
+class Slot:
     """One request in progress, with its place in the order of replies. `reply` None: not answered
-    yet; `answered` is called afterwards.
+    yet; `answered` is called afterwards. No struct of msgspec, as mypyc could not call its methods
+    directly.
     """
 
-    lane: FastPath
-    answered: Callable[[], None]
-    begun: float
-    key: bytes
-    is_read: bool
-    reply: bytes | None = None
-    raft: Raft | None = None
-    ticket: Ticket | None = None
+    __slots__ = ("answered", "begun", "is_read", "key", "lane", "raft", "reply", "ticket")
+
+    def __init__(self, lane: FastPath, answered: Callable[[], None], request: Request) -> None:
+        self.lane = lane
+        self.answered = answered
+        self.begun = lane.now()
+        self.key = request.key
+        self.is_read = request.value is None
+        self.reply: bytes | None = None
+        self.raft: Raft | None = None
+        self.ticket: Ticket | None = None
 
     @property
     def method(self) -> str:
@@ -327,20 +332,20 @@ class Slot(msgspec.Struct, eq=False, gc=False):
             self._reply(self.lane.not_begun(self.method, error))
 
     def written(self, outcome: WriteOutcome | Refusal) -> None:
-        if isinstance(outcome, Refusal):
-            self.reply = self.lane.problem("PUT", refusal_problem(outcome))
-        else:
+        if isinstance(outcome, WriteOutcome):
             self.reply = self.lane.written(outcome)
+        else:
+            self.reply = self.lane.problem("PUT", refusal_problem(outcome))
         self.answered()
 
     def readable(self, outcome: Outcome) -> None:
-        if isinstance(outcome, Refusal):
+        if not isinstance(outcome, ReadOutcome):
+            assert isinstance(outcome, Refusal), outcome
             self.reply = self.lane.problem("GET", unreadable(outcome))
             self.answered()
         elif self.lane.context.node.store.is_slow:
             self._fetch_and_read()
         else:
-            assert isinstance(outcome, ReadOutcome), outcome
             self.reply = self.lane.read(self.key)
             self.answered()
 
@@ -381,6 +386,8 @@ def _lines(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
 def _get(target: bytes, head: Head, body_at: int) -> Request | None:
     if head.content_length or not head.may_read:
         return None
+    if target.isalnum() and len(target) <= KEY_BYTES_MAX:
+        return Request(target, None, b"", body_at)
     consistency = b""
     if b"?" in target:
         for known in (_LEASE, _STALE):

@@ -7,7 +7,7 @@ reordered.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import assert_never
 
 from raft_engine.config import Config
@@ -31,19 +31,30 @@ from raft_engine.core.commands import (
     StoreSnapshotChunk,
     TruncateLog,
 )
-from raft_engine.core.events import Event, LogIoFlushed, MessageReceived, PeerConnected, PeerLost, SnapshotSendFailed, Ticked
+from raft_engine.core.events import (
+    Event,
+    LogIoFlushed,
+    MessageReceived,
+    PeerConnected,
+    PeerLost,
+    SnapshotSendFailed,
+    Ticked,
+    TransferLeaderRequested,
+)
 from raft_engine.errors import StorageError
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.log_worker import LogCommand, LogWorker
 from raft_engine.runtime.peer_sender import PeerSender
+from raft_engine.runtime.replication_linger import LingeringSender
 from raft_engine.runtime.snapshot_pacing import Pace
+from raft_engine.runtime.ticker import now_ms
 from raft_engine.runtime.tickets import Tickets
 from raft_engine.storage.interface import LogStorage, SnapshotStorage
 from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
-from raft_engine.types.ids import PeerId
+from raft_engine.types.ids import LogIndex, Millis, PeerId
 from raft_engine.types.messages import (
     AppendRequest,
     AppendResponse,
@@ -54,6 +65,21 @@ from raft_engine.types.messages import (
 )
 
 engine_log = logging.getLogger("raft_engine.engine")
+
+RareCommand = (
+    Respond
+    | BuildSnapshot
+    | StoreSnapshotChunk
+    | InstallSnapshot
+    | SaveHardState
+    | TruncateLog
+    | PurgeLog
+    | ResetLog
+    | SendSnapshotChunk
+    | SetPeers
+    | Report
+)
+"""Commands that no ordinary write or read causes."""
 
 
 class Dispatcher:
@@ -73,7 +99,9 @@ class Dispatcher:
         threads: IoThreads,
         post: Callable[[Event], None],
         counters: Counters | None = None,
+        clock: Callable[[], Millis] = now_ms,
     ) -> None:
+        self._clock = clock
         self._counters = counters or Counters()
         self._config = config
         self._log = log
@@ -85,56 +113,72 @@ class Dispatcher:
         self._apply_worker = apply_worker
         self._threads = threads
         self._post = post
-        self._senders: dict[PeerId, PeerSender] = {}
+        self._senders: dict[PeerId, LingeringSender] = {}
+        self._committed = LogIndex(0)
+        """The end of the last `Apply`; the commit index is at least this."""
+        self._term = 0
+        """That of the last saved vote."""
         self._to_log: list[LogCommand] = []
         self._notices: dict[PeerId, AppendRequest] = {}
         """Delayed messages: see `send_notices`."""
         self._paces: dict[PeerId, Pace] = {}
 
-    def dispatch(self, commands: Iterable[Command]) -> None:  # noqa: C901, PLR0912 (one case a command, no rule)
+    def dispatch(self, commands: list[Command]) -> None:
         for command in commands:
-            match command:
-                case AppendEntries():
-                    self._cache.append(command.io_id, command.entries)
-                    self._to_log.append(command)
-                    self._counters.append_batches += 1
-                    self._counters.appended_entries += len(command.entries)
-                case ReplicateEntries():
-                    self._notices.pop(command.target, None)  # the entries include this information
-                    self._sender(command.target).replicate(command)
-                case SendMessage():
-                    self._send(command.target, command.message)
-                case Apply() | BuildSnapshot() | StoreSnapshotChunk() | InstallSnapshot():
-                    self._apply_worker.put(command)
-                case RespondWrites():
-                    self._tickets.answer_writes(command.writes)
-                case RespondReads():
-                    self._tickets.answer_reads(command.tickets, command.outcome)
-                case Respond():
-                    self._tickets.answer(command.ticket, command.outcome)
-                case SaveHardState():
-                    self._to_log.append(command)
-                case TruncateLog():
-                    self._cache.truncate(command.after)
-                    self._to_log.append(command)
-                case PurgeLog():
-                    self._cache.purge(command.upto)
-                    self._to_log.append(command)
-                case ResetLog():
-                    self._cache.reset(command.upto)
-                    self._to_log.append(command)
-                case SendSnapshotChunk():
-                    self._send_snapshot_chunk(command)
-                case SetPeers():
-                    self._senders = {peer: sender for peer, sender in self._senders.items() if peer in command.peers}
-                    self._paces = {peer: pace for peer, pace in self._paces.items() if peer in command.peers}
-                    self._notices = {peer: notice for peer, notice in self._notices.items() if peer in command.peers}
-                    self._transport.set_peers(command.peers)
-                case Report():
-                    self._counters.reports[command.event] += 1
-                    _report(command)
-                case _:
-                    assert_never(command)
+            if type(command) is AppendEntries:
+                self._cache.append(command.io_id, command.entries)
+                self._to_log.append(command)
+                self._counters.append_batches += 1
+                self._counters.appended_entries += len(command.entries)
+            elif type(command) is ReplicateEntries:
+                self._notices.pop(command.target, None)  # the entries include this information
+                self._sender(command.target).replicate(command)
+            elif type(command) is SendMessage:
+                self._send(command.target, command.message)
+            elif type(command) is Apply:
+                self._committed = command.upto.index
+                self._apply_worker.put(command)
+            elif type(command) is RespondWrites:
+                self._tickets.answer_writes(command.writes)
+            elif type(command) is RespondReads:
+                self._tickets.answer_reads(command.tickets, command.outcome)
+            else:
+                self._dispatch_rare(command)
+
+    def _dispatch_rare(self, command: RareCommand) -> None:
+        match command:
+            case Respond():
+                self._tickets.answer(command.ticket, command.outcome)
+            case BuildSnapshot() | StoreSnapshotChunk() | InstallSnapshot():
+                self._apply_worker.put(command)
+            case SaveHardState():
+                self._term = command.hard_state.vote.term
+                self._release_entries()
+                self._to_log.append(command)
+            case TruncateLog():
+                self._restart_senders()
+                self._cache.truncate(command.after)
+                self._to_log.append(command)
+            case PurgeLog():
+                self._cache.purge(command.upto)
+                self._to_log.append(command)
+            case ResetLog():
+                self._restart_senders()
+                self._cache.reset(command.upto)
+                self._to_log.append(command)
+            case SendSnapshotChunk():
+                self._send_snapshot_chunk(command)
+            case SetPeers():
+                self._release_entries()
+                self._senders = {peer: sender for peer, sender in self._senders.items() if peer in command.peers}
+                self._paces = {peer: pace for peer, pace in self._paces.items() if peer in command.peers}
+                self._notices = {peer: notice for peer, notice in self._notices.items() if peer in command.peers}
+                self._transport.set_peers(command.peers)
+            case Report():
+                self._counters.reports[command.event] += 1
+                _report(command)
+            case _:
+                assert_never(command)
 
     def flush(self) -> None:
         """Start the dispatched work. The network comes first, so that messages travel while the own
@@ -149,36 +193,61 @@ class Dispatcher:
 
     def notice(self, event: Event) -> None:
         """Update cached entries and the limits of senders before the core handles `event`."""
-        if isinstance(event, MessageReceived):
+        if type(event) is MessageReceived:
             message = event.message
-            if isinstance(message, AppendResponse) and message.accepted and event.sender in self._senders:
+            if type(message) is AppendResponse and message.accepted and event.sender in self._senders:
                 self._senders[event.sender].acknowledged(message.session, message.matching.index)
-        elif isinstance(event, LogIoFlushed):
+        elif type(event) is LogIoFlushed:
             self._cache.flushed(event.io_id)
-        elif isinstance(event, PeerLost):
+        elif type(event) is PeerLost:
             self._notices.pop(event.peer, None)
             if event.peer in self._senders:
                 self._senders[event.peer].restart()
-        elif isinstance(event, Ticked):
+        elif type(event) is Ticked:
             self.send_notices()
+        elif type(event) is TransferLeaderRequested:
+            self._release_entries()
 
     # -- sending -----------------------------------------------------------------------------------
 
     def _send(self, target: PeerId, message: Message) -> None:
-        if isinstance(message, AppendRequest):
+        if type(message) is AppendRequest:
             self._notices.pop(target, None)
             if not message.wants_answer:
                 self._notices[target] = message
                 return
-        elif isinstance(message, ReadIndexResponse | TransferRequest):
+            if target in self._senders:
+                self._senders[target].release()  # the target is woken anyway
+        elif type(message) in (ReadIndexResponse, TransferRequest):
             # the target applies up to this index before it serves reads or takes over
-            self._send_notice(target)
+            self._announce_commit(target)
         self._transport.send(target, message)
         self._counters.messages[type(message)] += 1
 
+    def announce_commit(self) -> None:
+        """Send every target what was held back, so that it can apply all committed entries now."""
+        for target in {**self._senders, **self._notices}:
+            self._announce_commit(target)
+
+    def _announce_commit(self, target: PeerId) -> None:
+        if target in self._notices:
+            self._send_notice(target)
+        elif target in self._senders:
+            self._senders[target].announce(self._committed, self._term)
+
+    def _release_entries(self) -> None:
+        for sender in self._senders.values():
+            sender.release()
+
+    def _restart_senders(self) -> None:
+        """Discard the ranges of an earlier leadership: other entries are about to get their
+        indexes.
+        """
+        for sender in self._senders.values():
+            sender.restart()
+
     def send_notices(self) -> None:
-        """Send the delayed messages that no later message has replaced: with every tick, and when
-        the engine ends.
+        """Send the delayed messages that no later message has replaced, with every tick.
 
         Such a message reports the commit index to an idle target and needs no answer. Under load
         the next entries report it half a millisecond later. Separate messages after each single
@@ -193,10 +262,10 @@ class Dispatcher:
             self._transport.send(target, notice)
             self._counters.messages[AppendRequest] += 1
 
-    def _sender(self, target: PeerId) -> PeerSender:
+    def _sender(self, target: PeerId) -> LingeringSender:
         sender = self._senders.get(target)
         if sender is None:
-            sender = PeerSender(
+            direct = PeerSender(
                 target,
                 payload_bytes_max=self._config.max_payload_bytes,
                 cache=self._cache,
@@ -206,7 +275,7 @@ class Dispatcher:
                 broken=self._stream_broken,
                 counters=self._counters,
             )
-            self._senders[target] = sender
+            sender = self._senders[target] = LingeringSender(direct, self._config, self._threads, self._clock)
         return sender
 
     def _stream_broken(self, target: PeerId, reason: str) -> None:

@@ -64,7 +64,10 @@ class EntryCache:
         assert entries[0].index == self._first + len(self._entries), f"{entries[0]} does not follow {self.last_index}"
         self._entries.extend(entries)
         sums = self._sums
-        sums.extend(accumulate([len(entry.record) for entry in entries], initial=sums.pop()))
+        if len(entries) == 1:
+            sums.append(sums[-1] + len(entries[0].record))
+        else:
+            sums.extend(accumulate([len(entry.record) for entry in entries], initial=sums.pop()))
         self._unflushed.append((io_id, entries[-1].index))
         if sums[-1] - sums[0] + ENTRY_OVERHEAD_BYTES * len(self._entries) > self._bytes_max:
             self._shrink()

@@ -107,6 +107,10 @@ class IoThreads:
         """Call `then` in the next round of the event loop, after other pending work."""
         self._loop.call_soon(self._finish, then)
 
+    def later(self, delay_ms: float, then: Callable[[], None]) -> None:
+        """Call `then` on the event loop after `delay_ms`."""
+        self._loop.call_later(delay_ms / 1000, self._finish, then)
+
     def abandon(self) -> None:
         """Ignore all further results."""
         self._abandoned = True

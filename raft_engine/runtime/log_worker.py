@@ -74,16 +74,15 @@ class LogWorker:
         commands = self._queue.get()
         while commands is not None:
             batch.extend(commands)
-            try:
-                commands = self._queue.get_nowait()
-            except queue.Empty:
+            if self._queue.empty():
                 return batch, True
+            commands = self._queue.get()
         return batch, False
 
     def _perform(self, batch: list[LogCommand]) -> None:
         appending: list[Entry] = []
         for command in batch:
-            if isinstance(command, AppendEntries):
+            if type(command) is AppendEntries:
                 appending.extend(command.entries)
                 continue
             if appending:

@@ -52,6 +52,7 @@ from raft_engine.runtime.tickets import NO_TICKET, Done, Tickets, WriteDone
 from raft_engine.runtime.waiting_writes import WaitingWrites
 from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine, WorksBeside
 from raft_engine.transport.interface import Transport
+from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.counters import Counters
 from raft_engine.types.ids import Incarnation, IoId, Millis, NodeId, PeerId, Term, Ticket
 from raft_engine.types.log_id import LogId
@@ -119,6 +120,9 @@ class EngineLoop:
         self._writes = WaitingWrites(Batching(config.api_batch_linger_ms / 1000, config.max_append_entries, self._wake))
         self._busy_polling = BusyPolling(config.busy_poll_us, self._loop.call_soon, has_work=lambda: self._scheduled)
         self._scheduled = True  # prevents a pass before `start`
+        self._receives_from_loop = isinstance(transport, TcpTransport)
+        """Another transport may deliver a message from within a call of this engine."""
+        self._announces = False
         self._final: RaftMetrics | None = None
         self.is_over = False
         """Every caller was answered, and no request is accepted any more."""
@@ -178,6 +182,17 @@ class EngineLoop:
             self._scheduled = True
             self._loop.call_soon(self._drain)
 
+    def _post_from_loop(self, event: Event) -> None:
+        """As `post`, from a callback of the event loop. With a single caller no other event would
+        share the pass, so it runs at once, which saves a turn of the loop.
+        """
+        if self._scheduled or len(self.tickets) > 1:
+            self.post(event)
+        else:
+            self._events.append(event)
+            self._scheduled = True
+            self._drain()
+
     def write(self, data: bytes, done: WriteDone) -> Ticket:
         """Queue `data` for appending. `done` is called once, after this returns. The caller has
         checked that `data` is bytes.
@@ -200,10 +215,10 @@ class EngineLoop:
         """Queue a read, together with all others that have the same parameters. `done` is called
         once, after this returns.
         """
-        if self._is_full():
+        ticket = self.tickets.open(done, self.config.api_channel_size)
+        if ticket == NO_TICKET:
             self._loop.call_soon(done, self._overloaded())
             return NO_TICKET
-        ticket = self.tickets.open(done)
         self._reads.setdefault((lease, wait_ms), []).append(ticket)
         if not self._scheduled:
             self._scheduled = True
@@ -241,6 +256,10 @@ class EngineLoop:
         self.post(WriteRequested(ticket, None, marker=marker))
         return ticket
 
+    def announce_commit(self) -> None:
+        """Tell the followers the commit index at the end of this pass."""
+        self._announces = True
+
     def withdraw(self, ticket: Ticket) -> bool:
         """Drop a ticket whose wait is over. Return whether it belongs to a write that was not
         appended: it never will be.
@@ -250,6 +269,8 @@ class EngineLoop:
 
     def _batches(self, writes: list[ClientWrite]) -> list[ClientWritesRequested]:
         batch_max = self.config.max_append_entries
+        if 0 < len(writes) <= batch_max:
+            return [ClientWritesRequested(writes)]
         return [ClientWritesRequested(writes[start : start + batch_max]) for start in range(0, len(writes), batch_max)]
 
     def _wake(self) -> None:
@@ -267,7 +288,10 @@ class EngineLoop:
         return ticket
 
     def message_received(self, sender: PeerId, message: Message) -> None:
-        self.post(MessageReceived(sender, message))
+        if self._receives_from_loop:
+            self._post_from_loop(MessageReceived(sender, message))
+        else:
+            self.post(MessageReceived(sender, message))
 
     def peer_connected(self, peer: PeerId) -> None:
         self.post(PeerConnected(peer))
@@ -310,6 +334,9 @@ class EngineLoop:
                 now = self._handle_waiting(now)
                 is_waiting = self._is_waiting()
                 rounds += 1
+            if self._announces:
+                self._announces = False
+                self._dispatcher.announce_commit()
             self._dispatcher.flush()
         except Exception as error:  # noqa: BLE001 (reported as the engine's end)
             self.fail(error)
@@ -361,7 +388,7 @@ class EngineLoop:
         try:
             self._dispatcher.dispatch(self._engine.handle(ShutdownRequested(reason), now_ms()))
             # without this node the others may lack the quorum to learn the commit index
-            self._dispatcher.send_notices()
+            self._dispatcher.announce_commit()
             self._dispatcher.flush()
         except Exception as error:  # noqa: BLE001 (reported as the engine's end)
             self.fail(error)
@@ -428,8 +455,10 @@ class EngineLoop:
     # -- callbacks from the threads of the stores --------------------------------------------------
 
     def _flushed_in_thread(self, io_id: IoId) -> None:
-        with contextlib.suppress(RuntimeError):  # the event loop is closed: there is no receiver
-            self._loop.call_soon_threadsafe(self.post, LogIoFlushed(io_id))
+        try:
+            self._loop.call_soon_threadsafe(self._post_from_loop, LogIoFlushed(io_id))
+        except RuntimeError:  # the event loop is closed: there is no receiver
+            return
 
     def _failed_in_thread(self, error: BaseException) -> None:
         with contextlib.suppress(RuntimeError):  # as above

@@ -24,6 +24,7 @@ from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
 from raft_engine.types.entry import Entry, records_bytes
 from raft_engine.types.ids import LogIndex, PeerId
+from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.messages import AppendRequest
 from raft_engine.types.vote import Vote
 
@@ -60,6 +61,9 @@ class PeerSender:
         self._unanswered: deque[tuple[int, int]] = deque()
         self._unanswered_bytes = 0
         self._reading: ReplicateEntries | None = None
+        self._last_request: AppendRequest | None = None
+        self._last_sent = BEFORE_LOG
+        """The end of the last request."""
 
     def replicate(self, command: ReplicateEntries) -> None:
         session = (command.vote, command.session)
@@ -80,9 +84,22 @@ class PeerSender:
         if self._waiting and self._reading is None:
             self._send_waiting()
 
+    def announce(self, committed: LogIndex, term: int) -> None:
+        """Tell the target how many of the entries sent to it are committed, unless it knows. Its
+        acknowledgement is not awaited: it applies only what is durable there. Nothing is sent in
+        the name of a leadership before `term`.
+        """
+        last, known = self._last_request, min(committed, self._last_sent.index)
+        if last is not None and known > last.committed and last.vote.term >= term:
+            notice = AppendRequest(last.vote, last.session, False, last.round, self._last_sent, known, wants_answer=False)
+            self._last_request = notice
+            self._transport.send(self._target, notice)
+            self._counters.messages[AppendRequest] += 1
+
     def restart(self) -> None:
         """Discard what was sent and what is waiting."""
         self._session = None
+        self._last_request = None
         self._waiting.clear()
         self._unanswered.clear()
         self._unanswered_bytes = 0
@@ -111,6 +128,7 @@ class PeerSender:
             self._waiting[0] = msgspec.structs.replace(command, prev=last.log_id, check=False)
         self._unanswered.append((last.index, size))
         self._unanswered_bytes += size
+        self._last_request, self._last_sent = request, LogId(last.term, last.node_id, last.index)
         self._transport.send_append(self._target, request, entries)
         self._counters.replicate_requests += 1
         self._counters.replicated_entries += len(entries)

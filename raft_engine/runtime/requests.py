@@ -46,18 +46,22 @@ class Requests:
         self._check_running()
         answer: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         ticket = submit(resolve(answer))
-        outcome = await self._answered(answer, ticket, wait_s + ANSWER_GRACE_S)
+        timeout_s = wait_s + ANSWER_GRACE_S
+        try:
+            self._home.deadlines.begin(answer, timeout_s)
+            outcome = await answer
+        except TimeoutError:
+            outcome = self._give_up(ticket, timeout_s)
+        finally:
+            self._home.deadlines.end(answer, timeout_s)
+            self._loop.tickets.drop(ticket)
         if isinstance(outcome, Refusal):
             raise self._error(outcome, as_error)
         return outcome
 
-    async def _answered(self, answer: asyncio.Future[Outcome], ticket: Ticket, timeout_s: float | None) -> Outcome:
-        try:
-            return await self._home.deadlines.wait(answer, timeout_s)
-        except TimeoutError:
-            return not_taken(timeout_s) if self._loop.withdraw(ticket) else timed_out(timeout_s, self.why_not_committed())
-        finally:
-            self._loop.tickets.drop(ticket)
+    def _give_up(self, ticket: Ticket, timeout_s: float | None) -> Refusal:
+        """Return the outcome of a request whose time is up."""
+        return not_taken(timeout_s) if self._loop.withdraw(ticket) else timed_out(timeout_s, self.why_not_committed())
 
     def _error(self, refusal: Refusal, as_error: Callable[[Refusal], RaftError]) -> RaftError:
         return outcome_error(refusal, self._loop.fatal) or as_error(refusal)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from raft_engine.types.ids import Ticket
 from raft_engine.types.log_id import LogId
@@ -19,7 +19,7 @@ from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCod
 
 Answer = TypeVar("Answer")
 
-NO_TICKET = Ticket(0)
+NO_TICKET: Final = Ticket(0)
 
 logger = logging.getLogger(__name__)
 
@@ -53,7 +53,10 @@ class Tickets:
         self._writes[ticket] = done
         return ticket
 
-    def open(self, done: Done) -> Ticket:
+    def open(self, done: Done, count_max: int | None = None) -> Ticket:
+        """As `open_write`, for any other request."""
+        if count_max is not None and len(self._writes) + len(self._others) >= count_max:
+            return NO_TICKET
         self._last += 1
         ticket = Ticket(self._last)
         self._others[ticket] = done

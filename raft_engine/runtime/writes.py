@@ -40,6 +40,18 @@ class Writes(Requests):
             self._check_data(data)
         return self._loop.write(data, done)
 
+    def submit_forwarded(self, data: bytes, done: WriteDone) -> Ticket:
+        """As `submit_write`, for a caller that waits until a follower has applied the entry: the
+        followers learn of its commit at once, instead of with the next message.
+        """
+        loop = self._loop
+
+        def announce(outcome: WriteOutcome | Refusal) -> None:
+            loop.announce_commit()
+            done(outcome)
+
+        return self.submit_write(data, announce)
+
     def submit_marker(self, marker: bytes, done: WriteDone) -> Ticket:
         """As `submit_write`, with a blank entry whose data is `marker`. No application mistakes it
         for one of its commands.
@@ -81,11 +93,19 @@ class Writes(Requests):
             return await self.write(data, expect=expect).applied(timeout_s=timeout_s)
         answer: asyncio.Future[Outcome] = loop.create_future()
         ticket = self.submit_write(data, resolve(answer))
-        outcome = await self._answered(answer, ticket, timeout_s)
-        if isinstance(outcome, Refusal):
-            raise self._error(outcome, refused)
-        assert isinstance(outcome, WriteOutcome), outcome
-        return outcome
+        deadlines, tickets = self._home.deadlines, self._loop.tickets
+        try:
+            deadlines.begin(answer, timeout_s)
+            outcome = await answer
+        except TimeoutError:
+            outcome = self._give_up(ticket, timeout_s)
+        finally:
+            deadlines.end(answer, timeout_s)
+            tickets.drop(ticket)
+        if isinstance(outcome, WriteOutcome):
+            return outcome
+        assert isinstance(outcome, Refusal), outcome
+        raise self._error(outcome, refused)
 
     def write(self, data: bytes, *, expect: Expectation = NOTHING_EXPECTED) -> PendingWrite:
         """Begin a write and return at once. Writes keep the order in which they are submitted.

@@ -6,79 +6,88 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
-from collections import deque
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
-from raft_engine.errors import Fatal
 from raft_engine.runtime.deadlines import Deadlines
-from raft_engine.runtime.raft import Raft
-from raft_engine.types.outcomes import Outcome, Refusal, WriteOutcome
-
-Item = TypeVar("Item")
-Answer = asyncio.Future[Outcome]
+from raft_engine.runtime.tickets import WriteDone
+from raft_engine.types.outcomes import Refusal, WriteOutcome
 
 
 class HandedOverWrites:
     """Connects one caller's loop with the engine's. Each side empties the queue of the other."""
 
-    def __init__(self, raft: Raft, engine_loop: asyncio.AbstractEventLoop) -> None:
-        self._raft = raft
+    def __init__(self, submit: Callable[[bytes, WriteDone], object], engine_loop: asyncio.AbstractEventLoop) -> None:
+        self._submit = submit
         self._caller_loop = asyncio.get_running_loop()
-        self._writes: _Queue[tuple[bytes, Answer]] = _Queue(engine_loop, self._submit)
-        self._outcomes: _Queue[tuple[Answer, Outcome | Fatal]] = _Queue(self._caller_loop, self._settle)
+        self._begun = _Queue(engine_loop, self._submit_all)
+        self._answered = _Queue(self._caller_loop, self._settle_all)
         self._deadlines = Deadlines(self._caller_loop)
 
-    async def write(self, data: bytes, timeout_s: float | None) -> Outcome:
-        """Send a write and return its outcome. Call this on the caller's loop.
+    def begin(self, data: bytes, timeout_s: float | None) -> asyncio.Future[WriteOutcome | Refusal]:
+        """Send a write. Call this on the caller's loop, and `end` after the wait.
 
-        Raises: TimeoutError: there was none within `timeout_s`. Fatal.
+        The future raises TimeoutError if there is no outcome within `timeout_s`, and whatever
+        submitting the write has raised.
         """
-        answer: Answer = self._caller_loop.create_future()
-        self._writes.put((data, answer))
-        return await self._deadlines.wait(answer, timeout_s)
+        answer: asyncio.Future[WriteOutcome | Refusal] = self._caller_loop.create_future()
+        self._deadlines.begin(answer, timeout_s)
+        self._begun.put(_Write(data, answer, self._answered))
+        return answer
 
-    def _submit(self, write: tuple[bytes, Answer]) -> None:
-        data, answer = write
-        try:
-            self._raft.submit_write(data, functools.partial(self._done, answer))
-        except Fatal as error:
-            self._outcomes.put((answer, error))
+    def end(self, answer: asyncio.Future[WriteOutcome | Refusal], timeout_s: float | None) -> None:
+        self._deadlines.end(answer, timeout_s)
 
-    def _done(self, answer: Answer, outcome: WriteOutcome | Refusal) -> None:
-        self._outcomes.put((answer, outcome))
+    def _submit_all(self) -> None:
+        for write in self._begun.take():
+            try:
+                self._submit(write.data, write.done)
+            except Exception as error:  # noqa: BLE001 (raised in the caller)
+                write.error = error
+                self._answered.put(write)
 
-    def _settle(self, settled: tuple[Answer, Outcome | Fatal]) -> None:
-        answer, outcome = settled
-        if answer.done():
-            return
-        if isinstance(outcome, Fatal):
-            answer.set_exception(outcome)
-        else:
-            answer.set_result(outcome)
+    def _settle_all(self) -> None:
+        for write in self._answered.take():
+            if write.answer.done():
+                continue
+            if write.outcome is not None:
+                write.answer.set_result(write.outcome)
+            elif write.error is not None:
+                write.answer.set_exception(write.error)
 
 
-class _Queue(Generic[Item]):
-    """Items that one thread adds and another loop processes. One wake-up serves all waiting
-    items.
-    """
+class _Write:
+    """A write on its way to the engine, and back with an outcome or an error."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, take: Callable[[Item], None]) -> None:
+    def __init__(self, data: bytes, answer: asyncio.Future[WriteOutcome | Refusal], answered: _Queue) -> None:
+        self.data = data
+        self.answer = answer
+        self.outcome: WriteOutcome | Refusal | None = None
+        self.error: Exception | None = None
+        self._answered = answered
+
+    def done(self, outcome: WriteOutcome | Refusal) -> None:
+        self.outcome = outcome
+        self._answered.put(self)
+
+
+class _Queue:
+    """Writes that one thread adds and another loop takes in `woken`. One wake-up serves all."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, woken: Callable[[], None]) -> None:
         self._loop = loop
-        self._take = take
-        self._items: deque[Item] = deque()
+        self._woken = woken
+        self._writes: list[_Write] = []
         self._is_woken = False
 
-    def put(self, item: Item) -> None:
-        self._items.append(item)
+    def put(self, write: _Write) -> None:
+        self._writes.append(write)
         if not self._is_woken:
             self._is_woken = True
             with contextlib.suppress(RuntimeError):  # that loop is closed, so no caller waits there
-                self._loop.call_soon_threadsafe(self._work_off)
+                self._loop.call_soon_threadsafe(self._woken)
 
-    def _work_off(self) -> None:
-        # reset before the loop below, so that later items cause a new wake-up
-        self._is_woken = False
-        while self._items:
-            self._take(self._items.popleft())
+    def take(self) -> list[_Write]:
+        self._is_woken = False  # first, so that later writes cause a new wake-up
+        taken = self._writes.copy()
+        del self._writes[: len(taken)]  # the other thread may have appended since
+        return taken

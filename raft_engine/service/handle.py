@@ -9,7 +9,6 @@ import contextlib
 from collections.abc import Awaitable, Callable, Coroutine
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
-from weakref import WeakKeyDictionary
 
 from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, refused
 from raft_engine.runtime.leader_watch import Progresses
@@ -63,7 +62,7 @@ class ServiceRaft(Raft):
         self.thread: EngineThread | None = None
         """The thread that runs only this engine, if there is one."""
         self.look: Look
-        self._ways: WeakKeyDictionary[asyncio.AbstractEventLoop, HandedOverWrites] = WeakKeyDictionary()
+        self._ways: dict[asyncio.AbstractEventLoop, HandedOverWrites] = {}
         self._client: object = self
         self._ending: asyncio.Task[None] | None = None
 
@@ -130,17 +129,25 @@ class ServiceRaft(Raft):
             raise self._stopped()
         self._check_data(data)
         loop = asyncio.get_running_loop()
-        way = self._ways.get(loop)
-        if way is None:
-            way = self._ways[loop] = HandedOverWrites(self, self._home.loop)
+        way = self._ways.get(loop) or self._new_way(loop)
+        answer = way.begin(data, timeout_s)
         try:
-            outcome = await way.write(data, timeout_s)
+            outcome = await answer
         except TimeoutError:
             outcome = timed_out(timeout_s, self.why_not_committed())
-        if isinstance(outcome, Refusal):
-            raise self._error(outcome, refused)
-        assert isinstance(outcome, WriteOutcome), outcome
-        return outcome
+        finally:
+            way.end(answer, timeout_s)
+        if isinstance(outcome, WriteOutcome):
+            return outcome
+        raise self._error(outcome, refused)
+
+    def _new_way(self, loop: asyncio.AbstractEventLoop) -> HandedOverWrites:
+        """Connect a further loop, and forget closed ones: a program may run one for each write."""
+        for known in self._ways.copy():
+            if known.is_closed():
+                self._ways.pop(known, None)
+        way = self._ways[loop] = HandedOverWrites(self.submit_write, self._home.loop)
+        return way
 
     async def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine with this handle on the engine's event loop, and return its result."""

@@ -153,7 +153,7 @@ class ServiceNode(OperatedNode):
         raft = self._member.raft
         try:
             if raft is not None:
-                raft.submit_write(data, done)
+                raft.submit_forwarded(data, done)
                 return
             done(Refusal(RefusalCode.NO_LEADER, "the engine is stopped"))
         except Rejected as error:

@@ -33,14 +33,34 @@ def mine(index: int):
 # -- the leader's own log --------------------------------------------------------------------------
 
 
-def test_a_write_is_appended_and_sent_to_every_member_at_once():
+def test_a_write_is_appended_and_sent_to_every_member():
     node = leader()
     io = IoId(node.state.last_io + 1)
     assert [
         AppendEntries(io, (make_entry(1, 1, 3, EntryKind.NORMAL, b"a"),)),
         ReplicateEntries(peer(2), MINE, 1, True, 1, mine(2), 3, 2),
-        ReplicateEntries(peer(3), MINE, 2, True, 1, mine(2), 3, 2),
+        ReplicateEntries(peer(3), MINE, 2, True, 1, mine(2), 3, 2, may_wait=True),
     ] == node.write(b"a")
+
+
+def may_wait(commands) -> list[int]:
+    return [command.target.node_id for command in commands if isinstance(command, ReplicateEntries) and command.may_wait]
+
+
+@pytest.mark.parametrize(("answers", "spares"), [([2, 3], [3]), ([3, 2], [2]), ([5, 2, 4, 3], [3, 4]), ([2], [])])
+def test_entries_may_wait_for_the_targets_that_answered_after_a_quorum(answers, spares):
+    node = leader(len(answers) + 1)
+    node.write(b"a")
+    for target in answers * 2:  # the second time, to a heartbeat
+        node.accept(target, 3)
+    assert spares == may_wait(node.write(b"b"))
+
+
+def test_a_spare_is_needed_as_soon_as_the_faster_target_stalls():
+    node = leader()
+    assert [3] == may_wait(node.write(b"a"))
+    node.accept(3, 3)
+    assert [] == may_wait(node.write(b"b"))
 
 
 def test_writes_that_wait_together_are_one_append():

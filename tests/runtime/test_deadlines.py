@@ -7,19 +7,27 @@ import pytest
 from raft_engine.runtime.deadlines import Deadlines
 
 
+async def answered(deadlines, answer, timeout_s):
+    deadlines.begin(answer, timeout_s)
+    try:
+        return await answer
+    finally:
+        deadlines.end(answer, timeout_s)
+
+
 async def test_answers_behind_a_wait_that_takes_long_are_not_kept():
     loop = asyncio.get_running_loop()
     deadlines = Deadlines(loop)
     slow = loop.create_future()
-    waiting = asyncio.create_task(deadlines.wait(slow, 60))
+    waiting = asyncio.create_task(answered(deadlines, slow, 60))
     await asyncio.sleep(0)
     most = 0
     for number in range(10_000):
         quick = loop.create_future()
         quick.set_result(number)
-        assert await deadlines.wait(quick, 60) == number
+        assert await answered(deadlines, quick, 60) == number
         most = max(most, len(deadlines._waiting[60]))
-    assert most < 2_000
+    assert 1 == most
     slow.set_result("there")
     assert await waiting == "there"
     assert not deadlines._waiting
@@ -30,8 +38,8 @@ async def test_each_wait_ends_at_its_own_time_limit():
     loop = asyncio.get_running_loop()
     deadlines = Deadlines(loop)
     first, second, third = (loop.create_future() for _ in range(3))
-    waits = [asyncio.create_task(deadlines.wait(answer, 0.01)) for answer in (first, second)]
-    patient = asyncio.create_task(deadlines.wait(third, 60))
+    waits = [asyncio.create_task(answered(deadlines, answer, 0.01)) for answer in (first, second)]
+    patient = asyncio.create_task(answered(deadlines, third, 60))
     for wait in waits:
         with pytest.raises(TimeoutError):
             await wait

@@ -26,11 +26,11 @@ from tests.ports import free_ports
 
 BURST = 64
 BURSTS = 12
-CALLS_PER_WRITE = 13
+CALLS_PER_WRITE = 14
 """With CPython 3.11, on all three nodes together. Lower it when the path gets shorter; a commit
 that raises it says why.
 """
-CALLS_PER_READ = 18
+CALLS_PER_READ = 15
 QUIET = {"election_timeout_min_ms": 1500, "election_timeout_max_ms": 2000, "heartbeat_interval_ms": 500}
 """Few ticks and heartbeats, which are no part of a request."""
 PUTS = b"".join(

@@ -8,7 +8,7 @@ import asyncio
 
 import pytest
 
-from raft_engine import ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
+from raft_engine import Config, ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
 from tests.service.services import Counter, Services
 
 
@@ -25,6 +25,21 @@ async def test_a_write_on_any_node_is_applied_there_when_it_returns(services):
     for number, raft in enumerate(services.rafts.values(), start=1):
         assert number == (await raft.client_write(b"1", forward=True)).result
         assert number == raft.state_machine.value
+
+
+async def test_neither_a_write_nor_a_read_on_a_follower_waits_for_a_timer(tmp_path):
+    no_ticks = Config(election_timeout_min_ms=400_000, election_timeout_max_ms=800_000, heartbeat_interval_ms=300_000)
+    services = Services(tmp_path)
+    await services.start(config=no_ticks)
+    try:
+        await services.rafts[1].trigger.elect(wait_s=30)
+        for number in range(1, 21, 2):
+            follower = services.rafts[2 + number // 2 % 2]
+            assert number == (await follower.client_write(b"1", forward=True)).result
+            await services.rafts[1].client_write(b"1")
+            assert number + 1 == await follower.read(lambda counter: counter.value)
+    finally:
+        await services.stop()
 
 
 async def test_many_writes_of_all_nodes_are_each_done_once(services):

@@ -28,20 +28,40 @@ async def engine():
 
 @pytest.fixture
 async def way(engine):
-    return HandedOverWrites(engine, asyncio.get_running_loop())
+    return HandedOverWrites(engine.submit_write, asyncio.get_running_loop())
 
 
 @pytest.fixture
 async def write(way, engine):
     """Begin a write, and return the task that waits for it."""
 
+    async def wait(data, timeout_s):
+        answer = way.begin(data, timeout_s)
+        try:
+            return await answer
+        finally:
+            way.end(answer, timeout_s)
+
     async def begin(data, timeout_s):
-        task = asyncio.create_task(way.write(data, timeout_s))
+        task = asyncio.create_task(wait(data, timeout_s))
         engine.news.clear()
         await engine.news.wait()
         return task
 
     return begin
+
+
+async def test_a_write_that_the_engine_refuses_fails_alone():
+    def submit(data, done):
+        if data == b"bad":
+            raise ValueError("no command")
+        done(data)
+
+    way = HandedOverWrites(submit, asyncio.get_running_loop())
+    bad, good = way.begin(b"bad", 60), way.begin(b"good", 60)
+    assert b"good" == await good
+    with pytest.raises(ValueError, match="no command"):
+        await bad
 
 
 async def test_each_write_has_its_own_time_limit(write):

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
 import time
+import weakref
 
 import pytest
 
@@ -35,6 +37,18 @@ async def test_writes_of_one_caller_keep_their_order(services):
     leader = await services.leader()
     outcomes = await asyncio.gather(*(leader.client_write(b"1") for _ in range(500)))
     assert [*range(1, 501)] == [outcome.result for outcome in outcomes]
+
+
+async def test_a_program_that_runs_a_loop_for_each_write_leaves_no_loops_behind(services):
+    leader = await services.leader()
+
+    async def write():
+        await leader.client_write(b"1")
+        return weakref.ref(asyncio.get_running_loop())
+
+    loops = [await asyncio.to_thread(asyncio.run, write()) for _ in range(4)]
+    gc.collect()
+    assert [None, None] == [loop() for loop in loops[:2]]
 
 
 async def test_callbacks_stay_on_the_loop_of_the_application(services):

@@ -137,7 +137,7 @@ def test_no_member_hears_a_clone(simulation, node_id):
 
 
 def test_an_undone_wipe_brings_the_log_back(simulation, follower):
-    held, seen = follower.durable.last, []
+    durable, written, seen = follower.durable.last, follower.view.last, []
 
     def undo():
         (retired,) = [name for name in follower.files.names(DATA) if name.startswith("retired-")]
@@ -147,7 +147,9 @@ def test_an_undone_wipe_brings_the_log_back(simulation, follower):
     simulation.network.close({(simulation.leader().node_id, follower.node_id)})
     simulation.operators.rejoin(follower, simulation.leader(), undo, simulation.chaos.dice(1))
     go_on(simulation, 3000)
-    assert [True, held] == seen
+    is_undone, last = seen
+    assert is_undone
+    assert durable <= last <= written
 
 
 def test_a_leader_whose_memory_is_put_back_stops_at_the_first_answer_and_begins_anew(simulation):

@@ -398,6 +398,7 @@ class SimNode:
             ),
             threads=self.threads,
             post=self.post,
+            clock=self.clock,
         )
         self.engine = Engine(config, self.me, restored, self.dice.random, self.clock())
         return restored
@@ -610,6 +611,9 @@ class _Threads(IoThreads):
 
     def soon(self, then: Callable[[], None]) -> None:
         self._node.later(0.0, then)
+
+    def later(self, delay_ms: float, then: Callable[[], None]) -> None:
+        self._node.later(delay_ms, then)
 
 
 class _Transport(Transport):

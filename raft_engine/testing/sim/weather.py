@@ -122,6 +122,7 @@ def weather_of(seed: int, nodes: int | None = None) -> Weather:
         snapshot_max_chunk_size_bytes=draw([500, 4000, 1 << 20]),
         snapshot_log_bytes_since_last=built_after,
         max_in_snapshot_log_bytes_to_keep=kept,
+        replication_linger_ms=_linger_of(seed),
     )
     spares = 2 if "changes_per_s" in happening else 0
     size = nodes or draw([3, 3, 3, 4, 5])
@@ -136,6 +137,13 @@ def _log_bounds_of(seed: int) -> tuple[int, int]:
     """
     chance = random.Random(f"log bounds {seed}")  # noqa: S311 (a simulation must be repeatable)
     return (chance.choice([500, 5000]), 0) if chance.random() < 0.3 else (1 << 26, 1 << 26)
+
+
+def _linger_of(seed: int) -> int:
+    """Return `replication_linger_ms`. Simulated clients are slow, so only a long one joins many
+    ranges.
+    """
+    return random.Random(f"linger {seed}").choice([0, 5, 40])  # noqa: S311 (as above)
 
 
 def _resets_of(seed: int) -> float:

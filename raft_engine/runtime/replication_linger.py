@@ -1,0 +1,93 @@
+"""Sends fewer, larger requests to a target that the quorum does not wait for.
+
+A request costs the leader and its target nearly the same however many entries it has. A target
+whose last acknowledgement the quorum did not need is a spare; the core marks its ranges `may_wait`.
+
+Rules:
+1. A spare gets at most one request in `replication_linger_ms`; ranges in between are joined. A full
+   request is never held, nor the first one after a pause.
+2. Held entries leave together with a new batch, so that the spare competes with the others for it.
+   If it answers in time, it is no spare any more.
+3. Without a new batch they leave when they have waited for that time. So this is the most that a
+   write loses if a faster node stalls.
+To the core this is a network that delays messages, so no rule of consensus depends on it.
+Source: the "thrifty" mode of Paxos (Moraru et al., EPaxos, SOSP 2013);
+docs/decisions/0019-the-quorum-is-served-first.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from raft_engine.config import Config
+from raft_engine.core.commands import ReplicateEntries
+from raft_engine.runtime.io_threads import IoThreads
+from raft_engine.runtime.peer_sender import PeerSender
+from raft_engine.types.ids import LogIndex, Millis
+
+
+class LingeringSender:
+    """Decides when the ranges for one target are passed to its `PeerSender`."""
+
+    def __init__(self, sender: PeerSender, config: Config, threads: IoThreads, clock: Callable[[], Millis]) -> None:
+        self._sender = sender
+        self._linger_ms = config.replication_linger_ms
+        self._entries_max = config.max_payload_entries
+        self._ranges_max = config.max_inflight_requests // 2
+        """The core counts held ranges as in flight, and must have room for the next one."""
+        self._threads = threads
+        self._clock = clock
+        self._held: list[ReplicateEntries] = []
+        """Consecutive ranges of one session."""
+        self._holds_until: Millis = 0.0
+
+    def replicate(self, command: ReplicateEntries) -> None:
+        if self._held and not self._continues(command):
+            self.release()
+        if not command.may_wait and not self._held:
+            self._sender.replicate(command)
+            return
+        held, now = self._held, self._clock()
+        held.append(command)
+        is_full = command.upto - held[0].prev.index >= self._entries_max or len(held) >= self._ranges_max
+        if is_full or not command.may_wait or now >= self._holds_until:
+            self._holds_until = now + self._linger_ms
+            self.release()
+        elif len(held) == 1:
+            self._threads.later(self._linger_ms, partial(self._release_overdue, command))
+
+    def _continues(self, command: ReplicateEntries) -> bool:
+        """Return whether `command` and the held ranges can be one request."""
+        last = self._held[-1]
+        fits = command.upto - self._held[0].prev.index <= self._entries_max
+        return fits and command.session == last.session and command.prev.index == last.upto
+
+    def _release_overdue(self, first: ReplicateEntries) -> None:
+        if self._held and self._held[0] is first:
+            self.release()
+
+    def release(self) -> None:
+        """Send the held ranges now."""
+        if not self._held:
+            return
+        first, last = self._held[0], self._held[-1]
+        self._held.clear()
+        self._sender.replicate(
+            ReplicateEntries(
+                last.target, last.vote, last.session, first.check, last.round, first.prev, last.upto, last.committed
+            )
+        )
+
+    def acknowledged(self, session: int, matching: int) -> None:
+        self._sender.acknowledged(session, matching)
+
+    def announce(self, committed: LogIndex, term: int) -> None:
+        """Send the held ranges and the commit index now: a caller waits for them at the target."""
+        self.release()
+        self._sender.announce(committed, term)
+
+    def restart(self) -> None:
+        """Discard what is held, sent and waiting."""
+        self._held.clear()
+        self._sender.restart()
