@@ -9,12 +9,17 @@ from __future__ import annotations
 
 import os
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 from setuptools import Extension, setup
+from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 
 ROOT = Path(__file__).resolve().parent
+JOBS_MAX = 4
+"""Compilers at once; more would strain the memory of a small container on a large machine."""
 STRUCTS = {
     "raft_engine/core/commands.py",
     "raft_engine/core/events.py",
@@ -41,12 +46,19 @@ COMPILED = (
     "raft_engine/management/fast_path.py",
     "raft_engine/runtime/apply_worker.py",
     "raft_engine/runtime/batching.py",
+    "raft_engine/runtime/busy_polling.py",
+    "raft_engine/runtime/deadlines.py",
     "raft_engine/runtime/dispatcher.py",
     "raft_engine/runtime/entry_cache.py",
     "raft_engine/runtime/loop.py",
     "raft_engine/runtime/peer_sender.py",
+    "raft_engine/runtime/replication_linger.py",
+    "raft_engine/runtime/ticker.py",
     "raft_engine/runtime/tickets.py",
+    "raft_engine/runtime/waiting_writes.py",
+    "raft_engine/service/handed_over.py",
     "raft_engine/transport/codec.py",
+    "raft_engine/transport/reporting.py",
 )
 
 
@@ -60,7 +72,8 @@ def extensions() -> list[Extension]:
     found = {str(path.relative_to(ROOT)) for pattern in COMPILED for path in ROOT.glob(pattern)}
     made: list[Extension] = mypycify(
         ["--config-file=", "--ignore-missing-imports", "--no-error-summary", *sorted(found - NOT_COMPILED)],
-        opt_level="2",
+        opt_level="1",  # the time is spent in calls of the interpreter, which no level makes faster
+        multi_file=True,
         debug_level="0",
         group_name="raft_engine",
         target_dir=os.environ.get("RAFT_ENGINE_BUILD_DIRECTORY", "build"),
@@ -68,6 +81,23 @@ def extensions() -> list[Extension]:
     for extension in made:  # a warning that only a newer compiler knows is no reason to fail
         extension.extra_compile_args.append("-Wno-error")
     return made
+
+
+class BuildExtensions(build_ext):
+    """Compiles on all processors, also the files of one extension, which setuptools takes in
+    turn.
+    """
+
+    def build_extensions(self) -> None:
+        compile_in_turn = self.compiler.compile
+        self.parallel = min(os.cpu_count() or 1, JOBS_MAX)
+        with ThreadPoolExecutor(self.parallel) as jobs:
+
+            def compile_at_once(sources: list[str], **options: Any) -> list[str]:
+                return list(jobs.map(lambda source: compile_in_turn([source], **options)[0], sources))
+
+            self.compiler.compile = compile_at_once
+            super().build_extensions()
 
 
 class BuildPython(build_py):
@@ -81,4 +111,4 @@ class BuildPython(build_py):
 
 
 if __name__ == "__main__":
-    setup(ext_modules=extensions(), cmdclass={"build_py": BuildPython})
+    setup(ext_modules=extensions(), cmdclass={"build_ext": BuildExtensions, "build_py": BuildPython})
