@@ -1,7 +1,10 @@
 """Three processes that use a Raft library; one of them, the leader, keeps 256 writes outstanding.
 Prints writes per second.
 
-    library_writes.py ours|pysyncobj|pysyncobj-tuned [--seconds 4]
+    library_writes.py ours|ours-one-loop|ours-forwarded|pysyncobj|pysyncobj-tuned [--seconds 4]
+
+`ours` has the engine on its own thread, `ours-one-loop` on the loop of the program. In
+`ours-forwarded` a follower makes one write after the other. PYTHONPATH selects the build.
 
 Source: PySyncObj's own examples for how it is used; `appendEntriesPeriod` and friends are its
 documented settings.
@@ -21,14 +24,13 @@ import threading
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 OUTSTANDING = 256
 VALUE = b"v" * 256
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", maxsplit=1)[0])
-    parser.add_argument("library", choices=["ours", "pysyncobj", "pysyncobj-tuned"])
+    parser.add_argument("library", choices=["ours", "ours-one-loop", "ours-forwarded", "pysyncobj", "pysyncobj-tuned"])
     parser.add_argument("--seconds", type=float, default=4.0)
     parser.add_argument("--node", type=int)
     parser.add_argument("--ports", type=lambda text: [int(port) for port in text.split(",")])
@@ -36,7 +38,7 @@ def main() -> int:
     options = parser.parse_args()
     if options.node is None:
         return _run_three(options)
-    if options.library == "ours":
+    if options.library.startswith("ours"):
         import uvloop
 
         uvloop.run(_ours(options))
@@ -96,10 +98,12 @@ async def _ours(options: argparse.Namespace) -> None:
 
     members = {number: f"127.0.0.1:{port}" for number, port in zip((1, 2, 3), options.ports, strict=True)}
     directory = options.directory / str(options.node)
-    raft = await open_raft(directory, node_id=options.node, members=members, state_machine=Last())
+    machine = Last() if options.library == "ours-one-loop" else Last
+    raft = await open_raft(directory, node_id=options.node, members=members, state_machine=machine)
     await raft.wait(30).leader()
     await asyncio.sleep(1)
-    if raft.metrics().leader != options.node:
+    forwards, leader = options.library == "ours-forwarded", raft.metrics().leader
+    if options.node != (leader % 3 + 1 if forwards else leader):
         await asyncio.sleep(3600)
     end = time.perf_counter() + options.seconds
     count = 0
@@ -107,11 +111,11 @@ async def _ours(options: argparse.Namespace) -> None:
     async def write() -> None:
         nonlocal count
         while time.perf_counter() < end:
-            await raft.client_write(VALUE)
+            await (raft.client_write(VALUE, forward=True) if forwards else raft.client_write(VALUE))
             count += 1
 
     begun = time.perf_counter()
-    await asyncio.gather(*(write() for _ in range(OUTSTANDING)))
+    await asyncio.gather(*(write() for _ in range(1 if forwards else OUTSTANDING)))
     print(count / (time.perf_counter() - begun), flush=True)
     os._exit(0)
 

@@ -8,7 +8,6 @@ are only comparable with themselves.
 
 from __future__ import annotations
 
-import functools
 import statistics
 import subprocess
 import sys
@@ -19,10 +18,23 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from load import Gap, h2load_put, open_loop, wrk, wrk_on_all
-from systems import BIN, COMPILED, NO_TLS, WORK, BenchError, Etcd, Ours, System, UpperBound, etcd_binaries, is_compiled
+from systems import (
+    BIN,
+    NO_TLS,
+    ROOT,
+    BenchError,
+    Etcd,
+    Ours,
+    System,
+    UpperBound,
+    etcd_binaries,
+    importing,
+    installed_build,
+    tree_of,
+)
 
 HERE = Path(__file__).resolve().parent
-COMPILED_NAME = "ours compiled"
+PLAIN = "ours, plain Python"
 SETTLES_WITHIN_S = 30
 MEMORY_GOAL = "80 MiB"
 
@@ -33,6 +45,8 @@ class Options:
     seconds: float
     repetitions: int
     tls: str = NO_TLS
+    beside: str = ""
+    """A commit of ours that is measured as a further peer."""
 
 
 Group = Callable[[Options], Iterator["Row"]]
@@ -105,35 +119,27 @@ def alone(systems: dict[str, System], name: str) -> Iterator[System]:
             system.go_on()
 
 
-def _peers(stack: ExitStack, timeouts: tuple[int, int] | None = None, *, compiled: bool = False) -> dict[str, System]:
-    """Start ours, every etcd there is and, if asked for, the compiled build where it was made."""
+def _trees(options: Options, *, plain: bool = False) -> dict[str, Path]:
+    """Return our code by its name in the rows: the build that an installation gets, the plain
+    source if it is asked for and differs, and the commit to compare with.
+    """
+    trees = {"ours": installed_build()}
+    if plain and trees["ours"] != ROOT:
+        trees[PLAIN] = ROOT
+    if options.beside:
+        trees[options.beside] = tree_of(options.beside)
+    return trees
+
+
+def _peers(stack: ExitStack, trees: dict[str, Path], timeouts: tuple[int, int] | None = None) -> dict[str, System]:
+    """Start a cluster of each tree, and of every etcd there is."""
     binaries = etcd_binaries()
     if not binaries:
         raise BenchError("there is no etcd (Debian: apt-get install etcd-server; or sh benchmarks/install.sh)")
-    systems: dict[str, System] = {"ours": stack.enter_context(Ours(timeouts))}
-    if compiled and is_compiled():
-        systems[COMPILED_NAME] = stack.enter_context(Ours(timeouts, tree=COMPILED))
+    systems: dict[str, System] = {name: stack.enter_context(Ours(timeouts, tree=tree)) for name, tree in trees.items()}
     for version, binary in binaries.items():
         systems[f"etcd {version}"] = stack.enter_context(Etcd(binary, timeouts))
     return systems
-
-
-def _compiled_too(group: Group) -> Group:
-    """Have each row followed by the same one with the compiled build in the place of ours, where
-    that was measured.
-    """
-
-    @functools.wraps(group)
-    def measured(options: Options) -> Iterator[Row]:
-        for row in group(options):
-            compiled = row.samples.pop(COMPILED_NAME, None)
-            yield row
-            if compiled is not None:
-                others = {name: values for name, values in row.samples.items() if name != "ours"}
-                name = f"{row.name}; the compiled build"
-                yield Row(name, row.unit, row.goals, row.below, {"ours": compiled, **others}, row.notes)
-
-    return measured
 
 
 def add_best(row: Row, names: list[str], *, most: bool = True) -> None:
@@ -142,16 +148,13 @@ def add_best(row: Row, names: list[str], *, most: bool = True) -> None:
     row.samples["best etcd"] = [pick(values) for values in zip(*(row.samples[name] for name in names), strict=False)]
 
 
-@_compiled_too
 def puts(options: Options) -> Iterator[Row]:
-    """PUT over HTTP at 1, 16, 64 and 256 connections: rate, and the 99th percentile at 64; memory
-    afterwards.
-    """
-    goals = {1: 1.5, 16: 3.0, 64: 4.0, 256: 4.0}
+    """PUT over HTTP at 1, 16, 64 and 256 connections: rate, 99th percentile, memory."""
+    goals = {1: 1.5, 16: 3.0, 64: 3.5, 256: 4.0}
     latency = Row("p99 of a PUT at 64 connections", "ms", {"best etcd": 0.5}, below=True)
     share = Row("PUT/s at 64 connections beside an upper bound without Raft", "1/s", {"upper bound": 0.5})
     with ExitStack() as stack:
-        systems = _peers(stack, compiled=True)
+        systems = _peers(stack, _trees(options, plain=True))
         systems["upper bound"] = stack.enter_context(UpperBound())
         etcds = [name for name in systems if name.startswith("etcd")]
         for connections, goal in goals.items():
@@ -174,7 +177,7 @@ def puts(options: Options) -> Iterator[Row]:
                 row.samples["best etcd gRPC"] = [
                     max(values) for values in zip(*(row.samples[f"{name} gRPC"] for name in etcds), strict=False)
                 ]
-                row.goals["best etcd gRPC"] = 2.0
+                row.goals["best etcd gRPC"] = {64: 2.3, 256: 2.8}[connections]
             yield row
         add_best(latency, etcds, most=False)
         yield latency
@@ -187,12 +190,33 @@ def puts(options: Options) -> Iterator[Row]:
         yield memory
 
 
-@_compiled_too
+def batch_cost(options: Options) -> Iterator[Row]:
+    """The fixed cost of a batch: what a PUT costs each node when it is alone in its batch."""
+    leader = Row("processor time of the leader outside the kernel for a lone PUT", "µs", {}, below=True)
+    follower = Row("the same of a follower (mean of both)", "µs", {}, below=True)
+    with ExitStack() as stack:
+        # polling would count as work
+        systems: dict[str, System] = {
+            name: stack.enter_context(Ours(settings="busy_poll_us = 0", tree=tree))
+            for name, tree in _trees(options, plain=True).items()
+        }
+        systems["upper bound"] = stack.enter_context(UpperBound())
+        for name in turns(list(systems), options.rounds):
+            with alone(systems, name) as system:
+                before = system.cpu_parts_s()
+                count = wrk(system, 1, options.seconds).per_s * options.seconds
+                spent = [1e6 * (now[0] - then[0]) / count for then, now in zip(before, system.cpu_parts_s(), strict=True)]
+                leader.add(name, spent.pop(system.leader()))
+                follower.add(name, statistics.mean(spent))
+    yield leader
+    yield follower
+
+
 def batches(options: Options) -> Iterator[Row]:
     """100 puts in one atomic request, 8 requests under way."""
     row = Row("puts/s in atomic batches of 100, 8 outstanding", "1/s", {"best etcd": 1.5})
     with ExitStack() as stack:
-        systems = _peers(stack, compiled=True)
+        systems = _peers(stack, _trees(options, plain=True))
         for name in turns(list(systems), options.rounds):
             with alone(systems, name) as system:
                 seen = wrk(system, 8, options.seconds, BATCH=100)
@@ -204,16 +228,15 @@ def batches(options: Options) -> Iterator[Row]:
     yield row
 
 
-@_compiled_too
 def reads(options: Options) -> Iterator[Row]:
     """Linearizable GET, 64 connections, on the leader, on a follower, and spread over all nodes."""
     with ExitStack() as stack:
-        systems = _peers(stack, compiled=True)
+        systems = _peers(stack, _trees(options, plain=True))
         for system in systems.values():
             for _ in range(2):  # random keys: nearly all of 1,000 are there after twice 1 s
                 wrk(system, 64, 1.0, KEYS=1000)
-        for where in ("on the leader", "on a follower", "spread over all nodes"):
-            row = Row(f"linearizable GET/s, 64 connections, {where}", "1/s", {"best etcd": 3.0})
+        for where, goal in (("on the leader", 4.0), ("on a follower", 4.0), ("spread over all nodes", 3.0)):
+            row = Row(f"linearizable GET/s, 64 connections, {where}", "1/s", {"best etcd": goal})
             for name in turns(list(systems), options.rounds):
                 with alone(systems, name) as system:
                     if where == "spread over all nodes":
@@ -264,7 +287,7 @@ def _gaps(
     worst = Row(f"{what}: the same, 99th percentile", "ms", {}, below=True)
     gaps: dict[str, list[Gap]] = {}
     with ExitStack() as stack:
-        systems = _peers(stack, TIMEOUTS)
+        systems = _peers(stack, _trees(options), TIMEOUTS)
         for name in turns(list(systems), options.repetitions):
             system = systems[name]
             leader = system.leader()
@@ -304,65 +327,81 @@ def wait_for_all(system: System) -> None:
 
 
 def library(options: Options) -> Iterator[Row]:
-    """`client_write` in a program of one's own, 256 outstanding, beside PySyncObj, which does not
-    fsync.
-    """
-    row = Row("library writes/s, 256 outstanding", "1/s", {"PySyncObj tuned": 1.5, "PySyncObj defaults": 10.0})
-    python = WORK / "venv" / "bin" / "python"
+    """`client_write` in a program of one's own, beside PySyncObj, which does not fsync."""
+    goals = {"PySyncObj tuned": 1.5, "PySyncObj defaults": 10.0}
+    row = Row("library writes/s, 256 outstanding, the engine on its own thread", "1/s", goals)
+    trees = _trees(options)
     programs = {
-        "ours": [sys.executable, str(HERE / "library_writes.py"), "ours"],
-        "PySyncObj tuned": [str(python), str(HERE / "library_writes.py"), "pysyncobj-tuned"],
-        "PySyncObj defaults": [str(python), str(HERE / "library_writes.py"), "pysyncobj"],
+        "ours": (trees["ours"], "ours"),
+        "ours on the caller's loop": (trees["ours"], "ours-one-loop"),
+        "PySyncObj tuned": (ROOT, "pysyncobj-tuned"),
+        "PySyncObj defaults": (ROOT, "pysyncobj"),
     }
-    if not python.exists():
-        raise BenchError("PySyncObj is not installed (sh benchmarks/install.sh)")
+    if options.beside:
+        programs[options.beside] = (trees[options.beside], "ours-one-loop")
+        row.notes.append(f"{options.beside} runs on the caller's loop, which every version can")
     for name in turns(list(programs), options.rounds):
-        words = [*programs[name], "--seconds", f"{options.seconds:g}"]
-        done = subprocess.run(words, capture_output=True, text=True, timeout=120, check=False)
-        if done.returncode != 0:
-            raise BenchError(f"{name} failed: {done.stderr.strip().splitlines()[-1:] or done.stdout}")
-        row.add(name, float(done.stdout.split()[-1]))
+        row.add(name, _library_rate(*programs[name], options.seconds))
     row.notes.append("PySyncObj flushes its journal once a second and never calls fsync; ours has every write on two disks")
     yield row
+    forwarded = Row("library writes/s on a follower, one after the other", "1/s", {})
+    for name in turns(["ours"], options.rounds):
+        forwarded.add(name, _library_rate(trees[name], "ours-forwarded", options.seconds))
+    yield forwarded
+
+
+def _library_rate(tree: Path, program: str, seconds: float) -> float:
+    words = [sys.executable, str(HERE / "library_writes.py"), program, "--seconds", f"{seconds:g}"]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=seconds + 120, check=False, env=importing(tree))
+    if done.returncode != 0:
+        raise BenchError(f"{program} failed: {done.stderr.strip().splitlines()[-1:] or done.stdout}")
+    return float(done.stdout.split()[-1])
 
 
 def command_line(options: Options) -> Iterator[Row]:
     """Whole runs of raftctl beside `etcdctl endpoint status`."""
-    etcdctl = WORK / "venv" / "bin" / "etcdctl"
+    program = next((str(path) for path in (Path("/usr/bin/etcdctl"), BIN / "etcdctl") if path.exists()), None)
+    if program is None:
+        raise BenchError("etcdctl is missing (Debian: apt-get install etcd-client)")
+    trees = _trees(options)
     with ExitStack() as stack:
-        systems = _peers(stack)
+        systems = _peers(stack, trees)
         etcd = next(system for name, system in systems.items() if name.startswith("etcd"))
-        ours = systems["ours"]
-        program = next((str(path) for path in (Path("/usr/bin/etcdctl"), etcdctl) if path.exists()), None)
-        if program is None:
-            raise BenchError("etcdctl is missing (Debian: apt-get install etcd-client)")
-        raftctl = [str(BIN / "raftctl"), "-e", ours.urls[0]]
-        theirs = [program, "--endpoints", etcd.urls[0], "endpoint", "status"]
+        raftctl = str(BIN / "raftctl")
         for name, words, goal in (
-            ("raftctl version", [str(BIN / "raftctl"), "version"], 5.0),
-            ("raftctl status -o json", [str(BIN / "raftctl"), "status", "-o", "json", *raftctl[1:]], 8.0),
-            ("raftctl health", [str(BIN / "raftctl"), "health", *raftctl[1:]], 15.0),
-            ("raftctl: the Tab key", [*TAB_KEY, str(BIN / "raftctl")], 5.0),
-            ("raftctl heartbeat", [str(BIN / "raftctl"), "heartbeat", *raftctl[1:]], 15.0),
-            ("raftctl --help", [str(BIN / "raftctl"), "--help"], 15.0),
+            ("raftctl version", [raftctl, "version"], 5.0),
+            ("raftctl status -o json", [raftctl, "status", "-o", "json", "-e"], 8.0),
+            ("raftctl health", [raftctl, "health", "-e"], 15.0),
+            ("raftctl: the Tab key", [*TAB_KEY, raftctl], 5.0),
+            ("raftctl heartbeat", [raftctl, "heartbeat", "-e"], 12.0),
+            ("raftctl --help", [raftctl, "--help"], 15.0),
         ):
-            row = Row(f"{name}: start to end", "ms", {"etcdctl endpoint status": goal}, below=True)
-            for who in turns(["ours", "etcdctl endpoint status"], max(15, options.rounds)):
-                row.add(who, _time_ms(words if who == "ours" else theirs))
+            row = Row(f"{name}: start to end", "ms", {ETCDCTL: goal}, below=True)
+            for who in turns([*trees, ETCDCTL], max(15, options.rounds)):
+                if who == ETCDCTL:
+                    row.add(who, _time_ms([program, "--endpoints", etcd.urls[0], "endpoint", "status"], ROOT))
+                else:
+                    row.add(who, _time_ms([*words, systems[who].urls[0]] if words[-1] == "-e" else words, trees[who]))
             yield row
 
 
+ETCDCTL = "etcdctl endpoint status"
 TAB_KEY = ["env", "_RAFTCTL_COMPLETE=complete_bash", "COMP_WORDS=raftctl sta", "COMP_CWORD=1"]
 
 
-def _time_ms(words: list[str]) -> float:
+def _time_ms(words: list[str], tree: Path) -> float:
+    environment = importing(tree)
     begun = time.perf_counter()
-    subprocess.run(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
-    return 1000 * (time.perf_counter() - begun)
+    done = subprocess.run(words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False, env=environment)
+    took_ms = 1000 * (time.perf_counter() - begun)
+    if done.returncode != 0:
+        raise BenchError(f"{' '.join(words)} ended with {done.returncode}: {done.stderr.decode().strip()}")
+    return took_ms
 
 
 GROUPS: dict[str, Group] = {
     "puts": puts,
+    "batch-cost": batch_cost,
     "batches": batches,
     "reads": reads,
     "failover": failover,

@@ -5,6 +5,7 @@ table at the end.
     python benchmarks/run.py puts reads           some of them
     python benchmarks/run.py --quick              one short round of each: does it run?
     python benchmarks/run.py --tls all            what TLS costs, beside etcd with TLS
+    python benchmarks/run.py --beside COMMIT      has any row become worse than in that commit?
     python benchmarks/run.py --list
 
 Results are kept in benchmarks/results/: one JSON file a run, with date, commit and machine, the
@@ -34,6 +35,7 @@ from systems import NO_TLS, TLS_MODES, BenchError
 from tls_rows import TLS_GROUPS
 
 ROUNDS_MIN = 3
+WORSE_MAX = 0.05
 QUICK_TLS_S = 4.0
 """In one second, a busy machine may not get beyond the handshakes."""
 BUSY_LOAD = 0.5
@@ -62,6 +64,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         default=NO_TLS,
         help="who speaks TLS, with us and with etcd: nobody (default), nodes with each other, or clients as well",
     )
+    parser.add_argument(
+        "--beside",
+        default="",
+        metavar="COMMIT",
+        help="also measure the plain source of this commit; no row may be 5 %% worse",
+    )
     parser.add_argument("--list", action="store_true", help="name the groups and what they measure")
     parser.add_argument("--name", default=None, help="of the files in benchmarks/results (default: date and commit)")
     options = parser.parse_args(arguments)
@@ -70,6 +78,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if unknown:
         with_tls = "" if options.tls == NO_TLS else " with TLS"
         parser.error(f"no group{with_tls} is called {unknown[0]!r}; there are: {', '.join(groups)}")
+    if options.beside and options.tls != NO_TLS:
+        parser.error("--beside measures without TLS; benchmarks/pairs.py --tls compares two clones with it")
     chosen = {name: groups[name] for name in options.groups or groups}
     if options.list:
         for name, group in chosen.items():
@@ -85,9 +95,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             file=sys.stderr,
         )
     how = (
-        Options(1, 1.0 if options.tls == NO_TLS else QUICK_TLS_S, 2, options.tls)
+        Options(1, 1.0 if options.tls == NO_TLS else QUICK_TLS_S, 2, options.tls, options.beside)
         if options.quick
-        else Options(options.rounds, options.seconds, options.repetitions, options.tls)
+        else Options(options.rounds, options.seconds, options.repetitions, options.tls, options.beside)
     )
     rows, trouble, is_interrupted = _measured(chosen, how)
     if rows and (problem := write(rows, how, stem, load_before)):
@@ -114,6 +124,8 @@ def _measured(groups: Mapping[str, Group], how: Options) -> tuple[list[Row], lis
         print(f"-- {name} ({position + 1} of {len(groups)}): {_first_line(group)}", flush=True)
         try:
             for row in group(how):
+                if how.beside in row.samples:
+                    row.goals[how.beside] = 1 + WORSE_MAX if row.below else 1 - WORSE_MAX
                 print(as_text(row), flush=True)
                 rows.append(row)
         except BenchError as error:

@@ -9,6 +9,7 @@ for fail-over both with the same timeouts (heartbeat 20 ms, election 200 ms).
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import json
 import os
 import shutil
@@ -29,9 +30,7 @@ ROOT = HERE.parent
 BIN = Path(sys.executable).parent
 WORK = ROOT / ".bench"
 COMPILED = ROOT / ".compiled"
-"""The same source with its hot modules compiled (`make compiled`); measured as well where it was
-built.
-"""
+"""The same source with its hot modules compiled (`make compiled`)."""
 STARTS_WITHIN_S = 30
 CLUSTER = "bench"
 
@@ -147,7 +146,7 @@ class System:
             return subprocess.Popen(self.command(number), stdout=log, stderr=log, cwd=self.directory, env=self.environment())
 
     def environment(self) -> dict[str, str]:
-        return {**os.environ, "PYTHONPATH": str(ROOT)}
+        return importing(ROOT)
 
     def command(self, number: int) -> list[str]:
         raise BenchError(f"{self.name} does not say how node {number} is started")
@@ -266,7 +265,7 @@ class Ours(System):
         )
 
     def environment(self) -> dict[str, str]:
-        return {**os.environ, "PYTHONPATH": str(self.tree)}
+        return importing(self.tree)
 
     def command(self, number: int) -> list[str]:
         return [sys.executable, "-m", "raft_engine", "serve", "--config", f"{number}.toml", "--log-level", "warning"]
@@ -370,9 +369,29 @@ class UpperBound(System):
         return 0
 
 
-def is_compiled() -> bool:
-    """Tell whether there is a compiled build for the Python that measures."""
-    return (COMPILED / "raft_engine" / "core" / f"engine{sysconfig.get_config_var('EXT_SUFFIX')}").is_file()
+def installed_build() -> Path:
+    """Return the tree with what an installation runs: the compiled build, if there is one for the
+    Python that measures.
+    """
+    engine = COMPILED / "raft_engine" / "core" / f"engine{sysconfig.get_config_var('EXT_SUFFIX')}"
+    return COMPILED if engine.is_file() else ROOT
+
+
+def tree_of(commit: str) -> Path:
+    """Return a directory with the plain source of a commit."""
+    words = ["git", "archive", "--end-of-options", commit, "raft_engine", "raftctl"]
+    archive = subprocess.run(words, cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode != 0:
+        raise BenchError(f"git has no source of {commit!r}: {archive.stderr.decode().strip()}")
+    tree = WORK / "commits" / hashlib.sha256(archive.stdout).hexdigest()[:16]
+    tree.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=tree, check=True)
+    return tree
+
+
+def importing(tree: Path) -> dict[str, str]:
+    """Return the environment of a program that takes our packages from `tree`."""
+    return {**os.environ, "PYTHONPATH": str(tree)}
 
 
 def etcd_binaries() -> dict[str, str]:

@@ -42,6 +42,19 @@ def fine(_how: Options) -> Iterator[Row]:
     yield a_row(90.0, 95.0, 100.0)
 
 
+@pytest.mark.parametrize(
+    ("below", "wanted"), [(False, "0.90 times v1, wanted at least 0.95"), (True, "1.10 times v1, wanted at most 1.05")]
+)
+def test_a_row_that_is_worse_than_in_the_commit_beside_it_misses_a_goal(results, monkeypatch, capsys, below, wanted):
+    def worse(how: Options) -> Iterator[Row]:
+        """A tenth worse."""
+        yield Row("appends", "1/s", {}, below, {"ours": [110.0 if below else 90.0], how.beside: [100.0]})
+
+    measuring(monkeypatch, worse)
+    run.main(["--beside", "v1"])
+    assert f"missed: appends: {wanted}" in capsys.readouterr().out
+
+
 def test_nothing_is_measured_whose_results_could_not_be_kept(results, monkeypatch, capsys):
     def never(_how: Options) -> Iterator[Row]:
         """What must not begin."""
@@ -133,4 +146,4 @@ def test_what_is_not_measured_with_tls_is_refused_by_name(capsys):
 def test_without_tls_the_groups_are_those_of_before(capsys):
     assert 0 == run.main(["--list"])
     listed = [line.split()[0] for line in capsys.readouterr().out.splitlines()]
-    assert ["puts", "batches", "reads", "failover", "transfer", "library", "command-line"] == listed
+    assert ["puts", "batch-cost", "batches", "reads", "failover", "transfer", "library", "command-line"] == listed
