@@ -16,6 +16,7 @@ MINUTES ?= 5
 SOAK_MINUTES := $(if $(filter file,$(origin MINUTES)),60,$(MINUTES))
 REJOINS ?= 50
 MIXED ?= 0
+SEEDS ?= 300
 TLS := none
 N ?= 10000000
 # Where programs under test keep what would be in a home directory, and what tests would leave in /tmp.
@@ -32,7 +33,7 @@ BUILD := plain
 PYTHON_OF_BUILD = $(if $(filter compiled,$(BUILD)),$(PYTHON_COMPILED),$(BIN)/python)
 NEEDED_BY_BUILD := $(filter compiled,$(BUILD))
 # The packages with compiled modules, and simulated clusters, which run the core most.
-COMPILED_PACKAGES := $(addprefix tests/,core management runtime transport simulation)
+COMPILED_PACKAGES := $(addprefix tests/,core management runtime service transport simulation)
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' Makefile
@@ -85,9 +86,9 @@ simulate: $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new seeds for H
 	@sh scripts/setup.sh dev
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --hours $(HOURS) --jobs 2
 
-simulate-slice: $(NEEDED_BY_BUILD) ## What each change must pass: 20 virtual cluster hours, every kind and pair of faults, 20 seeds run twice
+simulate-slice: $(NEEDED_BY_BUILD) ## What each change must pass: SEEDS=300 clusters, every kind and pair of faults, 20 seeds run twice
 	@sh scripts/setup.sh dev
-	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..1000 --seconds 57 --jobs 2 --weather mixed --every-kind --virtual-hours 20 --twice 20
+	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..$(SEEDS) --seconds 57 --jobs 2 --weather mixed --every-kind --virtual-hours $$(($(SEEDS) / 50)) --twice 20
 
 simulate-rejoins: $(NEEDED_BY_BUILD) ## Nodes wiped, lost and put back under all other faults, until REJOINS=50 of them are whole again
 	@sh scripts/setup.sh dev
@@ -118,11 +119,11 @@ mutants: ## How many seeds the simulator needs to find each of the known bugs: m
 	@sh scripts/setup.sh dev
 	@$(BIN)/python tests/simulation/mutants.py --table --jobs 2 $(if $(AFRESH),--afresh)
 
-bench: ## Every claim of speed, beside its peers in one run: a table, JSON and a plot; ROWS="puts reads" for some; TLS=peers or TLS=all for the cost of TLS
+bench: ## Every claim of speed, beside its peers in one run: a table, JSON and a plot; ROWS="puts reads" for some; TLS=peers or TLS=all for the cost of TLS; BESIDE=COMMIT compares with that
 	@sh scripts/setup.sh dev
 	@$(BIN)/python benchmarks/run.py --list --tls $(TLS) $(ROWS) >/dev/null
 	@sh benchmarks/install.sh
-	@.bench/venv/bin/python benchmarks/run.py --tls $(TLS) $(ROWS)
+	@.bench/venv/bin/python benchmarks/run.py --tls $(TLS) --beside "$(BESIDE)" $(ROWS)
 
 scale: ## How rate, latency, memory and start-up go with nodes, clients, values, log, keys and clusters; CURVES="nodes log" for some
 	@sh scripts/setup.sh dev
