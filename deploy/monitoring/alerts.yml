@@ -30,7 +30,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} does not answer"
-          action: start the node; if its data is gone, then raftctl rejoin-node --blank
+          action: start the node; if its data is gone, start it with an empty directory, then run raftctl rejoin-node ID --blank
       - alert: RaftNodeRestarts
         # A service manager brings a crashed node back before RaftNodeDown is due.
         expr: last_over_time(raft_boot_count[15m]) - min_over_time(raft_boot_count[15m]) >= 3

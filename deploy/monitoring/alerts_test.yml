@@ -79,7 +79,7 @@ tests:
           - exp_labels: {severity: warning, job: orders, service: raft, instance: n3}
             exp_annotations:
               summary: n3 of orders does not answer
-              action: start the node; if its data is gone, then raftctl rejoin-node --blank
+              action: start the node; if its data is gone, start it with an empty directory, then run raftctl rejoin-node ID --blank
   - name: a follower stays behind
     interval: 15s
     input_series:

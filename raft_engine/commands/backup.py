@@ -24,7 +24,7 @@ from raft_engine.runtime.offline_backup import save_offline
 from raft_engine.storage.files import storage_failed
 from raft_engine.storage.lock_holder import holder_of
 
-SUMMARY: Final = "Save the keys in a stopped node's directory, or in retired data, as a backup; changes nothing there."
+SUMMARY: Final = "Save the keys in a stopped node's directory, or in data that wipe moved aside, as a backup."
 
 
 def add_options(command: argparse.ArgumentParser) -> None:

@@ -12,16 +12,16 @@ def exposure(config: NodeConfig) -> list[str]:
     peers = f"{_who(config.listen_raft)} that reaches listen.raft ({config.listen_raft})"
     clients = f"{_who(config.listen_management)} that reaches listen.management ({config.listen_management})"
     if is_encrypted:
-        told = [f"{peers} can do nothing without a certificate of a node"]
+        sentences = [f"{peers} is refused; it needs a node certificate"]
     else:
-        told = [f"{peers} can read and change all data, whatever the tokens are"]
+        sentences = [f"{peers} can read and change all data, whatever the tokens are"]
     if not config.security.tokens:
-        told.append(f"{clients} can read and change all data, and stop or wipe this node")
+        sentences.append(f"{clients} can read and change all data, and stop or wipe this node")
     elif is_encrypted:
-        told.append(f"{clients} can do nothing without a token or certificate of the tokens file")
+        sentences.append(f"{clients} is refused; it needs a token or certificate from the tokens file")
     else:
-        told.append(f"{clients} needs a token; one on the way can read tokens and data")
-    return told
+        sentences.append(f"{clients} needs a token; one on the way can read tokens and data")
+    return sentences
 
 
 def _who(address: str) -> str:

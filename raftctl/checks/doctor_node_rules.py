@@ -67,7 +67,10 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> str:
     start = "start its process (raftctl dev up)" if facts.is_local else "start its process"
     fix = f"{start}, restart it if it hangs, or unblock {node.management}"
     others = [f" -e {quote(other.management)}" for other in facts.now.nodes if other.status is not None]
-    return f"{fix}; if it has another address now: raftctl -e http://ITS-ADDRESS{''.join(others)} doctor" if others else fix
+    scheme = "https" if node.management.startswith("https:") else "http"
+    return (
+        f"{fix}; if it has another address now: raftctl -e {scheme}://ITS-ADDRESS{''.join(others)} doctor" if others else fix
+    )
 
 
 def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:

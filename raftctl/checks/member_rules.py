@@ -101,7 +101,7 @@ def snapshot_or_log(observed: Observation) -> Finding:
     end = index_of(leader.snapshot)
     last = index_of(leader.last_log)
     log = f"log from {purged + 1} to {last}" if last > purged else f"no log after {last}"
-    measured = f"snapshot up to {end or '-'}, {log}"
+    measured = f"snapshot up to {end}, {log}" if end else f"no snapshot, {log}"
     holds = purged == 0 or end >= purged
     return finding("snapshot-or-log", holds, measured, "a log from entry 1, or a snapshot up to the start of the log")
 

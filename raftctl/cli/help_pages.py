@@ -27,7 +27,7 @@ PAGES: Final = {
         '  purge-log          Delete log entries that a snapshot covers.\n'
         '  transfer-leader    Transfer leadership to another voter.\n'
         '  allow-next-revert  Let a node that lost data rejoin, once.\n'
-        '  trigger            The same six commands as a group.\n'
+        '  trigger            Alias: trigger elect is elect, and so on.\n'
         '\n'
         'Change:\n'
         '  init               Form a new cluster from its first members.\n'
@@ -554,7 +554,7 @@ PAGES: Final = {
     'trigger': (
         'Usage: raftctl trigger [OPTIONS] COMMAND [ARGS]...\n'
         '\n'
-        '  The same six commands as a group.\n'
+        '  Alias: trigger elect is elect, and so on.\n'
         '\n'
         'Commands:\n'
         '  elect              Make a node start an election.\n'

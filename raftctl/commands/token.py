@@ -44,6 +44,6 @@ def token(
         session.output.raw(drawn.secret.encode() + b"\n")
         return
     write([NewFile(path, drawn.secret.encode() + b"\n")], hint="choose another --to; a token that is in use stays valid")
-    session.output.note(f"the token is in {path}; the nodes need this line in their tokens file:")
+    session.output.note(f"the token is in {path}; the output belongs in the tokens file of every node")
     data = {"role": role, "name": name, "file": str(path), "line": drawn.line}
     session.output.show("token", data, [drawn.line], names=[drawn.line])

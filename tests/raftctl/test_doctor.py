@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from unittest.mock import Mock
 
 import httpx
 import msgspec
@@ -10,6 +11,7 @@ import pytest
 
 from raftctl.checks.diagnosis import Clock, DoctorInput
 from raftctl.checks.doctor import examine
+from raftctl.checks.doctor_node_rules import _to_reach
 from raftctl.cluster.models import Address, Membership, NodeStatus
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor as command
@@ -489,3 +491,11 @@ def test_a_caller_without_a_token_is_not_told_that_the_nodes_are_silent(cluster,
     for node in (1, 2, 3):
         cluster.answers("/v1/status", *[problem(401, "unauthorized")] * 2, method="GET", node=node)
     assert "No node answers this client." in raftctl(command, code=None).out
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_node_that_may_have_moved_is_looked_for_with_its_own_scheme(scheme):
+    node, other = (Mock(management=f"{scheme}://n{number}:9101") for number in (1, 2))
+    assert f"raftctl -e {scheme}://ITS-ADDRESS -e {other.management} doctor" in _to_reach(
+        Mock(now=Mock(nodes=[other])), node
+    )

@@ -199,7 +199,7 @@ def test_check_config_says_what_strangers_could_do_and_tries_the_certificates(tm
     Authority(tmp_path).node(1)
     assert main(["check-config", "--config", str(path)]) == 0
     told = capsys.readouterr()
-    assert "can do nothing without a certificate of a node" in told.out
+    assert "is refused; it needs a node certificate" in told.out
     assert "warning" not in told.err
     path = write(tmp_path, f'{FILES}[security]\n{TOKENS}[advertise]\nmanagement = "https://raft.example:9101"\n')
     assert main(["check-config", "--config", str(path)]) == 0

@@ -87,7 +87,7 @@ function troublesOf(cluster, leader) {
     const [state, className] = stateOf(id, member, leader);
     const title = `Node ${id} (${addressOf(member)}): ${state}`;
     if (!member.status && className === "bad") {
-      const hint = `start its process, restart it if it hangs, or check the network; if its data is gone, start it empty: raftctl rejoin-node ${id} --blank`;
+      const hint = `start its process, restart it if it hangs, or check the network; if its data is gone, start it with an empty directory, then run raftctl rejoin-node ${id} --blank`;
       found.push({ title, detail: member.error.detail, hint });
     } else if (className === "bad" && !member.status.fatal && !member.status.alarms.length) {
       found.push({ title, detail: "", hint: "raftctl doctor" });
