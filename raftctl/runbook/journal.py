@@ -51,6 +51,16 @@ def runs_path() -> Path:
 # -- writing ---------------------------------------------------------------------------------------
 
 
+def _create_unique(folder: Path, prefix: str) -> tuple[Path, int]:
+    """Create a journal whose name no other run of this second has. Raises: OSError."""
+    while True:
+        path = folder / f"{prefix}-{secrets.token_hex(2)}.jsonl"
+        try:
+            return path, os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC, 0o600)
+        except FileExistsError:
+            continue
+
+
 class Journal:
     """The journal of one run, open for writing."""
 
@@ -68,12 +78,10 @@ class Journal:
         Raises: CtlError: config, the state directory cannot be written.
         """
         now = dt.datetime.now(dt.UTC)
-        run_id = f"{now:%Y%m%dT%H%M%SZ}-{what}-{secrets.token_hex(2)}"
         folder = runs_path()
         try:
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            path = folder / f"{run_id}.jsonl"
-            handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC, 0o600)
+            path, handle = _create_unique(folder, f"{now:%Y%m%dT%H%M%SZ}-{what}")
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
             sync_directory(folder)
         except OSError as error:

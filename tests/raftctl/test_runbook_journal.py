@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import json
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -25,6 +27,15 @@ def written(*events: str) -> Path:
         journal.write(event)
     journal.close()
     return journal.path
+
+
+def test_two_runs_of_one_second_that_draw_the_same_suffix_get_two_journals(monkeypatch):
+    monkeypatch.setattr("raftctl.runbook.journal.dt", Mock(**{"datetime.now.return_value": dt.datetime(2030, 1, 1)}))
+    monkeypatch.setattr("secrets.token_hex", Mock(side_effect=["aaaa", "aaaa", "bbbb"]))
+    journals = [Journal.begin("test"), Journal.begin("test")]
+    for journal in journals:
+        journal.close()
+    assert ["aaaa", "bbbb"] == [journal.run_id[-4:] for journal in journals]
 
 
 def test_what_was_written_is_read_back_in_order():
