@@ -280,8 +280,10 @@ class ClusterLock:
                 self._renewed_at = time.monotonic() - _RENEW_AFTER_S / 2  # written at an unknown time: renew again soon
                 return
             is_free = held is None or self._may_replace(held, resuming=True)
-            if self._revision is None and is_free and self._put(held.revision if held is not None else None):
-                return  # there was no quorum when the run was resumed
+            if self._revision is None and is_free:  # there was no quorum when the run was resumed
+                if self._take_over(held):
+                    return
+                held = self._read()
         except CtlError as error:
             if error.code not in _NOBODY_CAN and not error.outcome_unknown:
                 raise
@@ -290,6 +292,21 @@ class ClusterLock:
         who = f"held by {held}" if held is not None else "held by an unknown run"
         hint = f"when that run has ended: raftctl runs resume {self._run_id}, or raftctl runs abort {self._run_id}"
         raise CtlError("lock_lost", f"this run lost the cluster lock, which is {who}", hint=hint, rule_ids=["no-lock"])
+
+    def _take_over(self, held: HeldLock | None) -> bool:
+        """Replace a lock that may be replaced; return whether it is ours. The last renewal of the
+        dead process may be committed only now, between the read and the write.
+        """
+        for _ in range(_TRIES):
+            if self._put(held.revision if held is not None else None):
+                return True
+            held = self._read()
+            if held is not None and held.holder.token == self._token:
+                self._revision = held.revision
+                return True
+            if held is not None and not self._may_replace(held, resuming=True):
+                break
+        return False
 
     def release(self) -> None:
         """Release the lock if it is still ours. If that fails, it expires."""
