@@ -25,7 +25,7 @@ from raft_engine.kv.commands import (
     encode_operations,
     encode_put,
 )
-from raft_engine.kv.operator_keys import KEY_PREFIX, MARK, is_operators
+from raft_engine.kv.operator_keys import MARK, is_operators
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.conditions import Preconditions, check_untagged, read_preconditions
@@ -78,8 +78,6 @@ usual size."""
 SHORT_BODY_BYTES: Final = 16 * 1024
 """Longer bodies are decoded one per round of the event loop, as 1,000 operations take some
 milliseconds."""
-FEW_OPERATIONS: Final = 128
-"""With no more than these, four times as long a body is decoded as quickly."""
 LIST_DEFAULT: Final = 100
 LIST_MAX: Final = 1000
 _CONSISTENCIES: Final = (b"linearizable", b"lease", b"stale")
@@ -172,7 +170,7 @@ class KeyValueRoutes:
         check_untagged(fields, "POST")
         body = await read_body(receive, fields, OPERATIONS_BODY_BYTES_MAX)
         repeat_key = idempotency_key(fields)
-        if _is_quick(body):
+        if len(body) <= SHORT_BODY_BYTES:
             data = self._encoded(scope, body, repeat_key)
         else:
             async with self._turns:
@@ -185,8 +183,7 @@ class KeyValueRoutes:
         request = decode_json(body, scope["fields"], self._operations)
         try:
             operations = [_operation(operation) for operation in request.ops]
-            may_be_reserved = KEY_PREFIX in b"".join([operation.key for operation in operations])  # one search for all
-            if may_be_reserved and any(is_operators(one.key) for one in operations if not isinstance(one, Check)):
+            if any(is_operators(operation.key) for operation in operations if not isinstance(operation, Check)):
                 self._context.admit(scope, Role.OPERATE)
             data = encode_operations(operations, repeat_key)
         except ValueError as error:
@@ -355,11 +352,6 @@ def _key_in_query(query: dict[str, bytes], name: str) -> bytes:
     return key
 
 
-def _is_quick(body: bytes) -> bool:
-    """Return whether `body` may be decoded in one round with others, whose batch it then shares."""
-    return len(body) <= SHORT_BODY_BYTES or (len(body) <= 4 * SHORT_BODY_BYTES and body.count(b"{") <= FEW_OPERATIONS)
-
-
 def _operation(operation: schema.Operation) -> Put | Delete | Check:
     """Return the engine's operation.
 
@@ -368,9 +360,13 @@ def _operation(operation: schema.Operation) -> Put | Delete | Check:
     key = operation.key_base64 if operation.key is None else operation.key.encode()
     if key is None or (operation.key is not None and operation.key_base64 is not None):
         raise ValueError("an operation needs either key or key_base64")
-    if isinstance(operation, schema.PutOperation):
-        if len(operation.value_base64) > VALUE_BYTES_MAX:
-            detail = f"a value has {len(operation.value_base64)} bytes; at most {VALUE_BYTES_MAX} are allowed"
-            raise ProblemError("too_large", detail, measured={"bytes_max": VALUE_BYTES_MAX})
-        return Put(key, operation.value_base64)
-    return Delete(key) if isinstance(operation, schema.DeleteOperation) else Check(key, operation.revision)
+    match operation:
+        case schema.PutOperation():
+            if len(operation.value_base64) > VALUE_BYTES_MAX:
+                detail = f"a value has {len(operation.value_base64)} bytes; at most {VALUE_BYTES_MAX} are allowed"
+                raise ProblemError("too_large", detail, measured={"bytes_max": VALUE_BYTES_MAX})
+            return Put(key, operation.value_base64)
+        case schema.DeleteOperation():
+            return Delete(key)
+        case schema.CheckOperation():
+            return Check(key, operation.revision)
