@@ -132,7 +132,7 @@ def _elect(observed: Observation, action: Action) -> Meaning:
     )
 
 
-def _heartbeat(_survey: Observation, _action: Action) -> Meaning:
+def _heartbeat(_observed: Observation, _action: Action) -> Meaning:
     return Meaning(effect=["no entry is written and no term changes; a deposed leader learns that it was deposed"])
 
 

@@ -29,7 +29,7 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     moved = [node for node in observed.membership.voters if observed.moved_from(node) is not None]
     able = _winners(observed, [])
     sure = [node for node in able if node in _winners(observed, [other for other in moved if other != node])]
-    nobody_leads = f"no node leads (latest term {observed.term})"
+    leaderless = f"no node leads (latest term {observed.term})"
     if not observed.membership.configs:
         wrong = [
             f"{node.management}: {node.error.hint}; then " for node in observed.nodes if node.is_misplaced and node.error
@@ -37,17 +37,17 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
         fix = f"{''.join(wrong)}raftctl init"
         yield Diagnosis(severity=Severity.BAD, evidence="the cluster is not initialised", fix=fix)
     elif sure:
-        evidence = f"{nobody_leads}; {node_list(sure)} could win an election"
+        evidence = f"{leaderless}; {node_list(sure)} could win an election"
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=f"raftctl elect --node {sure[0]}")
     elif able:
         whose = by_count(len(able), "its", "their")
-        evidence = f"{nobody_leads}; {node_list(able)} could win an election only if {whose} peers reach {node_list(moved)}"
+        evidence = f"{leaderless}; {node_list(able)} could win an election only if {whose} peers reach {node_list(moved)}"
         status = observed.status(moved[0])
         back = "set [listen] raft of these nodes back, and restart their processes"
         fix = f"{back}; if they moved permanently: {to_move(observed, status)}" if status is not None else back
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=fix)
     else:
-        evidence = f"{nobody_leads}, and no node could win an election"
+        evidence = f"{leaderless}, and no node could win an election"
         fix = to_restore_quorum(observed) or "raftctl status; no voter may campaign at present"
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=fix)
 

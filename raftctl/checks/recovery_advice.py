@@ -47,7 +47,7 @@ def to_move(observed: Observation, status: NodeStatus) -> str:
     """Return how the others learn the new address of a member that moved for good.
 
     Without a leader no member can be changed. If the voters that did not move are no quorum, there
-    will be none, and every node must be told while it is stopped.
+    will be none, and every node must be given the addresses while it is stopped.
     """
     if observed.leader is not None or _has_quorum_in_place(observed):
         return f"raftctl member set-address {_member(status)}"

@@ -42,9 +42,9 @@ class Typed:
         _short, function, _subcommands, parameters = COMMANDS[self.path]
         if self.path and not function:
             return [HELP]
-        said = {parameter[1]: parameter for parameter in parameters if parameter[0]}
-        common = [said.pop(parameter[1], parameter) for parameter in COMMON]
-        return [*said.values(), *common, HELP]
+        declared = {parameter[1]: parameter for parameter in parameters if parameter[0]}
+        common = [declared.pop(parameter[1], parameter) for parameter in COMMON]
+        return [*declared.values(), *common, HELP]
 
 
 class _NeedsTyper(Exception):

@@ -24,7 +24,7 @@ class ClusterIdentity:
         context: whose cluster is remembered beyond this process; None: none is.
         named: the id that the context names.
         confirmed: the name that the user gave with --confirm.
-        tell: says which cluster a context is for when that is first remembered, as only the user
+        report: says which cluster a context is for when that is first remembered, as only the user
             can know whether it is right.
     """
 
@@ -33,7 +33,7 @@ class ClusterIdentity:
         context: str | None = None,
         named: str | None = None,
         confirmed: str | None = None,
-        tell: Callable[[str], None] = lambda _text: None,
+        report: Callable[[str], None] = lambda _text: None,
     ) -> None:
         self._context = context
         self._is_named = bool(named)
@@ -41,7 +41,7 @@ class ClusterIdentity:
         self._known = recall(context) if context is not None and not named else None
         self.id = named or (self._known.id if self._known is not None else "")
         self._remembered = self.id
-        self._tell = tell
+        self._report = report
         self._mixed = ""
 
     def must_be_learned(self, endpoints: int) -> bool:
@@ -89,7 +89,7 @@ class ClusterIdentity:
             remember(self._context, self._known)
             if self._remembered != self.id:
                 self._remembered = self.id
-                self._tell(f"context {printable(self._context)} is for cluster {printable(name)} ({self.id}) from now on")
+                self._report(f"context {printable(self._context)} is for cluster {printable(name)} ({self.id}) from now on")
 
     @property
     def meant(self) -> tuple[str, str] | None:

@@ -255,7 +255,7 @@ class Discovery:
             raise CtlError("no_leader", "no node leads", hint="see: raftctl status")
         return self.urls[self._leader]
 
-    def leader_of(self, reply: Reply, said_by: str) -> str:
+    def leader_of(self, reply: Reply, replying_url: str) -> str:
         """Return the URL of the leader that a 421 names, if it belongs to the cluster.
 
         If the URL is not known yet, the node that sent the reply is asked for its membership, and
@@ -266,7 +266,7 @@ class Discovery:
         if leader is None:
             raise failure(reply, "the node")
         if not self._is_known(leader.management):
-            self._add_to_inventory(_members(self._ask_all([said_by], self._http.poll_timeout_s).values()))
+            self._add_to_inventory(_members(self._ask_all([replying_url], self._http.poll_timeout_s).values()))
         if not self._is_known(leader.management):
             self.observe()
         url = self.urls.get(leader.id, self._http.as_asked(leader.management or ""))

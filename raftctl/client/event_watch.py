@@ -89,24 +89,24 @@ class Watch:
                 left_s = None if deadline is None else deadline - time.monotonic()
                 if left_s is not None and left_s <= 0:
                     return
-                node, said = self._queue.get(timeout=left_s)
+                node, received = self._queue.get(timeout=left_s)
             except queue.Empty:
                 return
-            yield from self._events(node, said)
+            yield from self._events(node, received)
 
-    def _events(self, node: int, said: RawEvent | str | None) -> Iterator[Event]:
-        if isinstance(said, RawEvent):
+    def _events(self, node: int, received: RawEvent | str | None) -> Iterator[Event]:
+        if isinstance(received, RawEvent):
             if node in self._lost:
                 self._lost.discard(node)
                 yield Event(node, "connection", None, {"connected": True, "detail": "answers again"})
-            data = _decoded(said.data)
-            if said.kind == "membership":
+            data = _decoded(received.data)
+            if received.kind == "membership":
                 for member in map(int, data.get("nodes") or {}):
                     self.listen_to(member)
-            yield Event(node, said.kind, said.event_id or None, data)
+            yield Event(node, received.kind, received.event_id or None, data)
         elif node not in self._lost:
             self._lost.add(node)
-            yield Event(node, "connection", None, {"connected": False, "detail": said})
+            yield Event(node, "connection", None, {"connected": False, "detail": received})
 
 
 def _decoded(data: bytes) -> dict[str, Any]:

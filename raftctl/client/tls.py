@@ -22,7 +22,7 @@ from raftctl.client.socket_transport import NoReplyError, NotSentError, connecte
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError
 
-_LOOK_S: Final = 2.0
+_PROBE_TIMEOUT_S: Final = 2.0
 """For a second connection that only fetches the certificate of a node that is not trusted."""
 
 
@@ -76,7 +76,7 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
     theirs = None
     if isinstance(cause, ssl.SSLCertVerificationError):
         with contextlib.suppress(NotSentError):
-            theirs = _presented(host, port, _LOOK_S)
+            theirs = _presented(host, port, _PROBE_TIMEOUT_S)
     own = None
     with contextlib.suppress(TlsFileError):  # they were read before, and somebody is replacing them
         own = read_credentials(files.cert, files.key, files.cacert)

@@ -27,7 +27,7 @@ _PAGE = 1000
 """Keys of one request: the most that an endpoint returns."""
 _TRY_FOR_S = 10.0
 """Long enough for an election and a slow disk; --timeout changes it."""
-_TELL_AFTER_S = 1.0
+_REPORT_AFTER_S = 1.0
 """After this time the user is informed of the retries."""
 _NODES_RUNNING = "are the nodes running? see: raftctl status"
 _LONGER = "a longer --timeout retries it, and the write still happens only once"
@@ -254,7 +254,7 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
 
     try_for_s = session.timeout_s
     last: CtlError | None = None
-    tell_at: float | None = time.monotonic() + _TELL_AFTER_S
+    report_at: float | None = time.monotonic() + _REPORT_AFTER_S
     unknown: CtlError | None = None
     while True:
         try:
@@ -267,9 +267,9 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
                 last = error
             if not session.deadline.again(every_s=0.2):
                 raise _deadline_error(last, unknown, try_for_s) from error
-            if tell_at is not None and time.monotonic() >= tell_at:
+            if report_at is not None and time.monotonic() >= report_at:
                 session.output.note(f"{error.message}; retrying for up to {try_for_s:g} s")
-                tell_at = None
+                report_at = None
 
 
 def _deadline_error(last: CtlError, unknown: CtlError | None, tried_for_s: float) -> CtlError:

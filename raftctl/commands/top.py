@@ -41,7 +41,7 @@ def top(
     on_screen = sys.stdout.isatty() and session.output.for_people and os.environ.get("TERM") != "dumb"
     sampler = Sampler()
     happened: deque[str] = deque(maxlen=_HAPPENED_MAX)
-    looks = 0
+    polls = 0
     try:
         with Screen(color=session.output.colors_stdout) if on_screen else nullcontext() as screen:
             while True:
@@ -50,10 +50,10 @@ def top(
                 sample = sampler.take(begun, observed)
                 happened.extend(f"{time.strftime('%H:%M:%S')}  {text}" for text in sample.changes)
                 _show(session, screen, sample, sampler, happened)
-                looks += 1
-                if looks == count and not observed.statuses:
+                polls += 1
+                if polls == count and not observed.statuses:
                     raise no_answer_error(observed)
-                if looks == count:
+                if polls == count:
                     return
                 left_s = max(0.0, every_s - (time.monotonic() - begun))
                 if screen is None:

@@ -28,7 +28,7 @@ class CatchUpBar:
         self._color = color
         self._seen: deque[tuple[float, int]] = deque()
         self._unit = ""
-        self._said_at = 0.0
+        self._printed_at = 0.0
 
     def __enter__(self) -> Self:
         if sys.stderr.isatty() and not self._quiet:
@@ -53,8 +53,8 @@ class CatchUpBar:
         text = self._text(done, total, unit)
         if self._bar is not None:
             self._bar.update(self._bar.task_ids[0], completed=done, total=max(total, 1), description=text)
-        elif time.monotonic() - self._said_at >= _LINE_EVERY_S:
-            self._said_at = time.monotonic()
+        elif time.monotonic() - self._printed_at >= _LINE_EVERY_S:
+            self._printed_at = time.monotonic()
             percent = done * 100 // max(total, 1)
             sys.stderr.write(f"      {self._title}: {percent} %, {text}\n")
             sys.stderr.flush()

@@ -26,7 +26,7 @@ LAG_SMALL: Final = 500
 """Entries that a node may lag behind and still count as caught up: under load some are always in
 flight.
 """
-_LOOK_EVERY_S: Final = 0.2
+_POLL_EVERY_S: Final = 0.2
 
 
 class CatchUp(msgspec.Struct, frozen=True):
@@ -72,7 +72,7 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
     Raises: CtlError: `needs_attention`: the node failed, is stuck, or did not finish in time.
     """
     watch = _Watch()
-    again = run.poll(timeout_s + STALL_S, every_s=_LOOK_EVERY_S)
+    again = run.poll(timeout_s + STALL_S, every_s=_POLL_EVERY_S)
     with CatchUpBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
         while True:
             observed = run.client.observe(full_timeout_for=[target])
@@ -89,7 +89,7 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
 
 def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
     """Return when a learner has caught up: nothing, or why it did not in time."""
-    again = run.poll(timeout_s, every_s=_LOOK_EVERY_S)
+    again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     watch = _Watch()
     with CatchUpBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
         while True:

@@ -94,7 +94,7 @@ def driver_of(run: Run, node: int, name: str, cluster: str, limit_s: float, *, w
     Raises: CtlError: the context lacks settings for this driver.
     """
 
-    def tell(line: str) -> None:
+    def report(line: str) -> None:
         run.output.note(f"      | {line}")
 
     match name:
@@ -102,12 +102,12 @@ def driver_of(run: Run, node: int, name: str, cluster: str, limit_s: float, *, w
             return LocalDriver(_sandbox(run.session), run.client, node, run.poll)
         case "command":
             check_commands_are_ours()
-            return CommandDriver(run.client, node, cluster, run.session.settings.node(node), run.poll, tell, wipes=wipes)
+            return CommandDriver(run.client, node, cluster, run.session.settings.node(node), run.poll, report, wipes=wipes)
         case "manual":
             return ManualDriver(run.client, node, run.poll, run.output.say, limit_s)
         case _:
             retry_s = min(START_STOP_S, run.session.settings.timeout_s(START_STOP_S))
-            return HttpDriver(run.client, node, cluster, run.poll, tell, retry_s)
+            return HttpDriver(run.client, node, cluster, run.poll, report, retry_s)
 
 
 def _sandbox(session: Session) -> Path:

@@ -26,7 +26,7 @@ _EXAMPLES = {
     "start": "ssh root@HOST /usr/local/sbin/etcd-member start {initial_cluster}",
 }
 """The scripts in `examples/etcd/` take these words."""
-LOOKS_DOWN = 3
+POLLS_UNTIL_DOWN = 3
 """A single reply may get lost."""
 
 
@@ -103,9 +103,9 @@ class MemberDriver:
         self._limit_s = limit_s
 
     def act(
-        self, verb: str, values: Mapping[str, str], request: str, seen: Callable[[], bool] | None = None, *, looks: int = 1
+        self, verb: str, values: Mapping[str, str], request: str, seen: Callable[[], bool] | None = None, *, polls: int = 1
     ) -> None:
-        """Do `verb`, and wait until `seen` is true `looks` times in a row.
+        """Do `verb`, and wait until `seen` is true `polls` times in a row.
 
         Args:
             request: what a person is asked to do.
@@ -125,7 +125,7 @@ class MemberDriver:
         again, count = run.poll(limit_s), 0
         while seen is not None:
             count = count + 1 if seen() else 0
-            if count >= looks:
+            if count >= polls:
                 return
             if self._local is not None:
                 self._local.check_runs()

@@ -26,7 +26,7 @@ from raftctl.client.etcd.naming import options_to_join
 from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
-from raftctl.runbook.etcd_driver import LOOKS_DOWN, MemberDriver, driver_facts
+from raftctl.runbook.etcd_driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
 from raftctl.session import Session
@@ -124,7 +124,7 @@ class EtcdRejoin(Runbook):
     def _stop(self, run: Run) -> Facts:
         seen = functools.partial(client_of(run).is_silent, run.facts["client_url"])
         request = f"stop the process of node {self._node} ({run.facts['name']}), and keep it stopped"
-        self._driver(run).act("stop", _values(run), request, seen, looks=LOOKS_DOWN)
+        self._driver(run).act("stop", _values(run), request, seen, polls=POLLS_UNTIL_DOWN)
         return {"summary": f"node {self._node} is silent"}
 
     def _start_again(self, run: Run) -> None:

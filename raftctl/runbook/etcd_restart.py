@@ -20,7 +20,7 @@ from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.etcd_driver import LOOKS_DOWN, MemberDriver, driver_facts
+from raftctl.runbook.etcd_driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts
 from raftctl.runbook.etcd_rejoin import LAG_MAX, client_of, initial_cluster
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.rolling_restart import NO_NODE, restart_order
@@ -30,7 +30,7 @@ from raftctl.text import human_seconds, listed, node_list
 if TYPE_CHECKING:
     from raftctl.client.etcd.etcd_client import EtcdClient
 
-_LOOK_EVERY_S: Final = 0.2
+_POLL_EVERY_S: Final = 0.2
 
 
 class EtcdRestartParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,7 +104,7 @@ class EtcdRestart(Runbook):
             run.record(**{f"stopping_{node}": True})
             request = f"stop the process of node {node} ({member['name']})"
             seen = functools.partial(client.is_silent, member["client_url"])
-            self._driver(run, node).act("stop", _values(run, node), request, seen, looks=LOOKS_DOWN)
+            self._driver(run, node).act("stop", _values(run, node), request, seen, polls=POLLS_UNTIL_DOWN)
             run.record(**{f"stopped_{node}": True})
         self._start(run, node)
         self._wait_until_all_follow(run)
@@ -124,7 +124,7 @@ class EtcdRestart(Runbook):
 
     def _wait_until_all_follow(self, run: Run) -> None:
         """Raises: CtlError: not_observed, with what is missing."""
-        again = run.poll(self.params.timeout_s, every_s=_LOOK_EVERY_S)
+        again = run.poll(self.params.timeout_s, every_s=_POLL_EVERY_S)
         while lacking := _lacking(client_of(run).observe()):
             if not again():
                 message = f"the cluster is not healthy after {human_seconds(self.params.timeout_s)}: {'; '.join(lacking)}"

@@ -29,7 +29,7 @@ from raftctl.runbook.node_outage import check_rules
 from raftctl.session import Session
 from raftctl.text import are, human_seconds, node_list
 
-_LOOK_EVERY_S: Final = 0.2
+_POLL_EVERY_S: Final = 0.2
 
 
 class GrowParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -177,7 +177,7 @@ class FinishRecovery(Runbook):
         return {"summary": are("voter", voters)}
 
     def _are_voters(self, run: Run) -> None:
-        again = run.poll(BARRIER_WAIT_S, every_s=_LOOK_EVERY_S)
+        again = run.poll(BARRIER_WAIT_S, every_s=_POLL_EVERY_S)
         while True:
             membership = run.client.observe().membership
             is_settled = membership.committed and len(membership.configs) == 1

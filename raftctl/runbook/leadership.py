@@ -18,7 +18,7 @@ T = TypeVar("T")
 ARM_TTL_S: Final = 600.0
 """The permission ends by itself if this program is killed."""
 BARRIER_WAIT_S: Final = 10.0
-_LOOK_EVERY_S: Final = 0.05
+_POLL_EVERY_S: Final = 0.05
 """Writes in progress end within milliseconds."""
 LEADER_WAIT_S: Final = 60.0
 """For a cluster that loses its leader during a step: a hundred elections, or the restart of a
@@ -41,15 +41,15 @@ def retry_on_leader_change(run: Run, attempt: Callable[[], T]) -> T:
     Raises: CtlError: the error of the last attempt.
     """
     again = run.poll(leader_wait_s(run), every_s=0.2)
-    said = ""
+    last_message = ""
     while True:
         try:
             return attempt()
         except CtlError as error:
             if error.code not in LEADER_CHANGED and not (error.outcome_unknown and error.is_transient):
                 raise
-            if error.message != said:
-                said = error.message
+            if error.message != last_message:
+                last_message = error.message
                 run.note(f"{error.message}; trying again")
             if not again():
                 raise
@@ -111,7 +111,7 @@ def wait_for_writes(run: Run, node: int, timeout_s: float) -> None:
     Entries that the new leader overwrites do not count. Raises: CtlError: `not_observed`, it has
     not done so in time.
     """
-    again = run.poll(timeout_s, every_s=_LOOK_EVERY_S)
+    again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     status = run.client.status(node)
     taken = index_of(status.last_log)
     while (applied := index_of(status.applied)) < min(taken, index_of(status.last_log)):

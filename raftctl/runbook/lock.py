@@ -40,7 +40,7 @@ TTL_S: Final = 120.0
 CLOCK_SKEW_S: Final = 15.0
 """Clocks are synchronised. Larger differences are caught by the compare-and-set."""
 _RENEW_AFTER_S: Final = TTL_S / 4
-_NOBODY_CAN: Final = frozenset(
+_CLUSTER_UNWRITABLE: Final = frozenset(
     {
         *("no_leader", "no_quorum", "not_leader", "leadership_lost", "transfer_in_progress"),
         *("unreachable", "overloaded", "raft_stopped", "recovering", "blank", "shutting_down", "timed_out"),
@@ -97,7 +97,7 @@ class ClusterClock:
         self._measured: tuple[dt.datetime, float] | None = None
 
     def now(self) -> dt.datetime:
-        """Return the median of the nodes' clocks; if none tells it, the clock of this machine."""
+        """Return the median of the nodes' clocks; if none reports it, the clock of this machine."""
         if self._measured is None:
             ids = [status.node_id for status in self._client.observe().statuses]
             ahead = sorted((least + most) / 2 for least, most in self._client.clocks(ids).values())
@@ -191,7 +191,7 @@ class ClusterLock:
         try:
             self._take(force=force, resuming=resuming)
         except CtlError as error:
-            if error.code != "writes_refused" and (not resuming or error.code not in _NOBODY_CAN):
+            if error.code != "writes_refused" and (not resuming or error.code not in _CLUSTER_UNWRITABLE):
                 raise
 
     @property
@@ -285,7 +285,7 @@ class ClusterLock:
                     return
                 held = self._read()
         except CtlError as error:
-            if error.code not in _NOBODY_CAN and not error.outcome_unknown:
+            if error.code not in _CLUSTER_UNWRITABLE and not error.outcome_unknown:
                 raise
             self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9  # try again in a moment
             return

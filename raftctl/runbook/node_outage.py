@@ -22,7 +22,7 @@ from raftctl.runbook.catch_up import LAG_SMALL
 from raftctl.runbook.framework import Facts, Run
 from raftctl.text import are, human_seconds
 
-_LOOK_EVERY_S: Final = 0.2
+_POLL_EVERY_S: Final = 0.2
 
 
 def away_rules(observed: Observation, node: int, lock_holder: LockHolder | None) -> list[Finding]:
@@ -95,7 +95,7 @@ def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
     """Return the observation once the cluster is healthy. Raises: CtlError: `not_observed`, it is
     not in time.
     """
-    again = run.poll(timeout_s, every_s=_LOOK_EVERY_S)
+    again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     while True:
         observed = run.client.observe(full_timeout_for=ALL_NODES)
         lacking = not_healthy(observed)

@@ -36,7 +36,7 @@ from raftctl.text import human_seconds
 
 ADMIT_S: Final = 60.0
 """The leader notices a blank node when it next connects to it, perhaps after a back-off."""
-_LOOK_EVERY_S: Final = 0.2
+_POLL_EVERY_S: Final = 0.2
 
 
 class RejoinBlank(Runbook):
@@ -138,7 +138,7 @@ class RejoinBlank(Runbook):
 
     def _admit(self, run: Run) -> Facts:
         """The permission ends with the leader, so a new leader is granted another one."""
-        again = run.poll(ADMIT_S, every_s=_LOOK_EVERY_S)
+        again = run.poll(ADMIT_S, every_s=_POLL_EVERY_S)
         times = 0
         while not self._is_admitted(run, observed := run.client.observe()):
             replication = observed.replication(self._target)
@@ -168,7 +168,7 @@ class RejoinBlank(Runbook):
 
     def _replace(self, run: Run) -> Facts:
         begun = time.monotonic()
-        again = run.poll(self.params.timeout_s, every_s=_LOOK_EVERY_S)
+        again = run.poll(self.params.timeout_s, every_s=_POLL_EVERY_S)
         seen: tuple[int, ...] = ()
         moved_at, shipped = begun, 0
         with CatchUpBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:

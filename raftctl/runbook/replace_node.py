@@ -38,7 +38,7 @@ from raftctl.runbook.node_outage import check_rules
 from raftctl.session import Session
 from raftctl.text import are, human_bytes, human_seconds, listed, node_list
 
-_LOOK_EVERY_S: Final = 0.2
+_POLL_EVERY_S: Final = 0.2
 
 
 class ReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -222,7 +222,7 @@ class ReplaceNode(Runbook):
         return None
 
     def _until(self, run: Run, seen: Any, what: str) -> None:
-        again = run.poll(BARRIER_WAIT_S, every_s=_LOOK_EVERY_S)
+        again = run.poll(BARRIER_WAIT_S, every_s=_POLL_EVERY_S)
         while not seen(run.client.observe()):
             if not again():
                 raise CtlError("not_observed", f"node {self.params.new} {what} after {human_seconds(BARRIER_WAIT_S)}")

@@ -223,8 +223,8 @@ def _check_keys(step: StepEntry, where: str) -> None:
     if words is None:
         raise CtlError("config", f"{where}: unknown action {step.do!r}", hint=f"known actions: {', '.join(ACTIONS)}")
     needs, may = words[0], words[1] | {"time-limit"}
-    said = {name for name in _step_words() if getattr(step, name.replace("-", "_")) not in (None, "")} - {"do", "name"}
-    missing, surplus = sorted(needs - said), sorted(said - needs - may)
+    present = {name for name in _step_words() if getattr(step, name.replace("-", "_")) not in (None, "")} - {"do", "name"}
+    missing, surplus = sorted(needs - present), sorted(present - needs - may)
     if missing:
         raise CtlError("config", f"{where}: {step.do} needs {', '.join(missing)}")
     if surplus:

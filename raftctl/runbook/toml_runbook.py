@@ -235,15 +235,15 @@ class FileRunbook(Runbook):
         values = {**self._values(str(run.facts["cluster"])), "node": "" if node is None else node}
         where = f"step {entry.name or entry.do}"
 
-        def tell(line: str) -> None:
+        def report(line: str) -> None:
             run.output.note(f"      | {line}")
 
-        run_words(_words(template, values, where), where, self._limit_s(entry), run.poll, tell)
+        run_words(_words(template, values, where), where, self._limit_s(entry), run.poll, report)
         return {"summary": "exit status 0"}
 
     def _manual(self, run: Run, entry: StepEntry, node: int | None) -> Facts:
         values = {**self._values(str(run.facts["cluster"])), "node": "" if node is None else node}
-        said = filled(entry.say or "", values)
+        instruction = filled(entry.say or "", values)
         limit_s = self._limit_s(entry)
         seen: Callable[[], bool]
         match entry.until:
@@ -255,11 +255,11 @@ class FileRunbook(Runbook):
                 seen = lambda: run.client.observe().leader is not None  # noqa: E731 (one of four)
             case _:
                 seen = lambda: not not_healthy(run.client.observe())  # noqa: E731
-        run.output.say(f"please {said}; waiting until {entry.until} (at most {human_seconds(limit_s)})")
+        run.output.say(f"please {instruction}; waiting until {entry.until} (at most {human_seconds(limit_s)})")
         again = run.poll(limit_s)
         while not seen():
             if not again():
-                raise CtlError("not_observed", f"not {entry.until} within {human_seconds(limit_s)}: {said}")
+                raise CtlError("not_observed", f"not {entry.until} within {human_seconds(limit_s)}: {instruction}")
         return {"summary": f"{entry.until}"}
 
     def _restart(self, run: Run, entry: StepEntry, node: int) -> Facts:

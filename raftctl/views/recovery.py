@@ -68,10 +68,10 @@ def _row(choice: Choice, report: Report) -> list[Cell | str]:
         "damaged behind its end" if report.log is not None and not report.log.is_complete else "",
         "lacks what it had promised" if not report.keeps_promises else "",
     ]
-    level = report.contact.at if report.contact is not None else "not known"
+    last_contact = report.contact.at if report.contact is not None else "not known"
     committed = str(report.committed) if report.committed.index else "-"
     tone = Tone.GOOD if report is choice.chosen else Tone.PLAIN
-    return [str(report.node_id), Cell(str(report.last), tone), committed, level, "; ".join(filter(None, notes))]
+    return [str(report.node_id), Cell(str(report.last), tone), committed, last_contact, "; ".join(filter(None, notes))]
 
 
 def _kept(choice: Choice) -> list[str]:

@@ -50,9 +50,9 @@ def test_alarms_of_silent_and_removed_members_are_told_by_one():
     alarms = "memberID:7 alarm:NOSPACE  memberID:8  alarm:CORRUPT memberID:9 alarm:CORRUPT  alarm:CORRUPT "
     said = status_of(encode({1: encode({2: 7}), 8: alarms}))
     numbers = {7: 1, 8: 2}
-    found = [(alarm.node, alarm.code) for alarm in alarms_of(said, numbers, {7}, tells=True)]
+    found = [(alarm.node, alarm.code) for alarm in alarms_of(said, numbers, {7}, include_absent=True)]
     assert found == [(1, "nospace"), (2, "corrupt"), (None, "leftover"), (None, "corrupt")]
-    assert [alarm.node for alarm in alarms_of(said, numbers, {7}, tells=False)] == [1]
+    assert [alarm.node for alarm in alarms_of(said, numbers, {7}, include_absent=False)] == [1]
     assert [code_of(member, name.lower(), numbers) for member, name in said.alarms] == found
 
 

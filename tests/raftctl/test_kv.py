@@ -154,7 +154,7 @@ def test_nodes_are_probed_for_a_second_and_in_parallel_when_one_is_silent(cluste
 
 
 def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, monkeypatch):
-    monkeypatch.setattr(kv, "_TELL_AFTER_S", 0.0)
+    monkeypatch.setattr(kv, "_REPORT_AFTER_S", 0.0)
     monkeypatch.setattr(deadline, "time", Clock())
     cluster.down |= dict.fromkeys((1, 2, 3), httpx.ConnectError("[Errno 111] Connection refused"))
     told = raftctl("kv get colour --timeout 5s", code=4).err

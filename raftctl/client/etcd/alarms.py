@@ -29,16 +29,18 @@ def code_of(member: int, name: str, numbers: Mapping[int, int]) -> tuple[int | N
     return node, name if node is not None or not member else LEFTOVER
 
 
-def alarms_of(said: Status, numbers: Mapping[int, int], answering: Container[int], *, tells: bool) -> Iterator[Alarm]:
-    """Yield the alarms of the member that said this, and if it `tells`, those of members that are
-    not `answering`.
+def alarms_of(
+    status: Status, numbers: Mapping[int, int], answering: Container[int], *, include_absent: bool
+) -> Iterator[Alarm]:
+    """Yield the alarms of the member with this status; with `include_absent` also those of members
+    that are not `answering`.
     """
-    for member, name in said.alarms:
+    for member, name in status.alarms:
         node, code = code_of(member, name.lower(), numbers)
         detail, hint = _ABOUT.get(name.lower(), _OTHER)
-        if member == said.header.member:
+        if member == status.header.member:
             yield Alarm(code, detail, hint, node)
-        elif tells and member not in answering:
+        elif include_absent and member not in answering:
             if node is not None:
                 detail = f"of node {node}, which does not answer: {detail}"
             elif code == LEFTOVER:

@@ -30,7 +30,7 @@ _PLACE: Final = re.compile(r"^(?:UNKNOWN|UNAVAILABLE): |ipv[46]:\S+: (?:Failed t
 """What grpcio repeats in its errors."""
 _OF_TLS: Final = re.compile(r"SSL|TSI|[Hh]andshake|verification")
 _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNORECASE)
-_LOOK_S: Final = 2.0
+_PROBE_TIMEOUT_S: Final = 2.0
 _LOG_IN_S: Final = 3.0
 _LOGIN: Final = "see --user with --password-file, and --cert with --key"
 _BY_TEXT: Final = (
@@ -229,8 +229,8 @@ class Channels:
         from raftctl.client.http import Http
 
         http = Http(
-            request_timeout_s=_LOOK_S,
-            poll_timeout_s=_LOOK_S,
+            request_timeout_s=_PROBE_TIMEOUT_S,
+            poll_timeout_s=_PROBE_TIMEOUT_S,
             deadline=self._deadline,
             token=None,
             tls=self._tls,
@@ -239,7 +239,7 @@ class Channels:
             changes=self._changes,
         )
         try:
-            http.send("GET", f"{url}/version", within_s=_LOOK_S)
+            http.send("GET", f"{url}/version", within_s=_PROBE_TIMEOUT_S)
         except CtlError as error:
             if error.code != "certificate_refused":
                 return error

@@ -165,7 +165,7 @@ class EtcdClient:
                 break
         return found
 
-    def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:  # noqa: ARG002 (etcd does not tell the time)
+    def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:  # noqa: ARG002 (etcd reports no time)
         return {}
 
     def listen(self, node: int, last_id: str | None) -> Iterator[RawEvent]:  # noqa: ARG002 (etcd keeps no events)
@@ -175,18 +175,18 @@ class EtcdClient:
             url = self._poller.urls.get(node)
             if url is None:
                 raise CtlError("unreachable", f"node {node} does not answer")
-            said = status_of(self._channels.read(url, "Maintenance/Status", within_s=self._request_timeout_s))
+            reported = status_of(self._channels.read(url, "Maintenance/Status", within_s=self._request_timeout_s))
             numbers = {member: number for number, member in self._poller.ids.items()}
-            leads = said.leader == said.header.member
-            state = "leader" if leads else "learner" if said.is_learner else "follower"
-            alarms = sorted(name.lower() for member, name in said.alarms if member == said.header.member)
+            leads = reported.leader == reported.header.member
+            state = "leader" if leads else "learner" if reported.is_learner else "follower"
+            alarms = sorted(name.lower() for member, name in reported.alarms if member == reported.header.member)
             now: dict[str, object] = {
-                "leader": {"leader": numbers.get(said.leader), "term": said.term, "state": state},
-                "term": {"term": said.term},
+                "leader": {"leader": numbers.get(reported.leader), "term": reported.term, "state": state},
+                "term": {"term": reported.term},
                 "alarm": alarms,
             }
             if not before:
-                status = {"state": state, "term": said.term, "applied": models.LogId(said.term, 0, said.applied)}
+                status = {"state": state, "term": reported.term, "applied": models.LogId(reported.term, 0, reported.applied)}
                 yield RawEvent("", "status", msgspec.json.encode(status))
                 before = now | {"alarm": []}
             for kind in ("term", "leader"):

@@ -140,51 +140,51 @@ class Poller:
         raw = {"engine": "etcd"} | {key: document[key] for key in _REPORTED if document[key] is not None}
         return NodeReport(node_id=number, management=reply.url, raft=address.raft, name=member.name, status=status, raw=raw)
 
-    def _status(self, member: Member, said: Status, view: _View) -> models.NodeStatus:
-        leader = view.numbers.get(said.leader)
+    def _status(self, member: Member, reported: Status, view: _View) -> models.NodeStatus:
+        leader = view.numbers.get(reported.leader)
         number = view.numbers[member.id]
-        leads = said.leader == member.id
-        cluster_id = f"{said.header.cluster:x}"
+        leads = reported.leader == member.id
+        cluster_id = f"{reported.header.cluster:x}"
 
         def entry(index: int) -> models.LogId:
-            return models.LogId(said.term, leader or 0, index)
+            return models.LogId(reported.term, leader or 0, index)
 
         return models.NodeStatus(
             cluster=self._cluster or cluster_id,
             cluster_id=cluster_id,
             node_id=number,
             incarnation=f"{member.id:x}",
-            version=said.version,
+            version=reported.version,
             advertised=view.membership.nodes[number],
-            state="leader" if leads else "learner" if said.is_learner else "follower",
-            term=said.term,
+            state="leader" if leads else "learner" if reported.is_learner else "follower",
+            term=reported.term,
             leader=leader,
-            last_log=entry(said.committed),
-            committed=entry(said.committed),
-            applied=entry(said.applied),
+            last_log=entry(reported.committed),
+            committed=entry(reported.committed),
+            applied=entry(reported.applied),
             membership=view.membership,
-            alarms=tuple(alarms_of(said, view.numbers, view.answering, tells=member.id == view.teller)),
+            alarms=tuple(alarms_of(reported, view.numbers, view.answering, include_absent=member.id == view.alarm_source)),
             replication=view.replication if leads else None,
             etcd=models.EtcdStatus(
                 name=member.name,
-                revision=said.header.revision,
-                size_bytes=said.size_bytes,
-                in_use_bytes=said.in_use_bytes,
-                quota_bytes=said.quota_bytes or None,
+                revision=reported.header.revision,
+                size_bytes=reported.size_bytes,
+                in_use_bytes=reported.in_use_bytes,
+                quota_bytes=reported.quota_bytes or None,
             ),
         )
 
 
 class _View(msgspec.Struct, frozen=True):
     """What all statuses have in common. `numbers`: by member id. `answering`: ids of members.
-    `teller`: the one whose status has the alarms of the others.
+    `alarm_source`: the one whose status has the alarms of the others.
     """
 
     numbers: dict[int, int]
     membership: models.Membership
     replication: dict[int, models.Replication]
     answering: frozenset[int]
-    teller: int | None
+    alarm_source: int | None
 
 
 def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int, int]) -> _View:
@@ -211,8 +211,8 @@ def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int
         if status.header.member in numbers and status.header.member != status.leader
     }
     answering = frozenset(reply.status.header.member for reply in replies) & numbers.keys()
-    teller = next((status.header.member for status in leading), min(answering, default=None))
-    return _View(numbers, membership, replication, answering, teller)
+    alarm_source = next((status.header.member for status in leading), min(answering, default=None))
+    return _View(numbers, membership, replication, answering, alarm_source)
 
 
 def _foreign(reply: Reply, meant: str) -> NodeReport:

@@ -49,7 +49,7 @@ _EXAMPLES: Final = {
     "restore": "ssh HOST sudo -u raft raft-engine restore --config FILE --retired {retired}",
 }
 _TAIL_LINES: Final = 5
-_LOOK_S: Final = 0.1
+_POLL_EVERY_S: Final = 0.1
 
 
 def words_of(template: str, values: Mapping[str, object], where: str) -> list[str]:
@@ -94,12 +94,12 @@ def check_templates(entry: NodeEntry, node: int, *, wipes: bool) -> dict[str, st
     return programs
 
 
-def run_words(words: list[str], where: str, limit_s: float, poll: Poll, tell: Callable[[str], None]) -> str:
+def run_words(words: list[str], where: str, limit_s: float, poll: Poll, report: Callable[[str], None]) -> str:
     """Run one command, show its output as it arrives, and return it.
 
     Raises: CtlError: `command_failed`, with its exit status and last lines.
     """
-    tell(f"$ {shlex.join(words)}")
+    report(f"$ {shlex.join(words)}")
     try:
         process = subprocess.Popen(  # noqa: S603 (a command from the operator's own file, without a shell)
             words,
@@ -111,7 +111,7 @@ def run_words(words: list[str], where: str, limit_s: float, poll: Poll, tell: Ca
         )
     except OSError as error:
         raise CtlError("command_failed", f"{where}: {words[0]} cannot be started: {error}") from error
-    output, in_time = _watch(process, poll(limit_s), tell)
+    output, in_time = _watch(process, poll(limit_s), report)
     if not in_time:
         raise CtlError("command_failed", f"{where} was killed after {human_seconds(limit_s)}{_tail(output)}")
     if process.returncode != 0:
@@ -125,14 +125,14 @@ def _environment(program: str) -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if is_ours or name != "RAFTCTL_TOKEN"}
 
 
-def _watch(process: subprocess.Popen[bytes], again: Callable[[], bool], tell: Callable[[str], None]) -> tuple[str, bool]:
+def _watch(process: subprocess.Popen[bytes], again: Callable[[], bool], report: Callable[[str], None]) -> tuple[str, bool]:
     """Show the output until the process ends. A child that keeps the output open is not awaited."""
     assert process.stdout is not None
     try:
         with process.stdout as stream:
-            lines = _Lines(stream, tell)
+            lines = _Lines(stream, report)
             while process.poll() is None:
-                lines.take(_LOOK_S)
+                lines.take(_POLL_EVERY_S)
                 if not again():
                     return lines.end(), False
             return lines.end(), True
@@ -142,7 +142,7 @@ def _watch(process: subprocess.Popen[bytes], again: Callable[[], bool], tell: Ca
 
 
 class CommandDriver:
-    """The commands for one node. `tell` shows a line of their output."""
+    """The commands for one node. `report` shows a line of their output."""
 
     name = "command"
     names_retired = True
@@ -154,7 +154,7 @@ class CommandDriver:
         cluster: str,
         entry: NodeEntry,
         poll: Poll,
-        tell: Callable[[str], None],
+        report: Callable[[str], None],
         *,
         wipes: bool = True,
     ) -> None:
@@ -163,7 +163,7 @@ class CommandDriver:
         self._cluster = cluster
         self._entry = entry
         self._poll = poll
-        self._tell = tell
+        self._report = report
         self._limit_s = parse_duration(entry.time_limit, "time-limit") if entry.time_limit else TIME_LIMIT_S
         self.undoes_wipes = entry.restore is not None
         check_templates(entry, node, wipes=wipes)
@@ -195,7 +195,7 @@ class CommandDriver:
         """
         where = f"{verb} of node {self._node}"
         values = {"node": self._node, "cluster": self._cluster} | dict(more or {})
-        return run_words(words_of(template or "", values, where), where, self._limit_s, self._poll, self._tell)
+        return run_words(words_of(template or "", values, where), where, self._limit_s, self._poll, self._report)
 
     def _until(self, seen: Callable[[], bool], what: str) -> None:
         again = self._poll(SEEN_S)
@@ -210,9 +210,9 @@ class CommandDriver:
 class _Lines:
     """Splits a stream into lines as they arrive."""
 
-    def __init__(self, stream: IO[bytes], tell: Callable[[str], None]) -> None:
+    def __init__(self, stream: IO[bytes], report: Callable[[str], None]) -> None:
         self._stream = stream
-        self._tell = tell
+        self._report = report
         self._rest = b""
         self._all: list[str] = []
         self._selector = selectors.DefaultSelector()
@@ -246,7 +246,7 @@ class _Lines:
     def _add(self, line: bytes) -> None:
         text = line.decode("utf-8", "backslashreplace").rstrip("\r")
         self._all.append(text)
-        self._tell(printable(text))
+        self._report(printable(text))
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:

@@ -30,19 +30,19 @@ class HttpDriver:
         node: int,
         cluster: str,
         poll: Poll,
-        tell: Callable[[str], None],
+        report: Callable[[str], None],
         retry_s: float = START_STOP_S,
     ) -> None:
         """
         Args:
-            tell: shows a line while the node does not answer.
+            report: shows a line while the node does not answer.
             retry_s: how long requests are repeated, and how long to wait for the effect.
         """
         self._client = client
         self._node = node
         self._cluster = cluster
         self._poll = poll
-        self._tell = tell
+        self._report = report
         self._retry_s = retry_s
 
     def stop(self) -> None:
@@ -88,15 +88,15 @@ class HttpDriver:
         after a lost reply.
         """
         again = self._poll(self._retry_s)
-        is_lost = is_told = False
+        is_lost = is_reported = False
         while True:
             try:
                 return ask()
             except CtlError as error:
                 if error.outcome_unknown or error.code == "unreachable":
-                    if not is_told:
-                        is_told = True
-                        self._tell(f"node {self._node}: {error.message}; retrying for up to {self._retry_s:g} s")
+                    if not is_reported:
+                        is_reported = True
+                        self._report(f"node {self._node}: {error.message}; retrying for up to {self._retry_s:g} s")
                     is_lost = is_lost or error.outcome_unknown
                     if again():
                         continue

@@ -18,34 +18,34 @@ from raftctl.runbook.drivers.command import is_down, is_up
 from raftctl.runbook.drivers.interface import Poll, WipeOrder, status_if_up
 from raftctl.text import human_seconds
 
-LOOKS_DOWN: Final = 3
+POLLS_UNTIL_DOWN: Final = 3
 """The node counts as stopped after this many polls without a reply, as a single reply may get
 lost.
 """
 
 
 class ManualDriver:
-    """Asks a person. `tell` shows the instruction."""
+    """Asks a person. `report` shows the instruction."""
 
     name = "manual"
     undoes_wipes = True
     names_retired = False
 
-    def __init__(self, client: ClusterClient, node: int, poll: Poll, tell: Callable[[str], None], limit_s: float) -> None:
+    def __init__(self, client: ClusterClient, node: int, poll: Poll, report: Callable[[str], None], limit_s: float) -> None:
         self._client = client
         self._node = node
         self._poll = poll
-        self._tell = tell
+        self._report = report
         self._limit_s = limit_s
 
     def stop(self) -> None:
         down = is_down(self._client, self._node)
-        looks = 0
+        polls = 0
 
         def seen() -> bool:
-            nonlocal looks
-            looks = looks + 1 if down() else 0
-            return looks >= LOOKS_DOWN
+            nonlocal polls
+            polls = polls + 1 if down() else 0
+            return polls >= POLLS_UNTIL_DOWN
 
         self._ask(f"stop the process of node {self._node}", seen, is_so=down())
 
@@ -68,7 +68,7 @@ class ManualDriver:
         self._ask(f"wipe node {self._node}, then start it: {command}", seen, is_so=seen())
         status = status_if_up(self._client, self._node)
         if status is None or status.recovering is None:
-            self._tell(
+            self._report(
                 f"node {self._node} is running and not recovering: it caught up already, or was never wiped; check its log"
             )
         return "retired-… in its data directory, as raft-engine wipe printed"
@@ -87,7 +87,7 @@ class ManualDriver:
 
     def _ask(self, what: str, seen: Callable[[], bool], *, is_so: bool = False) -> None:
         if not is_so:
-            self._tell(f"please {what}; waiting for at most {human_seconds(self._limit_s)}")
+            self._report(f"please {what}; waiting for at most {human_seconds(self._limit_s)}")
         again = self._poll(self._limit_s)
         while not seen():
             if not again():
