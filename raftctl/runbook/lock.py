@@ -8,9 +8,9 @@ at the next renewal. It expires if its holder dies. Rules:
    operator's machine. Version 0.1 uses the operator's, so expiry takes effect `CLOCK_SKEW_S` later.
    A lock that ends early is noticed by its former holder before its next step.
 2. Without a quorum no run can renew or take the lock, so the present holder continues, and tries
-again.
+   again.
 3. The lock keeps operators from interfering with each other. The safety of the data does not depend
-on it.
+   on it.
 Source: docs/runbooks.md; Gray and Cheriton 1989 (leases).
 """
 
@@ -199,6 +199,9 @@ class ClusterLock:
         return self._revision is not None
 
     def _take(self, *, force: bool, resuming: bool) -> None:
+        """Read, then compare-and-set. This is repeated, as another write may commit in between, such
+        as the last renewal of a dead process.
+        """
         for _ in range(_TRIES):
             held = self._read()
             if held is not None and held.holder.token == self._token:
@@ -272,18 +275,15 @@ class ClusterLock:
     def renew(self) -> None:
         """Renew the lock now. Raises: CtlError: `lock_lost`."""
         try:
-            if self._revision is not None and self._put(self._revision):
+            # not held: there was no quorum when the run was resumed
+            is_renewed = self._put(self._revision) if self.is_held else self._take_over()
+            if is_renewed:
                 return
             held = self._read()
             if held is not None and held.holder.token == self._token:
                 self._revision = held.revision
                 self._renewed_at = time.monotonic() - _RENEW_AFTER_S / 2  # written at an unknown time: renew again soon
                 return
-            is_free = held is None or self._may_replace(held, resuming=True)
-            if self._revision is None and is_free:  # there was no quorum when the run was resumed
-                if self._take_over(held):
-                    return
-                held = self._read()
         except CtlError as error:
             if error.code not in _CLUSTER_UNWRITABLE and not error.outcome_unknown:
                 raise
@@ -293,20 +293,14 @@ class ClusterLock:
         hint = f"when that run has ended: raftctl runs resume {self._run_id}, or raftctl runs abort {self._run_id}"
         raise CtlError("lock_lost", f"this run lost the cluster lock, which is {who}", hint=hint, rule_ids=["no-lock"])
 
-    def _take_over(self, held: HeldLock | None) -> bool:
-        """Replace a lock that may be replaced; return whether it is ours. The last renewal of the
-        dead process may be committed only now, between the read and the write.
-        """
-        for _ in range(_TRIES):
-            if self._put(held.revision if held is not None else None):
-                return True
-            held = self._read()
-            if held is not None and held.holder.token == self._token:
-                self._revision = held.revision
-                return True
-            if held is not None and not self._may_replace(held, resuming=True):
-                break
-        return False
+    def _take_over(self) -> bool:
+        """Take the lock for a resumed run; return False if another run has it."""
+        try:
+            self._take(force=False, resuming=True)
+        except CtlError as error:
+            if error.code != "locked":
+                raise
+        return self.is_held
 
     def release(self) -> None:
         """Release the lock if it is still ours. If that fails, it expires."""
