@@ -69,12 +69,12 @@ class EtcdRestart(Runbook):
             "and wait until it follows again"
             for node in order
         ]
-        steps.append("a failure or Ctrl-C starts the stopped member, and leaves the others as they are")
         return Plan(
             cluster=observed.cluster,
             what=f"restarting {node_list(order)} of cluster {observed.cluster}",
             findings=findings,
             steps=steps,
+            notes=["a failure or Ctrl-C starts the stopped member, and leaves the others as they are"],
             tier=Tier.MODERATE,
             facts=facts,
         )

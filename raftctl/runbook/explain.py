@@ -20,7 +20,8 @@ def explain_runbook(
     """Explain a runbook. By default the effect is that `plan.node` is away for a while."""
     meaning = _RUNBOOKS.get(name, _one_away)(observed, plan.node)
     requested: dict[str, object] = msgspec.to_builtins(params, str_keys=True)
-    explanation = explanation_of(observed, meaning, name, plan.what, plan.node, requested, plan.tier, plan.steps, findings)
+    effect = [*plan.steps, *plan.notes]
+    explanation = explanation_of(observed, meaning, name, plan.what, plan.node, requested, plan.tier, effect, findings)
     show_explanations(session, [explanation])
 
 

@@ -67,12 +67,16 @@ _STOPS: Final = frozenset({"lock_lost"})
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """The steps of a run as text, and its rules. `facts`: the initial facts."""
+    """The steps of a run as text, and its rules.
+
+    `notes`: remarks below the steps, such as what Ctrl-C does. `facts`: the initial facts.
+    """
 
     cluster: str
     what: str
     findings: Sequence[Finding]
     steps: Sequence[str]
+    notes: Sequence[str] = ()
     tier: Tier = Tier.SEVERE
     node: int | None = None
     facts: Facts = {}

@@ -83,9 +83,9 @@ class Rejoin(Runbook):
         tolerance = f"{left} more may fail" if left > 0 else "no other voter may fail"
         tolerance = "writes stop" if left < 0 else tolerance
         first = [f"transfer leadership from node {node} to another voter"] if transfers else []
-        undone = "from here on the run can only be finished"
+        no_return = "the wipe begins"
         if undoes_wipes(session, node, self.params.driver):
-            undone = "once the node holds entries beyond the barrier, the run can only be finished"
+            no_return = "the node holds entries beyond the barrier"
         status = observed.status(node)
         return Plan(
             cluster=observed.cluster,
@@ -98,9 +98,9 @@ class Rejoin(Runbook):
                 f"stop the engine of node {node} ({self.params.driver}); until it is back, {tolerance}",
                 f"write a barrier that enough other voters hold, and permit node {node} to rejoin with less data, once",
                 f"set aside log, snapshots and state machine of node {node}; keep its vote and incarnation",
-                f"{undone}; before that, a failure or Ctrl-C undoes everything",
                 "start it, wait until it has caught up, and compare its data with the leader",
             ],
+            notes=[f"until {no_return}, a failure or Ctrl-C undoes everything; afterwards the run can only be finished"],
             facts={
                 "cluster": observed.cluster,
                 "driver": self.params.driver,

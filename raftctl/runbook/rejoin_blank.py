@@ -64,9 +64,11 @@ class RejoinBlank(Runbook):
             steps=[
                 *first,
                 f"permit the leader to admit the blank node {node}; until it votes again, {tolerance}",
-                "from here on the run can only be finished; before that, a failure or Ctrl-C undoes everything",
                 "the leader adds it as a learner, sends it all data, and replaces the old incarnation in one joint change",
                 "wait for that, and compare its data with the leader",
+            ],
+            notes=[
+                "until the node is admitted, a failure or Ctrl-C undoes everything; afterwards the run can only be finished"
             ],
             facts={
                 "cluster": observed.cluster,

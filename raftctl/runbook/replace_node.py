@@ -76,9 +76,11 @@ class ReplaceNode(Runbook):
                 f"wait until it has caught up ({human_bytes(size)} of data)",
                 *([f"transfer leadership from node {old} to another voter"] if leads else []),
                 f"change the voters from {listed(voters)} to {listed(after)} in one joint change; this removes node {old}",
-                "until that change is committed, a failure or Ctrl-C removes the new node again; afterwards there is no undo",
                 f"compare the data of node {new} with the leader",
                 f"afterwards stop the process of node {old}, and keep its data directory until you are sure that you do not need it",
+            ],
+            notes=[
+                "until the joint change is committed, a failure or Ctrl-C removes the new node again; afterwards there is no undo"
             ],
             facts={"cluster": observed.cluster, "was_learner": new in observed.membership.learners},
         )

@@ -2,7 +2,7 @@
 
 Followers come first, the leader last, after a transfer of leadership. The next node follows once
 the last one is back and the cluster is healthy. The driver `http` restarts the engine inside the
-process, which reads node.toml again; the others restart the process, as a new version needs.
+process, which reads node.toml again; the others restart the process, which an upgrade needs.
 Undo: a stopped node is started.
 After a crash: the engine run of a node is recorded before the stop. A node with another engine run
 was restarted.
@@ -63,13 +63,15 @@ class RollingRestart(Runbook):
         leader = observed.leader
         inside = [node for node in order if self.params.drivers.get(node, "http") == "http"]
         steps = [_sentence(node, self.params.drivers.get(node, "http"), observed) for node in order]
-        steps += _what_is_reloaded(observed, inside)
-        steps.append("a failure or Ctrl-C starts the stopped node, and leaves the others as they are")
         return Plan(
             cluster=observed.cluster,
             what=f"restarting {node_list(order)} of cluster {observed.cluster}",
             findings=self._rules(observed, lock_holder),
             steps=steps,
+            notes=[
+                *_what_is_reloaded(observed, inside),
+                "a failure or Ctrl-C starts the stopped node, and leaves the others as they are",
+            ],
             tier=Tier.MODERATE,
             facts={"cluster": observed.cluster, "order": order, "leader": leader.node_id if leader is not None else None},
         )

@@ -337,6 +337,8 @@ def _announce_plan(session: Session, plan: Plan, findings: Sequence[Finding]) ->
     output.note(output.tone(f"Plan: {plan.what}", Tone.STRONG))
     for number, step in enumerate(plan.steps, start=1):
         output.note(f"  {number}. {step}")
+    for note in plan.notes:
+        output.note(f"  Note: {note}")
     output.note("")
     output.note(rules_table(findings))
     output.note("")
@@ -348,11 +350,12 @@ def _show_plan(session: Session, runbook: Runbook, plan: Plan, findings: Sequenc
         "cluster": plan.cluster,
         "node": plan.node,
         "tier": plan.tier.value,
-        "steps": list(plan.steps),
+        "steps": [*plan.steps, *plan.notes],  # as released: one list for both
         "rules": [msgspec.to_builtins(item) for item in findings],
     }
     title = session.output.line(f"Plan: {plan.what}", Tone.STRONG)
     prose = session.output.prose
     numbered = [prose(f"  {number}. {step}", indent=" " * 5) for number, step in enumerate(plan.steps, start=1)]
-    view: list[Table | str] = [title, *numbered, "", rules_table(findings), "", "Nothing was done: --dry-run."]
+    notes = [prose(f"  Note: {note}", indent=" " * 8) for note in plan.notes]
+    view: list[Table | str] = [title, *numbered, *notes, "", rules_table(findings), "", "Nothing was done: --dry-run."]
     session.output.show("plan", data, view, names=[] if plan.node is None else [plan.node])

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from raftctl import deadline
-from raftctl.runbook import digest_proof, lock, replace_node
+from raftctl.runbook import catch_up, digest_proof, lock, replace_node
 from raftctl.runbook.journal import read_runs
 from tests.raftctl.fake_cluster import Json, log_id, problem
 from tests.raftctl.killing import Clock, Killed, Killer
@@ -34,7 +34,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch):
 @pytest.fixture(autouse=True)
 def _time_flies(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock()
-    for module in (deadline, lock, digest_proof, replace_node):
+    for module in (deadline, lock, catch_up, digest_proof, replace_node):
         monkeypatch.setattr(module, "time", clock)
 
 
@@ -334,3 +334,13 @@ def test_commands_that_other_users_can_change_are_not_run(cluster, raftctl, mode
     raftctl.config.chmod(mode)
     ended = raftctl("rolling-restart --only 2 --dry-run", code=code)
     assert (code != 0) == ("so its commands are not run" in ended.err)
+
+
+@pytest.mark.parametrize("line", ["rolling-restart --dry-run", RESTART])
+@pytest.mark.usefixtures("cluster")
+def test_a_plan_numbers_its_steps_but_not_its_notes(raftctl, line):
+    result = raftctl(line)
+    text = result.out + result.err
+    assert "\n  3. " in text
+    assert "\n  4. " not in text
+    assert "\n  Note: a failure or Ctrl-C" in text
