@@ -54,6 +54,8 @@ Source: openraft `errors/`.
 
 from __future__ import annotations
 
+import errno
+
 from raft_engine.types.ids import NodeId
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
@@ -321,6 +323,22 @@ class Fatal(RaftError):
 
 class StorageFailed(Fatal):
     """The disk failed. Nothing after the failure was acknowledged."""
+
+    def __init__(self, *args: object, error_name: str | None = None) -> None:
+        super().__init__(*args)
+        self._error_name = error_name
+
+    @property
+    def error_name(self) -> str | None:
+        """The error of the system or of SQLite, such as `ENOSPC` or `SQLITE_FULL`; None if there is
+        none. It defaults to that of the exception's cause.
+        """
+        cause = self.__cause__
+        if self._error_name is not None:
+            return self._error_name
+        if isinstance(cause, OSError):
+            return errno.errorcode.get(cause.errno or 0)
+        return cause.error_name if isinstance(cause, StorageFailed) else None
 
 
 class Panicked(Fatal):

@@ -41,12 +41,12 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--stopped",
         action="store_true",
-        help="leave the engine stopped and only serve the endpoint: for raftctl rejoin-node, when the log is damaged",
+        help="serve the HTTP API without starting the engine, so that raftctl rejoin-node can rebuild a damaged log",
     )
     command.add_argument(
         "--exit-on-failure",
         action="store_true",
-        help="end with 10 when the engine has failed, for a service manager that starts it again; default: stay up and show why",
+        help="exit with 10 if the engine fails, so that a service manager restarts it; default: stay up and show why",
     )
 
 
@@ -69,7 +69,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _failed_with(error: RaftError, *names: str) -> bool:
     """Return whether the disk reported one of these errors of the system or of SQLite."""
-    return isinstance(error, StorageFailed) and any(f"failed with {name}:" in str(error) for name in names)
+    return isinstance(error, StorageFailed) and error.error_name in names
 
 
 def _serve(options: argparse.Namespace) -> int:

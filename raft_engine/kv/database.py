@@ -454,4 +454,4 @@ def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
     advice = next(
         (advice for prefix, advice in _ADVICE.items() if name.startswith(prefix)), "check the disk and the system log"
     )
-    raise StorageFailed(f"{doing} failed with {name}: {error} ({path}); hint: {advice}") from error
+    raise StorageFailed(f"{doing} failed with {name}: {error} ({path}); hint: {advice}", error_name=name) from error

@@ -200,7 +200,8 @@ def storage_failed(error: OSError, doing: str, path: Path) -> StorageFailed:
     """
     name = errno.errorcode.get(error.errno or 0, "OSError")
     advice = _ADVICE.get(error.errno or 0, "check the disk and the system log, then start the node again")
-    return StorageFailed(f"{doing} failed with {name}: {error.strerror or error} ({error.filename or path}); hint: {advice}")
+    message = f"{doing} failed with {name}: {error.strerror or error} ({error.filename or path}); hint: {advice}"
+    return StorageFailed(message, error_name=name)
 
 
 def sync_directories(files: Files, *directories: Path) -> None:

@@ -98,7 +98,7 @@ def _fail_stop(method: Callable[Concatenate[SegmentLog, _P], None]) -> Callable[
     @wraps(method)
     def guarded(self: SegmentLog, /, *args: _P.args, **kwargs: _P.kwargs) -> None:
         if self.failure is not None:
-            raise StorageFailed(str(self.failure))
+            raise StorageFailed(str(self.failure), error_name=self.failure.error_name)
         try:
             method(self, *args, **kwargs)
         except StorageFailed as error:

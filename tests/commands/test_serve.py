@@ -12,6 +12,7 @@ import pytest
 
 from raft_engine.__main__ import main
 from raft_engine.commands import serve
+from raft_engine.errors import StorageFailed
 from raft_engine.storage.files import storage_failed
 
 
@@ -55,3 +56,20 @@ def test_a_read_only_directory_names_the_sandbox_if_there_is_one(monkeypatch, ca
     monkeypatch.setenv("STATE_DIRECTORY", writable)
     serve_on_failing_disk(monkeypatch, errno.EROFS)
     assert ("ReadWritePaths=" in capsys.readouterr().err) == bool(writable)
+
+
+@pytest.mark.parametrize(
+    ("cause", "code"),
+    [
+        (OSError(errno.ENOSPC, "full"), 10),
+        (StorageFailed("full", error_name="SQLITE_FULL"), 10),
+        (OSError(errno.EIO, "failed with ENOSPC: only in the text"), 4),
+        (None, 4),
+    ],
+)
+def test_a_full_disk_is_recognised_by_the_name_of_the_error(monkeypatch, cause, code):
+    def fail(_options):
+        raise StorageFailed(str(cause)) from cause
+
+    monkeypatch.setattr(serve, "_serve", fail)
+    assert main(["serve", "--config", "node.toml", "--exit-on-failure"]) == code
