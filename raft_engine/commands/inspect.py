@@ -53,7 +53,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
         "--export",
         type=file_or_pipe,
         metavar="FILE",
-        help="also write snapshot and entries to a new file as lines of JSON; -: to stdout, alone",
+        help="also write snapshot and entries to a new file as JSON lines; - prints them instead of the report",
     )
 
 

@@ -62,7 +62,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--replace",
         action="store_true",
-        help="with --from: nodes of the old cluster that are started again must stop; without it both may run",
+        help="with --from: stop nodes of the old cluster if they return; default: both clusters may run",
     )
     command.add_argument(
         "--confirm",

@@ -62,7 +62,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
         "--expect-boot",
         type=int,
         metavar="N",
-        help="refuse unless the node's boot counter is still N: it ran since otherwise",
+        help="refuse if the node has started again since its boot counter was N",
     )
     command.add_argument(
         "--confirm", metavar="CLUSTER", help="the cluster's name, when DIR is given and standard input is not a terminal"
@@ -73,7 +73,10 @@ def add_options(command: argparse.ArgumentParser) -> None:
 def add_restore_options(command: argparse.ArgumentParser) -> None:
     add_directory(command)
     command.add_argument(
-        "--retired", required=True, metavar="NAME", help="what wipe or new-cluster printed: retired-20260102T030405Z"
+        "--retired",
+        required=True,
+        metavar="NAME",
+        help="directory that wipe or new-cluster printed: retired-20260102T030405Z",
     )
     command.add_argument(
         "--confirm", metavar="CLUSTER", help="the cluster's name, when DIR is given and standard input is not a terminal"
@@ -81,7 +84,9 @@ def add_restore_options(command: argparse.ArgumentParser) -> None:
 
 
 def add_directory(command: argparse.ArgumentParser) -> None:
-    command.add_argument("directory", nargs="?", type=written_path, metavar="DIR", help="the data directory, or:")
+    command.add_argument(
+        "directory", nargs="?", type=written_path, metavar="DIR", help="the data directory; or use --config"
+    )
     command.add_argument(
         "--config", type=written_path, metavar="FILE", help="the node's node.toml, which names the directory"
     )

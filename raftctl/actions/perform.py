@@ -168,7 +168,7 @@ def _show_results(session: Session, results: Sequence[ActionReply], not_done: Se
     rows = sorted((*results, *not_done), key=lambda row: row.node)
     data = [msgspec.to_builtins(row, str_keys=True) for row in rows]
     prose = session.output.prose
-    lines = [prose(f"node {row.node}: {printable(row.detail) if row in not_done else sentence(row)}") for row in rows]
+    lines = [prose(f"node {row.node}: {printable(row.detail)}" if row in not_done else _result_line(row)) for row in rows]
     session.output.show(
         "action" if len(data) == 1 else "actions",
         data[0] if len(data) == 1 else {"items": data},
@@ -176,6 +176,15 @@ def _show_results(session: Session, results: Sequence[ActionReply], not_done: Se
         items=data,
         names=[row.node for row in rows if row not in not_done],
     )
+
+
+def _result_line(reply: ActionReply) -> str:
+    """Begin with the node that replied, unless the result names the new leader instead."""
+    if reply.action == "transfer_leader" and reply.changed:
+        return f"leadership transferred: {sentence(reply)}"
+    if reply.action in {"elect", "transfer_leader"}:
+        return sentence(reply)
+    return f"node {reply.node}: {sentence(reply)}"
 
 
 def sentence(reply: ActionReply) -> str:

@@ -29,6 +29,16 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
         fate = "will be deposed" if disturbs else "remains leader unless it is unreachable"
         steps.append(f"node {leader.node_id} leads term {leader.term} and {fate}")
 
+    def send() -> ActionReply:
+        expect = expectation(status) if leader is not None else None
+        try:
+            return session.client.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
+        except CtlError as error:
+            if error.code == "pre_vote_refused" and leader is not None:
+                error.message = f"node {node} was not elected: {error.message}"
+                error.hint = f"node {leader.node_id} is the leader; to replace it: raftctl transfer-leader --to {node}"
+            raise
+
     def seen(after: Observation) -> str | None:
         now = after.status(node)
         return f"node {node} leads term {now.term}" if now is not None and now.leads else None
@@ -40,9 +50,7 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
         requested={"pre_vote": pre_vote},
         tier=Tier.MILD if leads else tier,
         cluster=observed.cluster,
-        send=lambda: session.client.elect(
-            node, pre_vote=pre_vote, expect=expectation(status) if leader is not None else None, wait_s=wait_s(session)
-        ),
+        send=send,
         seen=seen,
         findings=elect_rules(observed, node),
         steps=steps,

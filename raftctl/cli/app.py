@@ -178,7 +178,7 @@ _add(_explain, "drain", explain.drain)
 for _name, _function in _TRIGGERS.items():
     if _name != "snapshot":  # it has a subcommand
         _add(app, _name, _function, "Trigger")
-_add_group("trigger", "Alias: trigger elect is elect, and so on.", "Trigger", _TRIGGERS)
+_add_group("trigger", "The six commands above, as a group: trigger elect, …", "Trigger", _TRIGGERS)
 _also_a_command("snapshot", trigger.snapshot, "Trigger", {"list": snapshots.list_snapshots, "save": etcd.save_snapshot})
 
 _add(app, "init", cluster_setup.init, "Change")

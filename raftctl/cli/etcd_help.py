@@ -58,7 +58,7 @@ PAGES: Final[Mapping[str, Page]] = {
     ),
     "compact": Page("Delete the history of keys before a revision.", options={"upto": "Oldest revision to keep."}),
     "defragment": Page(
-        "Shrink the database files, one member at a time, the leader last.\n\nA member serves nothing meanwhile.",
+        "Shrink the database files, one member at a time, the leader last.\n\nA member serves no requests while it is defragmented.",
         options={"node": "Only this member; default: all."},
     ),
     "alarm": Page("Clear alarms, so that writes are accepted again."),
@@ -113,7 +113,7 @@ PAGES: Final[Mapping[str, Page]] = {
         "backup save /backups/cp.db",
         {"FILE|DIR|-": "FILE"},
         {"target": "File to write.", "node": "Member that makes it; default: the follower that is least behind."}
-        | dict.fromkeys(("keep", "forget", "stale", "compare")),
+        | dict.fromkeys(("keep", "keep_within", "forget", "stale", "compare")),
     ),
     "context add": Page(
         "Add a context for the client URLs given with --endpoint.\n\nIt keeps the numbers of the members.",

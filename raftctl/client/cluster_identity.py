@@ -89,7 +89,7 @@ class ClusterIdentity:
             remember(self._context, self._known)
             if self._remembered != self.id:
                 self._remembered = self.id
-                self._report(f"context {printable(self._context)} is for cluster {printable(name)} ({self.id}) from now on")
+                self._report(f"context {printable(self._context)} is now pinned to cluster {printable(name)} (id {self.id})")
 
     @property
     def meant(self) -> tuple[str, str] | None:

@@ -344,11 +344,13 @@ def restore_keys(
     only: Annotated[list[str] | None, typer.Option("--only", metavar="KEY", help="Restore this key; repeatable.")] = None,
     every: Annotated[bool, typer.Option("--all", help="Restore all keys.")] = False,
     delete_newer: Annotated[
-        bool, typer.Option("--delete-newer", help="Delete chosen keys that the backup does not have.")
+        bool, typer.Option("--delete-newer", help="Delete selected keys that are not in the backup.")
     ] = False,
     after: Annotated[
         int | None,
-        typer.Option("--after", min=0, metavar="REVISION", help="Only later writes; keeps keys changed since the backup."),
+        typer.Option(
+            "--after", min=0, metavar="REVISION", help="Only keys written after it, and unchanged since the backup."
+        ),
     ] = None,
     missing: Annotated[bool, typer.Option("--missing", help="Only keys that are missing from the cluster.")] = False,
     deletions: Annotated[

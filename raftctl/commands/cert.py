@@ -95,7 +95,7 @@ def client(
     role: Annotated[
         str | None,
         typer.Option(
-            "--role", metavar="ROLE", help="Also name it in the tokens file: monitor, read, write, operate or admin."
+            "--role", metavar="ROLE", help="Role to record in the tokens file: monitor, read, write, operate or admin."
         ),
     ] = None,
     days: DaysOption = None,

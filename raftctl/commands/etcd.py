@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import typer
 
     from raftctl.client.etcd.etcd_client import EtcdClient
-    from raftctl.commands.options import NodeOption
+    from raftctl.commands.completers import complete_nodes
 
 _REWRITTEN_WITHIN_S: Final = 3600.0
 _SAVED_WITHIN_S: Final = 3600.0
@@ -42,10 +42,16 @@ def compact(
 
 
 @timeout_means(_REWRITTEN_WITHIN_S)
-def defragment(session: Session, node: NodeOption = None) -> None:
+def defragment(
+    session: Session,
+    node: Annotated[
+        int | None,
+        typer.Option("--node", min=1, metavar="N", help="Only this member; default: all.", autocompletion=complete_nodes),
+    ] = None,
+) -> None:
     """Shrink etcd's database files, one member at a time, the leader last.
 
-    Without --node: all members. A member serves nothing meanwhile.
+    A member serves no requests while it is defragmented.
     """
     from raftctl.actions import etcd_space
     from raftctl.actions.perform import perform
@@ -69,7 +75,14 @@ def clear_alarms(session: Session) -> None:
 
 @timeout_means(_SAVED_WITHIN_S)
 def save_snapshot(
-    session: Session, file: Annotated[str, typer.Argument(metavar="FILE", help="File to write.")], node: NodeOption = None
+    session: Session,
+    file: Annotated[str, typer.Argument(metavar="FILE", help="File to write.")],
+    node: Annotated[
+        int | None,
+        typer.Option(
+            "--node", min=1, metavar="N", help="Member that makes it; default: a follower.", autocompletion=complete_nodes
+        ),
+    ] = None,
 ) -> None:
     """Save and verify an etcd snapshot, by default from a follower."""
     from raftctl.actions.etcd_snapshot import save, snapshot_path

@@ -25,7 +25,7 @@ _CLEAR = "\x1b[H\x1b[2J\x1b[3J"
 def status(
     session: Session,
     watch: Annotated[
-        bool, typer.Option("--watch", "-w", help="Repeat until interrupted, or for the time of --timeout.")
+        bool, typer.Option("--watch", "-w", help="Repeat until interrupted, or until --timeout expires.")
     ] = False,
     interval: Annotated[str, typer.Option("--interval", metavar="TIME", help="Time between polls with --watch.")] = "1s",
     all_contexts: AllContextsOption = False,

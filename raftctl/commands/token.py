@@ -22,7 +22,7 @@ def token(
         Path | None, typer.Option("--to", metavar="FILE", help="New file for the token; default: NAME.token; -: a pipe.")
     ] = None,
 ) -> None:
-    """Create a token, and print its tokens-file line.
+    """Create a token, and print its line for the tokens file.
 
     The token itself is written to a file that only you can read. Nodes store only its hash.
     """

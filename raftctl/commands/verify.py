@@ -19,7 +19,7 @@ def digest(
     session: Session,
     at: Annotated[
         int | None,
-        typer.Option("--at", min=1, metavar="INDEX", help="Log entry of an earlier barrier; default: now."),
+        typer.Option("--at", min=1, metavar="INDEX", help="Compare at this earlier barrier entry; default: now."),
     ] = None,
 ) -> None:
     """Check that all nodes hold the same data.

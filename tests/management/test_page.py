@@ -197,7 +197,7 @@ def test_no_word_is_broken_beside_the_curve_on_a_telephone(browser, stub):
     browser.resize(360, 740)
     browser.shows("12 entries")
     stub.cluster = cluster()
-    browser.wait(lambda text: "12 entries" not in text, "node 2 is level")
+    browser.wait(lambda text: "12 entries" not in text, "node 2 has caught up")
     lines = """
         const range = document.createRange();
         range.selectNodeContents(document.querySelector("#members td:has(svg)").firstChild);

@@ -86,12 +86,12 @@ def test_the_first_command_of_a_context_says_which_cluster_it_is_for(cluster, ra
     """Where only an endpoint of another cluster answers, nothing but the reader can tell."""
     stray(cluster, 3)
     cluster.down |= dict.fromkeys((1, 2), httpx.ConnectError("[Errno 111] Connection refused"))
-    told = f"context demo is for cluster billing ({'d' * 32}) from now on"
+    told = f"context demo is now pinned to cluster billing (id {'d' * 32})"
     assert told in raftctl("status").err
-    assert "from now on" not in raftctl("status").err
+    assert "pinned" not in raftctl("status").err
     raftctl("context use demo")
     cluster.down.clear()
-    assert f"context demo is for cluster demo ({'c' * 32}) from now on" in raftctl("kv put key value").err
+    assert f"context demo is now pinned to cluster demo (id {'c' * 32})" in raftctl("kv put key value").err
 
 
 def test_the_only_endpoint_of_a_context_may_have_moved_to_another_cluster(cluster, raftctl):

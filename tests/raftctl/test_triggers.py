@@ -447,3 +447,16 @@ def test_the_reason_reaches_the_audit_log_of_the_node(cluster, raftctl):
         request[0]: headers.get("x-raft-reason") for request, headers in zip(cluster.requests, cluster.headers, strict=True)
     }
     assert {"GET": None, "POST": "before%20the%20caf%C3%A9%20closes"} == told
+
+
+@pytest.mark.parametrize("leader", [1, None])
+def test_a_refused_pre_vote_suggests_a_transfer_if_there_is_a_leader(cluster, raftctl, leader):
+    cluster.lead(leader)
+    cluster.answers("/v1/trigger/elect", problem(409, "pre_vote_refused"))
+    assert ("transfer-leader --to 2" in raftctl(LINES["elect"], code=5).err) == (leader is not None)
+
+
+@pytest.mark.parametrize(("command", "prefix"), [("elect", ""), ("transfer-leader", "leadership transferred: ")])
+@pytest.mark.usefixtures("cluster")
+def test_a_change_of_leader_names_only_the_new_leader(raftctl, command, prefix):
+    assert raftctl(LINES[command]).out == f"{prefix}node 2 leads term 3\n"

@@ -172,7 +172,7 @@ function rowOf(id, member, leader, asked) {
   const lag = lagOf(Number(id), status, leader);
   const samples = [...(lags.get(id) ?? []), lag].slice(-SAMPLES_MAX);
   lags.set(id, samples);
-  const behind = element("td", lag === null ? "unknown" : lag === 0 ? "level" : count(lag, "entry", "entries"));
+  const behind = element("td", lag === null ? "unknown" : lag === 0 ? "no\u00a0lag" : count(lag, "entry", "entries"));
   if (samples.some((sample) => sample)) behind.append(curve(samples));
   const [state, className] = stateOf(id, member, leader);
   const shown = element("td", state, state === "leader" ? "good leads" : className);
