@@ -45,8 +45,9 @@ from typing import Final, Generic
 
 from raft_engine.errors import RaftError, StorageError
 from raft_engine.testing.crash_scripts import DATA, Call, Recording, S, Script, Subject, V
+from raft_engine.testing.crash_starts import Starts, WatchedFiles
 from raft_engine.testing.failing_files import Extent, FailingFiles
-from raft_engine.testing.sim.disk import SECTOR_BYTES, SimDisk, SimFiles, Step, Tree, Write, power_losses
+from raft_engine.testing.sim.disk import SECTOR_BYTES, Loss, SimDisk, SimFiles, Step, Tree, Write, losses
 
 __all__ = ["DATA", "Call", "CrashPointFailure", "Effort", "Report", "Script", "Subject", "explore"]
 
@@ -94,7 +95,7 @@ class CrashPointFailure(AssertionError):
 
 @dataclass
 class Report:
-    """How many crash points of each kind were checked. Each is one start of the store."""
+    """How many crash points of each kind were checked."""
 
     script: str
     points: Counter[str] = field(default_factory=Counter)
@@ -104,12 +105,17 @@ class Report:
         return self.points.total()
 
 
-def explore(subject: Subject[S, V], script: Script[S, V], effort: Effort = THOROUGH) -> Report:
+def explore(
+    subject: Subject[S, V], script: Script[S, V], effort: Effort = THOROUGH, starts: Starts[V] | None = None
+) -> Report:
     """Check every crash point of `script`. Return how many there were.
+
+    Args:
+        starts: shared between the scripts of one subject, it saves the starts they have in common.
 
     Raises: CrashPointFailure: the first one after which the store is wrong.
     """
-    exploration = _Exploration(subject, script, effort)
+    exploration = _Exploration(subject, script, effort, starts or Starts())
     exploration.power_losses()
     exploration.kills()
     exploration.failed_calls()
@@ -118,13 +124,13 @@ def explore(subject: Subject[S, V], script: Script[S, V], effort: Effort = THORO
 
 
 class _Exploration(Generic[S, V]):
-    def __init__(self, subject: Subject[S, V], script: Script[S, V], effort: Effort) -> None:
+    def __init__(self, subject: Subject[S, V], script: Script[S, V], effort: Effort, starts: Starts[V]) -> None:
         self._subject = subject
         self._script = script
         self._effort = effort
         self._before = subject.blank if script.before is None else script.before
         self._seen: set[tuple[object, int, int]] = set()
-        self._shown_by: dict[int, V] = {}
+        self._starts = starts
         self._counts: Counter[str] = Counter()
         self.report = Report(script.name)
         self._recording = self._record()
@@ -138,10 +144,10 @@ class _Exploration(Generic[S, V]):
             if done:
                 disk.repeat(self._recording.journal[done - 1])
             completed, legal = self._legal(done)
-            for what, state in power_losses(disk):
-                if self._is_new(state, completed):
-                    where = f"{self._where(done)}: power lost, {what}"
-                    self._judge(state, legal, "power lost", where)
+            for loss in losses(disk):
+                if self._is_new(loss, completed):
+                    where = f"{self._where(done)}: power lost, {loss.what}"
+                    self._judge(loss, legal, "power lost", where)
 
     def kills(self) -> None:
         """The process ends at every moment at which the kernel holds data that the disk lacks."""
@@ -160,14 +166,18 @@ class _Exploration(Generic[S, V]):
 
     def failed_calls(self) -> None:
         """Each call fails once, in every extent. Then the process ends or the power fails."""
+        names: dict[int, str] = {}
         for extent in Extent:
             for fatal in count(1):
+                if fatal in names and not extent.applies_to(names[fatal]):
+                    continue
                 error = _ERRORS[fatal % 2]
                 files = FailingFiles(self._recording.start.copy(), fatal, error, extent, _dice("first"))
                 completed = self._run_to_failure(files)
                 if files.failed is None:
                     break
                 name, path = files.failed
+                names[fatal] = name
                 where = (
                     f"call {fatal} of the disk, {name} of {path}, failed with {errno.errorcode[error]} ({extent.value}) "
                     f"in {self._call_name(completed)}"
@@ -266,27 +276,25 @@ class _Exploration(Generic[S, V]):
 
     # --- judging ----------------------------------------------------------------------------------
 
-    def _judge(self, state: SimDisk, legal: list[V], kind: str, where: str) -> None:
+    def _judge(self, loss: Loss, legal: list[V], kind: str, where: str) -> None:
         """Start the store on what a crash left. In some cases, interrupt or fail that start, or use
         the store further.
         """
-        before = state.copy()
-        store = self._start(state, legal, where)
         self._count(kind)
         if self._is_due("go on", self._effort.go_on_every):
-            self._judge_going_on(store, state, where)
+            state = loss.disk()
+            self._judge_going_on(self._start(state, legal, where), state, where)
         else:
-            self._subject.close(store)
+            self._look(loss, legal, where)
         if self._is_due("recovery cut", self._effort.recoveries_every):
-            self._cut_recoveries(before.copy(), legal, where, "recovery cut")
+            self._cut_recoveries(loss.disk(), legal, where, "recovery cut")
         if self._is_due("recovery failed", self._effort.failed_recoveries_every):
-            self._fail_recoveries(before, legal, where)
+            self._fail_recoveries(loss.disk(), legal, where)
 
     def _judge_going_on(self, store: S, state: SimDisk, where: str) -> None:
         recording = self._go_on(store, state, where)
-        state.power_fails()
         expected = [recording.stages[-1][-1]]
-        self._look(state, expected, f"{where}; then it went on, and all that was unsynced was lost")
+        self._look(_all_lost(state), expected, f"{where}; then it went on, and all that was unsynced was lost")
         self._count("went on")
 
     def _fail_going_on(self, state: SimDisk, legal: list[V], where: str) -> None:
@@ -303,8 +311,8 @@ class _Exploration(Generic[S, V]):
         for done, step in enumerate(recording.journal, 1):
             disk.repeat(step)
             expected = recording.legal(recording.completed(done), recording.stages[0][-1])
-            for what, again in power_losses(disk, self._is_loss_due):
-                self._look(again, expected, f"{where}; then it went on until step {done}, power lost, {what}")
+            for loss in losses(disk, self._is_loss_due):
+                self._look(loss, expected, f"{where}; then it went on until step {done}, power lost, {loss.what}")
                 self._count("killed, then went on")
 
     def _go_on(self, store: S, state: SimDisk, where: str) -> Recording[V]:
@@ -326,9 +334,9 @@ class _Exploration(Generic[S, V]):
 
     def _judge_failure(self, disk: SimDisk, completed: int, where: str) -> None:
         legal = self._recording.legal(completed, self._before)
-        for what, state in power_losses(disk):
-            if self._is_new(state, completed):
-                self._judge(state, legal, "call failed", f"{where}, then power lost, {what}")
+        for loss in losses(disk):
+            if self._is_new(loss, completed):
+                self._judge(loss, legal, "call failed", f"{where}, then power lost, {loss.what}")
         disk.kill()
         key = _key(disk.visible), _key(disk.durable)
         if (key, completed, len(disk.pending)) in self._seen:
@@ -336,8 +344,7 @@ class _Exploration(Generic[S, V]):
         self._seen.add((key, completed, len(disk.pending)))
         found = self._shown(disk, legal, f"{where}, then killed")
         self._count("call failed")
-        disk.power_fails()
-        self._subject.close(self._start(disk, [found], f"{where}, then killed, started, and all that was unsynced was lost"))
+        self._look(_all_lost(disk), [found], f"{where}, then killed, started, and all that was unsynced was lost")
 
     def _cut_recoveries(self, state: SimDisk, legal: list[V], where: str, kind: str) -> None:
         """Interrupt the start at each of its moments. Once it has shown something, a later start
@@ -357,8 +364,8 @@ class _Exploration(Generic[S, V]):
                 continue  # nothing was done yet: this moment was checked already
             expected = [found] if done == shown_at else legal
             always = 2 if done == shown_at else 0  # nothing lost, all lost
-            for what, again in power_losses(replica, partial(self._is_cut_due, kind, always)):
-                self._look(again, expected, f"{where}; recovery cut after step {done}, {what}")
+            for loss in losses(replica, partial(self._is_cut_due, kind, always)):
+                self._look(loss, expected, f"{where}; recovery cut after step {done}, {loss.what}")
                 self._count(kind)
 
     def _fail_recoveries(self, state: SimDisk, legal: list[V], where: str) -> None:
@@ -375,8 +382,7 @@ class _Exploration(Generic[S, V]):
             files.disk.kill()
             again = f"{where}; {files.failed} failed in the recovery"
             found = self._shown(files.disk, legal, again)
-            files.disk.power_fails()
-            self._look(files.disk, [found], f"{again}; started again, then power lost")
+            self._look(_all_lost(files.disk), [found], f"{again}; started again, then power lost")
             self._count("recovery failed")
 
     def _judge_altered(self, state: SimDisk, expected: V, where: str) -> None:
@@ -398,32 +404,34 @@ class _Exploration(Generic[S, V]):
         if not self._subject.agrees(found, self._subject.after_start(expected)):
             raise self._failure(where, [expected], found)
 
-    def _look(self, state: SimDisk, legal: list[V], where: str) -> None:
-        """Start the store after a power loss, only to read what it shows. The same disk always
-        shows the same.
-        """
-        assert not state.pending
-        key = _key(state.visible)
-        if key not in self._shown_by:
-            self._shown_by[key] = self._shown(state, legal, where)
-        else:
-            self._compare(self._shown_by[key], legal, where)
+    def _look(self, loss: Loss, legal: list[V], where: str) -> None:
+        """Check what the store shows after a power loss. Start it, unless that is known."""
+        found = self._starts.shown(loss)
+        if found is not None:
+            self._compare(found, legal, where)
+            return
+        files = WatchedFiles(loss.disk(), _dice("again"))
+        store, found = self._open(files, legal, where)
+        self._subject.close(store)
+        self._starts.note(loss, files, found)
 
     def _shown(self, state: SimDisk, legal: list[V], where: str) -> V:
-        store = self._start(state, legal, where)
-        found = self._subject.look(store)
+        store, found = self._open(SimFiles(state, dice=_dice("again")), legal, where)
         self._subject.close(store)
         return found
 
     def _start(self, state: SimDisk, legal: list[V], where: str) -> S:
-        """Start the store. What it shows must be one of `legal`."""
+        return self._open(SimFiles(state, dice=_dice("again")), legal, where)[0]
+
+    def _open(self, files: SimFiles, legal: list[V], where: str) -> tuple[S, V]:
+        """Start the store. Return it with what it shows, which must be one of `legal`."""
         try:
-            store = self._subject.open(SimFiles(state, dice=_dice("again")))
+            store = self._subject.open(files)
             found = self._subject.look(store)
         except Exception as error:
             raise self._failure(where, legal, error) from error
         self._compare(found, legal, where)
-        return store
+        return store, found
 
     def _compare(self, found: V, legal: list[V], where: str) -> None:
         expected = [self._subject.after_start(view) for view in legal]
@@ -436,8 +444,8 @@ class _Exploration(Generic[S, V]):
         completed = self._recording.completed(done)
         return completed, self._recording.legal(completed, self._before)
 
-    def _is_new(self, state: SimDisk, completed: int) -> bool:
-        key = _key(state.visible), completed, -1
+    def _is_new(self, loss: Loss, completed: int) -> bool:
+        key = loss.key, completed, -1
         if key in self._seen:
             return False
         self._seen.add(key)
@@ -482,6 +490,11 @@ class _Exploration(Generic[S, V]):
 
 def _dice(seed: str) -> random.Random:
     return random.Random(seed)  # noqa: S311 (an exploration must be repeatable)
+
+
+def _all_lost(disk: SimDisk) -> Loss:
+    disk.pending.clear()
+    return next(losses(disk))
 
 
 def _key(tree: Tree) -> int:

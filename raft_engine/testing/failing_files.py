@@ -30,6 +30,12 @@ class Extent(enum.Enum):
     HALF_DONE = "half done"
     DONE = "done"
 
+    def applies_to(self, call: str) -> bool:
+        """Return whether a call can fail to this extent. Otherwise it fails as "not done"."""
+        if self is Extent.HALF_DONE:
+            return call in _SYNCS or call == "pwrite"
+        return self is Extent.NOT_DONE or call in _CHANGES
+
 
 class FailingFiles(SimFiles):
     """The disk as one process sees it. Call number `fatal` (from 1) fails with `error`. Every other

@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import logging
 import re
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -24,6 +25,7 @@ from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.storage.two_slots import TwoSlots
 from raft_engine.testing.crash_campaign import SCRIPTS, explored
 from raft_engine.testing.crash_points import QUICK, CrashPointFailure, Effort, Script, Subject, explore
+from raft_engine.testing.crash_starts import Starts
 from raft_engine.testing.log_scripts import LOG_SCRIPTS, SEGMENT_BYTES, log_subject
 from raft_engine.testing.node_scripts import NODE_SCRIPTS, NODE_SUBJECT
 from raft_engine.testing.snapshot_scripts import SNAPSHOT_SCRIPTS, snapshot_subject
@@ -61,11 +63,18 @@ SHORT_SCRIPTS = {
 """One of each kind that takes at most a few seconds."""
 
 
+@pytest.fixture(scope="module")
+def starts():
+    """Many scripts begin alike. Not for tests that put a bug into a store."""
+    return defaultdict(Starts)
+
+
 @pytest.mark.parametrize(
     "name", [name if name in SHORT_SCRIPTS else pytest.param(name, marks=pytest.mark.exhaustive) for name in SCRIPTS]
 )
-def test_nothing_promised_is_lost_at_any_crash_point(name):
-    assert explored(name, QUICK).total
+def test_nothing_promised_is_lost_at_any_crash_point(name, starts):
+    subject, script = SCRIPTS[name]
+    assert explore(subject, script, QUICK, starts[subject.open]).total
 
 
 @pytest.mark.exhaustive
@@ -95,14 +104,39 @@ def test_the_segments_size_does_not_matter(size):
     explore(subject, by_name(LOG_SCRIPTS, "truncate over segments"), QUICK)
 
 
+class Doubted(Starts):
+    """Has every start made, and compares it with the one that would have stood in for it."""
+
+    confirmed = 0
+
+    def shown(self, loss):
+        return None
+
+    def note(self, loss, files, found):
+        remembered = super().shown(loss)
+        assert remembered in (None, found), loss.what
+        self.confirmed += remembered is not None
+        super().note(loss, files, found)
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("name", ["snapshots: install", "log: reset", "node: first start"])
+def test_a_start_that_is_saved_would_have_shown_the_same(name):
+    doubted = Doubted()
+    explore(*SCRIPTS[name], QUICK, doubted)
+    assert doubted.confirmed
+
+
 # --- a store of somebody else's -------------------------------------------------------------------
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("script", LOG_SCRIPTS[::4], ids=lambda script: script.name)
 def test_a_custom_store_is_inspected_in_the_same_way(script):
     assert explore(log_subject(OneFileLog), script, QUICK).total > 30
 
 
+@pytest.mark.exhaustive
 def test_a_store_of_ones_own_keeps_the_contract_as_well(tmp_path):
     directories = (tmp_path / f"{number}" for number in itertools.count())
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.testing.sim.disk import SimDisk, SimFiles, crash_states
+from raft_engine.testing.sim.disk import SimDisk, SimFiles, _survivors, crash_states, losses
 
 A, B = Path("/a"), Path("/b")
 
@@ -112,3 +112,26 @@ def test_a_write_is_torn_at_every_sector():
     heads = {bytes(100) + b"x" * (sector - 100) for sector in (512, 1024, 1536)}
     tails = {bytes(sector) + b"x" * (1700 - sector) for sector in (512, 1024, 1536)}
     assert found == {b"", bytes(1700), bytes(100) + b"x" * 1600, *heads, *tails}
+
+
+def test_losses_are_told_apart_exactly_as_their_disks_are():
+    disk = SimDisk()
+    files = SimFiles(disk)
+    first = written(files, A, b"a" * 700)
+    files.mkdir(Path("/d"))
+    disk.settle()
+    files.cut(first, 100)
+    files.pwrite(first, b"c" * 600, 900)
+    files.cut(first, 2000)
+    written(files, B, b"b" * 1100)
+    files.rename(A, Path("/d/a"))
+    files.rename(B, A)
+    files.unlink(A)
+    images = []
+    for _what, kept in _survivors(disk.pending):
+        state = disk.copy()
+        state.power_fails(kept)
+        images.append(state.image())
+    assert list(dict.fromkeys(images)) == [loss.disk().image() for loss in losses(disk)]
+    for loss in losses(disk):
+        assert loss.contents == tuple(map(loss.disk().visible.contents.get, loss.nodes))

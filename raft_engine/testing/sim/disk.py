@@ -33,8 +33,9 @@ import random
 import stat
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -100,6 +101,7 @@ class Sync(msgspec.Struct, frozen=True):
 
 Change = Write | Cut | Name | Unname | Move
 Step = Change | Sync
+_OF_CONTENT: Final = (Write, Cut)
 Before = Callable[[str, Path], None]
 """Called with the name and path of a call before it happens. It may raise `OSError`, or end the
 process with another exception."""
@@ -117,14 +119,16 @@ class Tree:
     def copy(self) -> Tree:
         tree = Tree()
         self.freeze()
-        tree.contents = dict(self.contents)
-        tree.names = {directory: dict(names) for directory, names in self.names.items()}
+        tree.contents = self.contents.copy()
+        tree.names = {directory: names.copy() for directory, names in self.names.items()}
         return tree
 
-    def freeze(self) -> None:
+    def freeze(self) -> dict[int, bytes]:
+        """Make the contents immutable until the next change, and return them."""
         for node, content in self.contents.items():
-            if isinstance(content, bytearray):
+            if type(content) is bytearray:
                 self.contents[node] = bytes(content)
+        return cast("dict[int, bytes]", self.contents)
 
     def add(self, node: int, *, is_directory: bool) -> None:
         """Add an empty file or directory that has no name yet."""
@@ -568,24 +572,87 @@ def crash_states(journal: Sequence[Step], start: SimDisk | None = None) -> Itera
             yield done, what, state
 
 
+class Loss(msgspec.Struct, frozen=True):
+    """What a power failure leaves, without the cost of making that disk. Valid until `source`
+    changes.
+
+    `layout`: a hash of the reachable paths. `nodes`, `contents`: what each path leads to.
+    `key`: a hash of paths and contents.
+    """
+
+    what: str
+    source: SimDisk
+    kept: list[Change]
+    layout: int
+    nodes: list[int]
+    contents: tuple[bytes | None, ...]
+    key: int
+
+    def disk(self) -> SimDisk:
+        """Return the disk at the next start."""
+        state = self.source.copy()
+        state.power_fails(self.kept)
+        return state
+
+
 def power_losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) -> Iterator[tuple[str, SimDisk]]:
-    """Yield what a power failure may leave now: (what was lost, the disk at the next start). No two
-    states are the same.
+    """Yield each of `losses` as (what was lost, the disk at the next start)."""
+    for loss in losses(disk, is_due):
+        yield loss.what, loss.disk()
+
+
+def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) -> Iterator[Loss]:
+    """Yield what a power failure may leave now. No two states are the same.
 
     Args:
         is_due: whether the loss with this number, from 0, is used; the first two lose nothing and
             everything.
     """
-    seen: set[tuple[tuple[str, bytes | None], ...]] = set()
+    durable = disk.durable.freeze()
+    layouts: dict[tuple[Change, ...], tuple[int, list[int]]] = {}
+    seen: set[int] = set()
     for number, (what, kept) in enumerate(_survivors(disk.pending)):
         if not is_due(number):
             continue
-        state = disk.copy()
-        state.power_fails(kept)
-        image = state.image()
-        if image not in seen:
-            seen.add(image)
-            yield what, state
+        files = durable.copy()
+        renamed: tuple[Change, ...] = ()
+        for change in kept:
+            if isinstance(change, _OF_CONTENT):
+                files[change.node] = _changed(files[change.node], change)
+            else:
+                renamed += (change,)
+        if renamed not in layouts:
+            layouts[renamed] = _layout(disk.durable, renamed)
+        layout, nodes = layouts[renamed]
+        contents = tuple(map(files.get, nodes))
+        key = hash((layout, contents))
+        if key not in seen:
+            seen.add(key)
+            yield Loss(what, disk, kept, layout, nodes, contents, key)
+
+
+@lru_cache(maxsize=512)
+def _changed(content: bytes, change: Write | Cut) -> bytes:
+    """Return a file after a change. Cached, as losses share most changes and bytes keep their hash."""
+    if isinstance(change, Cut):
+        return content[: change.size].ljust(change.size, b"\0")
+    return content[: change.offset].ljust(change.offset, b"\0") + change.data + content[change.offset + len(change.data) :]
+
+
+def _layout(tree: Tree, renamed: Sequence[Change]) -> tuple[int, list[int]]:
+    """Return a hash of the paths that are reachable after changes of names, and their nodes."""
+    if renamed:
+        tree = tree.copy()
+        for change in renamed:
+            tree.apply(change)
+    nodes = [ROOT]
+    listings = []
+    for at, node in enumerate(nodes):  # grows: breadth first
+        if node in tree.names:
+            names = sorted(tree.names[node])
+            listings.append((at, *names))
+            nodes.extend(map(tree.names[node].__getitem__, names))
+    return hash(tuple(listings)), nodes
 
 
 def _survivors(pending: list[Change]) -> Iterator[tuple[str, list[Change]]]:
@@ -603,9 +670,9 @@ def _survivors(pending: list[Change]) -> Iterator[tuple[str, list[Change]]]:
     for number in range(count):
         yield f"all but change {number}", pending[:number] + pending[number + 1 :]
         yield f"only change {number}", [pending[number]]
-    data: list[Change] = [change for change in pending if isinstance(change, Write | Cut)]
+    data: list[Change] = [change for change in pending if isinstance(change, _OF_CONTENT)]
     yield "data without names", data
-    yield "names without data", [change for change in pending if not isinstance(change, Write | Cut)]
+    yield "names without data", [change for change in pending if not isinstance(change, _OF_CONTENT)]
     yield "sizes without content", [_emptied(change) for change in pending]
     for number, change in enumerate(pending):
         if isinstance(change, Write):
@@ -646,7 +713,7 @@ def _emptied(change: Change) -> Change:
 
 
 def _is_about(change: Change, node: int) -> bool:
-    if isinstance(change, Write | Cut):
+    if isinstance(change, _OF_CONTENT):
         return change.node == node
     if isinstance(change, Move):
         return node in {change.directory, change.target_directory}

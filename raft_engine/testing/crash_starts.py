@@ -1,0 +1,75 @@
+"""Remembers what a store showed after a power loss, so that the same start is not made twice.
+
+A store learns about its disk only through `Files`. Two disks are therefore the same to it if they
+have the same names and differ only in files that it does not read: a torn temporary file that it
+removes, for example.
+
+Source: own; `crash_points` uses it.
+"""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+from pathlib import Path
+from typing import Generic, NamedTuple
+
+from raft_engine.testing.crash_scripts import V
+from raft_engine.testing.sim.disk import Loss, SimDisk, SimFiles
+
+
+class WatchedFiles(SimFiles):
+    """Notes the files whose bytes or size a process reads, and those whose creation it asks for."""
+
+    def __init__(self, disk: SimDisk, dice: random.Random) -> None:
+        super().__init__(disk, dice=dice)
+        self.read_nodes: set[int] = set()
+        self.dated_nodes: set[int | None] = set()
+
+    def size(self, descriptor: int) -> int:
+        self.read_nodes.add(self._node(descriptor))
+        return super().size(descriptor)
+
+    def pread(self, descriptor: int, count: int, offset: int) -> bytes:
+        self.read_nodes.add(self._node(descriptor))
+        return super().pread(descriptor, count, offset)
+
+    def created_at(self, path: Path) -> str:
+        self.dated_nodes.add(self.disk.find(path))
+        return super().created_at(path)
+
+
+class _Questions(NamedTuple):
+    """The files that a start depended on, as positions in `Loss.nodes`."""
+
+    read: tuple[int, ...]
+    dated: tuple[int, ...]
+
+    def answers(self, loss: Loss) -> int:
+        return hash((*map(loss.contents.__getitem__, self.read), *map(loss.nodes.__getitem__, self.dated)))
+
+
+class Starts(Generic[V]):
+    """What the starts of one `Subject` showed. Valid as long as the store's code stays the same."""
+
+    def __init__(self) -> None:
+        self._by_layout: dict[int, dict[_Questions, dict[int, V]]] = {}
+        self._views: dict[V, V] = {}
+
+    def shown(self, loss: Loss) -> V | None:
+        """Return what the store shows after `loss`. None: it has not met such a disk."""
+        for questions, views in self._by_layout.get(loss.layout, {}).items():
+            found = views.get(questions.answers(loss))
+            if found is not None:
+                return found
+        return None
+
+    def note(self, loss: Loss, files: WatchedFiles, found: V) -> None:
+        """Remember that the store showed `found` when it was started on `files`, after `loss`."""
+        with suppress(TypeError):  # views that cannot be hashed only take more memory
+            found = self._views.setdefault(found, found)
+        questions = _Questions(
+            tuple(at for at, node in enumerate(loss.nodes) if node in files.read_nodes),
+            tuple(at for at, node in enumerate(loss.nodes) if node in files.dated_nodes),
+        )
+        self._by_layout.setdefault(loss.layout, {}).setdefault(questions, {})[questions.answers(loss)] = found
