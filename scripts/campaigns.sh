@@ -41,6 +41,7 @@ side_by_side() {
 }
 
 others=""
+traces=""
 if command -v cc >/dev/null && .venv/bin/python -c 'import os, sys, sysconfig; sys.exit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))'; then
     build=compiled
     others="compiled "
@@ -48,13 +49,15 @@ else
     left_out="$left_out the compiled build (needs cc and Python.h; the plain one took its place)"
 fi
 if command -v java >/dev/null; then
-    others="${others}traces spec CHANGED=1 "
+    traces=traces
+    others="${others}spec CHANGED=1 "
 else
     left_out="$left_out spec, traces (need Java)"
 fi
 
 mkdir -p .demo
 side_by_side test-plain "${others}simulate-rejoins BUILD=$build"
+# Real processes leave the processors idle most, so the longer campaigns run beside them.
 # `-o compiled` leaves the copy alone while it is in use.
-side_by_side "-o compiled acceptance BUILD=$build" "-o compiled simulate-slice BUILD=$build"
+side_by_side "-o compiled acceptance BUILD=$build" "-o compiled simulate-slice $traces BUILD=$build"
 [ -z "$left_out" ] || printf '\nleft out:%s\n' "$left_out"

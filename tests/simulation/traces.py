@@ -40,17 +40,17 @@ if "--bug" not in sys.argv:
 EVENTS = 500
 """Lines of each run."""
 SECONDS_MAX = 60.0
-PER_FILE = 10
-"""Runs that one TLC checks."""
+PER_FILE = 27
+"""Runs that one TLC checks: its start costs as much as seven runs."""
 BUGS = {
     "grants_before_the_vote_is_durable": 1,
-    "grants_twice_in_a_term": 1,
-    "leader_counts_itself_before_its_flush": 2,
+    "grants_twice_in_a_term": 2,
+    "leader_counts_itself_before_its_flush": 4,
     "commits_old_terms_by_counting": 2,
     "stale_append_truncates": 1,
     "accepts_before_entries_are_durable": 1,
     "commits_what_the_leader_committed": 1,
-    "new_voters_alone_commit": 29,
+    "new_voters_alone_commit": 57,
 }
 """Known bugs whose runs must be rejected, and the seed to begin with: the first one that was."""
 BUG_BATCH = 4
@@ -320,10 +320,17 @@ def why_rejected(run: Run) -> str:
 
 def judged(runs: Sequence[Run], jobs: int) -> list[bool]:
     """Return for each run whether it is accepted."""
-    batches = [range(first, min(first + PER_FILE, len(runs))) for first in range(0, len(runs), PER_FILE)]
+    batches = [runs[first : first + PER_FILE] for first in range(0, len(runs), PER_FILE)]
     with ThreadPoolExecutor(jobs) as pool:
-        verdicts = pool.map(lambda batch: accepted([runs[place] for place in batch])[0], batches)
-        return [offset in found for batch, found in zip(batches, verdicts, strict=True) for offset in range(len(batch))]
+        return [verdict for verdicts in pool.map(_verdicts, batches) for verdict in verdicts]
+
+
+def _verdicts(batch: Sequence[Run]) -> list[bool]:
+    found, output = accepted(batch)
+    if len(batch) > 1 and "NothingBroken is violated" in output:  # one run stopped TLC before it had judged the others
+        half = len(batch) // 2
+        return _verdicts(batch[:half]) + _verdicts(batch[half:])
+    return [place in found for place in range(len(batch))]
 
 
 # -- the command -----------------------------------------------------------------------------------
@@ -409,9 +416,9 @@ def _bug_in_this_process(name: str, first: int) -> int:
 
     globals().update({each: getattr(trace, each) for each in ("After", "Line", "TraceRecorder")})
     batch: list[Run] = []
-    for seed in range(first, first + BUG_SEEDS):
+    for seed in range(first, first + BUG_SEEDS + 1):
         batch.append(record(seed))
-        if len(batch) == BUG_BATCH:
+        if (seed - first) % BUG_BATCH == 0:  # the first alone: usually it is enough
             found, _ = accepted(batch)
             rejected = [run for place, run in enumerate(batch) if place not in found]
             if rejected:
