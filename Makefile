@@ -24,7 +24,8 @@ SANDBOX = $(CURDIR)/.demo/$@
 IN_SANDBOX = rm -rf $(SANDBOX) && mkdir -p $(SANDBOX)/tmp $(SANDBOX)/home && env HOME=$(SANDBOX)/home TMPDIR=$(SANDBOX)/tmp \
 	XDG_CONFIG_HOME=$(SANDBOX)/config XDG_STATE_HOME=$(SANDBOX)/state XDG_CACHE_HOME=$(SANDBOX)/cache XDG_DATA_HOME=$(SANDBOX)/data \
 	RAFTCTL_CONFIG=$(SANDBOX)/config.toml RAFTCTL_STATE=$(SANDBOX)/state/raftctl RAFTCTL_DEV_DIR=$(SANDBOX)/dev
-TEST_PLAIN = $(BIN)/python -m pytest -q -n 4 --dist worksteal --ignore tests/acceptance
+TEST = $(BIN)/python -m pytest -q -n 4 --dist worksteal
+TEST_PLAIN = $(TEST) --ignore tests/acceptance
 # In the copy, so that nothing of the plain source can be imported by mistake.
 PYTHON_COMPILED = env --chdir=.compiled PYTHONPATH=$(CURDIR)/.compiled $(CURDIR)/$(BIN)/python
 TEST_COMPILED = $(PYTHON_COMPILED) -m pytest -q -p no:cacheprovider
@@ -44,8 +45,7 @@ demo: ## Three real nodes, every trigger, a node killed, a node rejoined; then e
 
 test: ## The tests, on the plain source, in about five minutes; what explores every case is left to test-all
 	@sh scripts/setup.sh dev
-	@$(IN_SANDBOX) $(TEST_PLAIN) -m "not exhaustive"
-	@$(IN_SANDBOX) $(BIN)/python -m pytest -q -n 3 --dist loadfile -m "not exhaustive" tests/acceptance
+	@$(IN_SANDBOX) $(TEST) -m "not exhaustive"
 	@rm -rf $(SANDBOX)
 
 test-all: ## Every test and campaign that a change must pass; real processes on the compiled build: about half an hour

@@ -89,6 +89,7 @@ class Pods:
         return json.loads(done.stdout)["data"]["condition"] if done.stdout else done.stderr
 
 
+@pytest.mark.exhaustive
 def test_three_pods_form_a_cluster_with_tls(tmp_path: Path):
     if shutil.which("bwrap") is None:
         pytest.skip("needs bubblewrap")

@@ -51,6 +51,7 @@ def raise_alarm(cluster: EtcdCluster, member_id: str) -> None:
         call(encode({1: 1, 2: int(member_id, 16), 3: _CORRUPT}), timeout=10)
 
 
+@pytest.mark.exhaustive
 def test_all_members_are_restarted_the_leader_last(cluster: EtcdCluster):
     leader, before, incarnations = cluster.data("status")["leader"], pids(cluster), ids(cluster)
     receipt = cluster.data("rolling-restart", "--driver", "local", "--yes")
@@ -129,6 +130,7 @@ def test_a_restart_that_was_killed_is_resumed(cluster: EtcdCluster):
     assert cluster.data("status")["failure_tolerance"] == 1
 
 
+@pytest.mark.exhaustive
 def test_a_corrupt_member_with_two_peer_urls_is_rebuilt(cluster: EtcdCluster, tmp_path: Path):
     """Its alarm makes etcd refuse every write, also that of the lock."""
     urls = f"{cluster.peers[2]},http://127.0.0.2:{cluster.peers[2].rpartition(':')[2]}"

@@ -168,6 +168,7 @@ def test_the_newest_commits_may_be_gone_with_the_power_and_nothing_but_they(reco
     assert {0, 12, 24} <= set(seen)
 
 
+@pytest.mark.exhaustive
 def test_a_checkpoint_that_is_cut_anywhere_loses_nothing(recorded: list[Step], tmp_path: Path):
     step = recorded[3]
     assert len(sectors(step.before[NAME], step.after[NAME])) > 20

@@ -289,6 +289,7 @@ def test_how_entries_are_batched_does_not_matter(commands, batch_entries):
 # --- readers in other threads ---
 
 
+@pytest.mark.exhaustive
 def test_a_list_in_another_thread_never_shows_half_an_entry(eager_threads):
     """Every entry gives all keys the same value; each list must show one value only."""
     width = 50

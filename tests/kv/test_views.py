@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import threading
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -84,6 +85,7 @@ def test_a_view_taken_anywhere_shows_that_moment(changes, data):
     assert expected == contents(restored(chunks, moment))
 
 
+@pytest.mark.exhaustive
 def test_a_view_is_consistent_while_another_thread_applies(eager_threads):
     """Each entry writes the same number under all keys, so a view that shows two numbers has seen
     half an entry.

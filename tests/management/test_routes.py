@@ -797,6 +797,7 @@ async def test_the_memory_for_replies_is_bounded(app, client, monkeypatch):
 # --- what is wrong with a request -----------------------------------------------------------------
 
 
+@pytest.mark.sampled(11)
 @pytest.mark.parametrize("row", MUTATIONS, ids=lambda row: row.path)
 @pytest.mark.parametrize(
     "body",
@@ -881,6 +882,7 @@ async def test_a_bad_wait_is_400_and_nothing_happens(node, client, row):
     assert (reply.status_code, node.calls, node.raft.trigger.calls) == (400, [], [])
 
 
+@pytest.mark.sampled(11)
 @pytest.mark.parametrize("row", ENDPOINTS, ids=lambda row: row.path)
 @pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE", "PATCH", "TRACE", "BREW"])
 async def test_another_method_is_405_and_the_reply_names_the_right_one(node, client, row, method):

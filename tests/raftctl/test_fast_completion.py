@@ -81,6 +81,7 @@ def test_the_values_of_every_option_are_completed_as_typer_does_it(cluster, raft
                 check("zsh", [*words, "1"], "--", monkeypatch, capsys)
 
 
+@pytest.mark.exhaustive
 def test_whatever_the_short_way_answers_typer_answers_alike(cluster, raftctl, monkeypatch, capsys):
     dice = random.Random(20261125)
     names = [name for parameter in COMMON for name in parameter[0]]

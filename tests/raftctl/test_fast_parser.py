@@ -100,6 +100,7 @@ def test_the_fast_parser_takes_each_command_with_each_of_its_options(path, calls
         assert seen == by_typer(line, calls), line
 
 
+@pytest.mark.exhaustive
 def test_typer_accepts_whatever_the_fast_parser_accepts(calls):
     dice = random.Random(20261125)
     options = [name for parameter in COMMON for name in parameter[0]]

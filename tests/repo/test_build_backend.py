@@ -93,6 +93,7 @@ def wheel(clone: Path, **environment: str) -> tuple[str, set[str], str]:
     return name, files, next((line for line in ran.stderr.splitlines() if "plain Python" in line), "")
 
 
+@pytest.mark.exhaustive
 @needs_a_compiler
 def test_a_wheel_is_compiled_for_the_python_that_builds_it(clone: Path):
     name, files, said = wheel(clone)

@@ -104,6 +104,7 @@ async def until_started(*nodes: Node) -> None:
 # -- a node in this process ------------------------------------------------------------------------
 
 
+@pytest.mark.exhaustive
 async def test_stopped_engines_leave_no_garbage_for_the_collector(tmp_path):
     files = Files(tmp_path, bootstrap=True)
     async with running(files, 1) as (node,):
@@ -353,7 +354,7 @@ async def test_an_engine_that_is_started_again_takes_up_the_settings_in_its_file
         assert [] == [alarm for alarm in node.alarms if "settings" in alarm.code]
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize(
     ("old", "new", "code", "told"),
     [
@@ -468,6 +469,7 @@ async def until_live(address: NodeAddress, process: asyncio.subprocess.Process) 
     raise AssertionError((await process.stderr.read()).decode())
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_a_signal_ends_it_cleanly_with_code_0(tmp_path, number):
     files = Files(tmp_path)

@@ -59,6 +59,7 @@ async def test_there_is_no_store_for_clients(alone, http, method, path):
     assert (501, "not_supported") == (reply.status_code, reply.json()["code"])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("make", [lambda: Counter, Counter], ids=["class", "object"])
 async def test_a_handle_outlives_a_wipe(tmp_path, http, make):
     services = Services(tmp_path)

@@ -48,7 +48,7 @@ def test_nothing_impossible_happens_while_directories_are_copied_and_machines_cl
     assert simulate(seed, 10.0, weather="copies").acknowledged
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(3, 7))
 def test_a_leader_whose_connections_end_again_and_again_goes_on_and_no_read_is_stale(seed):
     """Between two heartbeats nobody's lease is over, so nobody campaigns for it; the checkers see
@@ -61,7 +61,7 @@ def test_a_leader_whose_connections_end_again_and_again_goes_on_and_no_read_is_s
     assert {1} == {node.engine.state.term for node in simulation.nodes.values() if node.engine is not None}
 
 
-@pytest.mark.sampled(12)
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", REGRESSIONS)
 def test_a_seed_that_once_failed_passes(seed):
     number, _, weather = seed.partition(":")
@@ -97,6 +97,7 @@ def test_a_calm_cluster_has_no_fault_at_all():
     assert 0 == sum(simulation.chaos.counts.values())
 
 
+@pytest.mark.exhaustive
 def test_a_fault_that_is_left_out_leaves_the_serials_of_the_others_as_they_are():
     before = simulate(3, 5.0).chaos.happened
     first = next(fault for fault in before if fault.kind not in {"drop", "duplicate", "reorder"})
@@ -106,6 +107,7 @@ def test_a_fault_that_is_left_out_leaves_the_serials_of_the_others_as_they_are()
     assert earlier == after[: len(earlier)]
 
 
+@pytest.mark.exhaustive
 def test_a_watcher_sees_every_event_with_what_came_of_it():
     seen = []
     simulate(5, 3.0, watch=lambda node, event, commands, now: seen.append((type(event).__name__, now)))

@@ -44,6 +44,7 @@ def test_each_incarnation_of_a_node_has_a_name_of_its_own(runs):
     assert all(name[:-1] in {f"n{number}" for number in range(1, 8)} for run in runs for name in run.names)
 
 
+@pytest.mark.sampled(9)
 @pytest.mark.parametrize("how", ALTERATIONS)
 def test_an_alteration_alters(runs, how: str):
     chance = random.Random(how)

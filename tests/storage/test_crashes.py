@@ -186,7 +186,7 @@ def test_killed_at_any_call_the_log_holds_a_prefix(name, tmp_path):
         log.close()
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(15)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_without_power_from_any_call_on_the_log_holds_what_was_synced(name, seed, tmp_path):

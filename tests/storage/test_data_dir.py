@@ -359,6 +359,7 @@ def test_a_node_with_a_damaged_log_can_be_wiped(tmp_path):
     directory.close()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("repeat", [True, False], ids=["and repeated", "and the node started"])
 def test_killed_at_any_call_of_a_wipe_it_is_finished_once(repeat, tmp_path):
     used(tmp_path / "original").close()
@@ -471,6 +472,7 @@ def test_a_symbolic_link_is_not_brought_back(tmp_path):
     directory.close()
 
 
+@pytest.mark.exhaustive
 def test_killed_at_any_call_of_an_undo_it_is_finished_or_had_not_begun(tmp_path):
     directory = used(tmp_path / "original")
     retired = directory.wipe(BARRIER, "rejoin")

@@ -438,6 +438,7 @@ def test_a_sync_with_nothing_to_do_does_nothing(tmp_path):
 # --- readers beside the writer --------------------------------------------------------------------
 
 
+@pytest.mark.exhaustive
 def test_a_reader_never_sees_old_and_new_entries_mixed(tmp_path):
     log = open_log(tmp_path)
     write(log, [entry(1, index, b"x" * 20) for index in range(1, 60)])

@@ -53,7 +53,7 @@ def test_crashes_losses_and_cut_links_are_rows_of_their_own():
     assert "x" in next(line for line in text.splitlines() if "a message is lost" in line)[12:36]
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("nodes", [7, 5, 3, 1])
 def test_it_is_at_most_120_columns_wide(nodes):
     text = drawn(4, Faults(crashes_per_s=1, triggers_per_s=3), nodes)

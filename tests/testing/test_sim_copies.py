@@ -92,6 +92,7 @@ def test_the_original_is_the_older_one_once_its_copy_has_taken_part(simulation, 
     assert (False, False) == (follower.is_outdated, follower.takes_no_part)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_early", [True, False])
 def test_a_copy_elects_no_leader_that_lacks_what_only_it_and_a_dead_leader_had(simulation, follower, is_early):
     leader = simulation.leader()

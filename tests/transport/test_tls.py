@@ -267,7 +267,7 @@ async def test_a_crowd_gets_few_handshakes_at_first(listening, authority, monkey
         client.transport.abort()
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.exhaustive
 async def test_many_clients_at_once_all_get_in(listening, authority):
     port = await listening()
     context = context_of(authority)
