@@ -9,6 +9,7 @@ import asyncio
 import pytest
 
 from raft_engine import Config, ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
+from tests.management.wire import until
 from tests.service.services import Counter, Services
 
 
@@ -32,6 +33,8 @@ async def test_neither_a_write_nor_a_read_on_a_follower_waits_for_a_timer(tmp_pa
     services = Services(tmp_path)
     await services.start(config=no_ticks)
     try:
+        # without ticks, nothing is repeated that was sent before its connection was there
+        await until(lambda: all(len(raft._loop._engine.state.connected) == 2 for raft in services.rafts.values()))
         await services.rafts[1].trigger.elect(wait_s=30)
         for number in range(1, 21, 2):
             follower = services.rafts[2 + number // 2 % 2]
