@@ -26,7 +26,7 @@ import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -38,6 +38,7 @@ from raft_engine.kv.commands import Result
 from raft_engine.kv.database import Database, Numbered
 from raft_engine.kv.disk_view import DiskView, open_view
 from raft_engine.kv.listing import Lister, changes_from, merged
+from raft_engine.kv.plain_puts import update_items
 from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent, ReadCache
 from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row
 from raft_engine.kv.stream import encode_state
@@ -67,6 +68,8 @@ SLOW_READ_S: Final = 0.005
 hundredth of it."""
 QUICK_READS: Final = 1000
 """After this many fast reads in a row, the disk no longer counts as slow."""
+SLOW_FOR_S: Final = 5.0
+"""Nor does it after this time without a slow read: what is read may all be in memory by now."""
 _FILE_PATTERN: Final = re.compile(r"state-(\d+)\.db")
 _BUILDING_NAME: Final = "building.db"
 _COMPANIONS: Final = ("-wal", "-shm", "-journal")
@@ -133,6 +136,7 @@ class DiskStore(KeyValueStore):
         self._is_urgent = False
         self._is_idle = False
         self._quick_reads = 0
+        self._slow_until = 0.0
         self._blocks = threading.local()
         self._frozen_bytes = 0
         """The size of all layers but the newest."""
@@ -195,14 +199,14 @@ class DiskStore(KeyValueStore):
         """Return whether `apply` would wait for the writing thread or a slow disk, or has
         failed.
         """
-        return self._failure is not None or self._is_beyond(SLOWING_BYTES) or self.is_slow
+        return self._failure is not None or self._is_beyond(SLOWING_BYTES) or (self.is_slow and self._is_still_slow())
 
     def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
         if self._failure is not None or self._is_beyond(SLOWING_BYTES):
             self._wait_for_writer()
         layer = self._now.layers[0]
         before = layer.size_bytes
-        results = super().apply(entries)
+        results = KeyValueStore.apply(self, entries)
         self._delay_s = (layer.size_bytes - before) * self._write_s_per_byte
         if self._is_idle or layer.size_bytes > LAYER_BYTES:
             with self._gate:
@@ -270,6 +274,8 @@ class DiskStore(KeyValueStore):
     # --- reading ----------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Item | None:
+        if self.is_slow:
+            self._is_still_slow()
         while True:
             now = self._now
             for layer in now.layers:
@@ -287,11 +293,18 @@ class DiskStore(KeyValueStore):
             else:
                 now.read.keep(key, found)
                 if time.monotonic() - begun > SLOW_READ_S and self._has_waited_for_disk():
+                    self._slow_until = time.monotonic() + SLOW_FOR_S
                     self.is_slow, self._quick_reads = True, 0
                 elif self.is_slow:
                     self._quick_reads += 1
                     self.is_slow = self._quick_reads < QUICK_READS
                 return found
+
+    def _is_still_slow(self) -> bool:
+        """Update `is_slow` by the time, and return it."""
+        if time.monotonic() >= self._slow_until:
+            self.is_slow = False
+        return self.is_slow
 
     def _has_waited_for_disk(self) -> bool:
         """Return whether this thread has read from a disk since the last call. A read that took long
@@ -377,21 +390,9 @@ class DiskStore(KeyValueStore):
     def _find(self, key: bytes) -> Item | None:
         return self.get(key)
 
-    def _change(self, changes: Mapping[bytes, Item | None]) -> None:
+    def _change(self, changes: dict[bytes, Item | None]) -> None:
         layer = self._now.layers[0]
-        items, size = layer.items, layer.size_bytes
-        waiting_for = items.get
-        for key, item in changes.items():
-            waiting = waiting_for(key)
-            if waiting is not None:
-                size -= len(waiting[0])
-            elif key not in items:
-                size += ITEM_BYTES + len(key)
-            if item is not None:
-                size += len(item[0])
-        # atomic: keys and values are plain bytes, so no other thread runs in between
-        items.update(changes)
-        layer.size_bytes = size
+        layer.size_bytes += update_items(layer.items, changes)
 
     def _recall(self, key: bytes) -> Remembered | None:
         found = next((layer.remembered[key] for layer in self._now.layers if key in layer.remembered), None)

@@ -15,7 +15,7 @@ Source: dissertation 6.3 (idempotency); etcd `mvcc` (revisions).
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from threading import Lock
 from typing import ClassVar, Final
@@ -33,15 +33,14 @@ from raft_engine.kv.commands import (
     Result,
     WireOperation,
     decode_command,
-    decode_or_raise,
 )
 from raft_engine.kv.digests import MARK_DATA, Digest, Digests
+from raft_engine.kv.plain_puts import collect_puts
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.kv.views import Item, Remembered, View
-from raft_engine.types.entry import HEADER_BYTES, Entry, EntryKind
+from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG, LogId
-from raft_engine.types.unreadable import UNREADABLE
 
 REMEMBERED_MAX: Final = 65536
 """The number of idempotency keys that are kept. Every node drops the oldest at the same entry."""
@@ -89,32 +88,14 @@ class KeyValueStore(ABC):
         entry.
         """
         results: list[Result | None] = []
-        note = results.append
-        # consecutive unconditional writes, as nearly all entries are; changed together
-        puts: dict[bytes, Item | None] = {}
         with self._gate:
-            for entry in entries:
-                if entry.kind != _NORMAL:
-                    self._change_and_clear(puts)
-                    if entry.kind == EntryKind.BLANK and entry.data == MARK_DATA:
-                        self._digests.mark(self._view(entry.log_id))
-                    note(None)
-                    continue
-                data = entry.record[HEADER_BYTES:]
-                command: Command | BadCommand
-                try:
-                    command = decode_or_raise(data)
-                except UNREADABLE:
-                    command = decode_command(data)
-                if type(command) is Command and command.idempotency_key is None and len(command.operations) == 1:
-                    operation = command.operations[0]
-                    if operation.kind == PUT and operation.condition is None:
-                        puts[operation.key] = (operation.value, entry.index)
-                        note(Applied(entry.term, entry.node_id, entry.index))
-                        continue
-                self._change_and_clear(puts)
-                note(self._apply_command(command, data, entry))
-            self._change_and_clear(puts)
+            while len(results) < len(entries):
+                puts: dict[bytes, Item | None] = {}
+                command = collect_puts(entries, results, puts)
+                if puts:
+                    self._change(puts)
+                if len(results) < len(entries):
+                    results.append(self._apply_other(entries[len(results)], command))
             if entries:
                 self.last_applied = entries[-1].log_id
         return results
@@ -199,7 +180,7 @@ class KeyValueStore(ABC):
     def _find(self, key: bytes) -> Item | None: ...
 
     @abstractmethod
-    def _change(self, changes: Mapping[bytes, Item | None]) -> None:
+    def _change(self, changes: dict[bytes, Item | None]) -> None:
         """Put and delete (None) atomically for readers in other threads."""
 
     @abstractmethod
@@ -212,10 +193,14 @@ class KeyValueStore(ABC):
 
     # --- applying ---------------------------------------------------------------------------------
 
-    def _change_and_clear(self, changes: dict[bytes, Item | None]) -> None:
-        if changes:
-            self._change(changes)
-            changes.clear()
+    def _apply_other(self, entry: Entry, decoded: Command | None) -> Result | None:
+        """Apply an entry that is not made of plain puts."""
+        data = entry.data
+        if entry.kind == _NORMAL:
+            return self._apply_command(decoded or decode_command(data), data, entry)
+        if entry.kind == EntryKind.BLANK and data == MARK_DATA:
+            self._digests.mark(self._view(entry.log_id))
+        return None
 
     def _apply_command(self, command: Command | BadCommand, data: bytes, entry: Entry) -> Result:
         if isinstance(command, BadCommand):

@@ -488,6 +488,22 @@ def test_a_disk_that_reads_slowly_is_not_waited_for_on_the_event_loop(open_store
     assert not store.is_slow
 
 
+@pytest.mark.parametrize(
+    "use", [lambda store: store.get(b"key1"), lambda store: store.may_take_long()], ids=["get", "apply"]
+)
+def test_one_slow_read_does_not_slow_down_a_store_that_no_longer_reads_its_disk(open_store, monkeypatch, use):
+    store = filled(open_store(), 20)
+    clock = itertools.count(step=disk_store.SLOW_READ_S * 2)
+    monkeypatch.setattr(disk_store, "time", SimpleNamespace(monotonic=clock.__next__))
+    monkeypatch.setattr(disk_store, "blocks_read", itertools.count(1).__next__)
+    store.get(b"key1")
+    use(store)
+    assert store.is_slow
+    monkeypatch.setattr(disk_store, "time", SimpleNamespace(monotonic=lambda: 60.0))
+    use(store)
+    assert not store.is_slow
+
+
 def test_reads_that_wait_for_the_interpreter_do_not_make_a_disk_slow(open_store, monkeypatch):
     store = filled(open_store(), 20)
     clock = itertools.count(step=disk_store.SLOW_READ_S * 2)

@@ -1,0 +1,59 @@
+"""The loops that every write to the store passes. They are apart from the stores because a class
+that others derive from cannot be compiled.
+
+A plain put has neither a condition nor an idempotency key, so it cannot fail and reads nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raft_engine.kv.commands import PUT, Applied, Command, Result, decode_or_raise
+from raft_engine.kv.read_cache import ITEM_BYTES
+from raft_engine.kv.views import Item
+from raft_engine.types.entry import HEADER_BYTES, Entry, EntryKind
+from raft_engine.types.unreadable import UNREADABLE
+
+_NORMAL: Final = int(EntryKind.NORMAL)
+
+
+def collect_puts(entries: Sequence[Entry], results: list[Result | None], puts: dict[bytes, Item | None]) -> Command | None:
+    """Continue `results` with the next entries while they have only plain puts, and add these to
+    `puts`. Return the command of the entry after them, if there is one and it has one.
+    """
+    for position in range(len(results), len(entries)):
+        entry = entries[position]
+        if entry.kind != _NORMAL:
+            return None
+        try:
+            command = decode_or_raise(entry.record[HEADER_BYTES:])
+        except UNREADABLE:
+            return None
+        if command.idempotency_key is not None:
+            return command
+        operations, revision = command.operations, entry.index
+        for operation in operations:
+            if operation.kind != PUT or operation.condition is not None:
+                return command
+        for operation in operations:
+            puts[operation.key] = (operation.value, revision)
+        results.append(Applied(entry.term, entry.node_id, revision))
+    return None
+
+
+def update_items(items: dict[bytes, Item | None], changes: dict[bytes, Item | None]) -> int:
+    """Put `changes` into `items`, atomically for other threads. Return by how many bytes they
+    grew.
+    """
+    grown = 0
+    for key, item in changes.items():
+        replaced = items.get(key)
+        if replaced is not None:
+            grown -= len(replaced[0])
+        elif key not in items:
+            grown += ITEM_BYTES + len(key)
+        if item is not None:
+            grown += len(item[0])
+    items.update(changes)  # keys are plain bytes, so no other thread runs in between
+    return grown
