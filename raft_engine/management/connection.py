@@ -134,7 +134,6 @@ class Connection(ParsingConnection):
         while slots and (reply := slots[0].reply) is not None:
             slots.popleft()
             self.socket.write(reply)
-            self.server_state.total_requests += 1
         if slots:
             return
         self.idle_from = self.loop.time()

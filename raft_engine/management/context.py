@@ -6,7 +6,7 @@ Source: own design.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -47,7 +47,7 @@ class Context:
         self.replays: Final = Replays()
         self.bodies: Final = Bodies()
         self.backups: Final = KeptBackups()
-        self.requests: Final[Counter[tuple[str, str, int]]] = Counter()
+        self.requests: Final[defaultdict[tuple[str, str, int], int]] = defaultdict(int)
         """The number of replies by method, route (never the path itself) and status."""
         self.stopping = False
         self._engine_seen: Raft | None = None

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE
@@ -47,6 +47,7 @@ from raft_engine.management.store_reads import fetch
 from raft_engine.runtime.pending_write import not_taken
 from raft_engine.runtime.raft import Raft
 from raft_engine.types.ids import Ticket
+from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
 
 HEAD_BYTES_MAX: Final = 8 * 1024
@@ -65,12 +66,15 @@ _VERSION: Final = b" HTTP/1.1\r\n"
 _VERSION_BYTES: Final = len(_VERSION)
 _KEY_LETTERS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~!$&'()*+,;=:@%/"
 """The characters of a path segment (RFC 3986 3.3), and the slash; no question mark."""
-_PUT_DONE: Final = ("PUT", ITEM, 200)
-_GET_DONE: Final = ("GET", ITEM, 200)
+_PUT_DONE: Final[Any] = ("PUT", ITEM, 200)
+_GET_DONE: Final[Any] = ("GET", ITEM, 200)
+"""With the type of a tuple, mypyc would build these anew for each use."""
 _FOUND: Final = (
     b'%%bx-raft-applied: %%d\r\netag: "%%d"\r\ncontent-type: %b\r\ncontent-length: %%d\r\n\r\n%%b' % OCTETS.encode()
 )
 """The reply to a read, after the common headers for status 200."""
+_WRITTEN: Final = b"%bx-raft-applied: %d\r\ncontent-type: application/json\r\ncontent-length: %d\r\n\r\n%b"
+_REVISION: Final = b'},"revision":'
 _LEASE: Final = b"?consistency=lease"
 _STALE: Final = b"?consistency=stale"
 _HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ ]?([\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)")
@@ -138,6 +142,10 @@ class FastPath:
         self._heads: dict[bytes, Head] = {}
         self._ok = b""
         self._ok_until = 0.0
+        self._requests = context.requests
+        self._written = b""
+        self._written_at: LogId | None = None
+        self._written_term = self._written_digits = 0
 
     # -- input -------------------------------------------------------------------------------------
 
@@ -146,8 +154,9 @@ class FastPath:
         None: it must go to the parser. So must the first request with a token from each address.
         `certificate`: that of the connection, which counts only without a token.
         """
-        is_put = data.startswith(_PUT, at)
-        if not is_put and not data.startswith(_GET, at):
+        start = data[at : at + _TARGET_AT]
+        is_put = start == _PUT
+        if not is_put and start != _GET:
             return None
         head_end = data.find(b"\r\n\r\n", at, at + HEAD_BYTES_MAX)
         if head_end < 0:
@@ -213,24 +222,23 @@ class FastPath:
         """Return the reply to a write that was applied."""
         result = outcome.result
         if type(result) is Applied and not result.duplicate:
-            revision = result.revision
-            body = b'{"log_id":{"term":%d,"node_id":%d,"index":%d},"revision":%d}' % (
-                result.term,
-                result.node_id,
-                revision,
-                revision,
-            )
-            self.context.requests[_PUT_DONE] += 1
-            return b"%bx-raft-applied: %d\r\ncontent-type: application/json\r\ncontent-length: %d\r\n\r\n%b" % (
-                self._ok if self.now() < self._ok_until else self._head_of_ok(),
-                self.context.node.store.last_applied.index,
-                len(body),
-                body,
-            )
+            self._requests[_PUT_DONE] += 1
+            revision = str(result.revision).encode()
+            return b"".join([self._front_of_written(result, len(revision)), revision, _REVISION, revision, b"}"])
         try:
             return self.whole("PUT", written_reply(outcome, None))
         except ProblemError as problem:
             return self.problem("PUT", problem)
+
+    def _front_of_written(self, result: Applied, digits: int) -> bytes:
+        """Return the reply up to the index, which has `digits`. The writes of a batch share it."""
+        applied = self.context.node.store.last_applied
+        if applied is not self._written_at or result.term != self._written_term or digits != self._written_digits:
+            body = b'{"log_id":{"term":%d,"node_id":%d,"index":' % (result.term, result.node_id)
+            length = len(body) + 2 * digits + len(_REVISION) + 1
+            self._written = _WRITTEN % (self._head_of_ok(), applied.index, length, body)
+            self._written_at, self._written_term, self._written_digits = applied, result.term, digits
+        return self._written
 
     def read(self, key: bytes) -> bytes:
         """Return the reply to a read that may be served now."""
@@ -240,7 +248,7 @@ class FastPath:
             if found is None:
                 return self.whole("GET", found_reply(None, None))
             value, revision = found
-            self.context.requests[_GET_DONE] += 1
+            self._requests[_GET_DONE] += 1
             head = self._ok if self.now() < self._ok_until else self._head_of_ok()
             return _FOUND % (head, store.last_applied.index, revision, len(value), value)
         except Exception as error:  # noqa: BLE001 (everything has an answer)
@@ -262,7 +270,7 @@ class FastPath:
 
     def whole(self, method: str, reply: Reply, *, fresh: bool = False) -> bytes:
         """Return the bytes of a complete reply."""
-        self.context.requests[method, ITEM, reply.status] += 1
+        self._requests[method, ITEM, reply.status] += 1
         if reply.status == 200 and not fresh:
             front, applied = self._head_of_ok(), self.context.node.store.last_applied.index
             lines = b"%bx-raft-applied: %d\r\n%b" % (front, applied, _lines(reply.headers))

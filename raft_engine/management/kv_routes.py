@@ -19,8 +19,6 @@ from raft_engine.kv.commands import (
     Check,
     Condition,
     ConditionFailed,
-    Delete,
-    Put,
     encode_delete,
     encode_operations,
     encode_put,
@@ -51,6 +49,7 @@ from raft_engine.management.exchange import (
     unescape,
     wants_redirect,
 )
+from raft_engine.management.kv_operations import operations_of
 from raft_engine.management.kv_replies import (
     check_has_data,
     condition_failed,
@@ -76,7 +75,8 @@ OPERATIONS_BODY_BYTES_MAX: Final = 8 * 1024 * 1024
 """For POST /v1/kv: a few values of maximum size, or the maximum number of operations with values of
 usual size."""
 SHORT_BODY_BYTES: Final = 16 * 1024
-"""Longer bodies are decoded one per round of the event loop, as 1,000 operations take some
+ROUND_BYTES: Final = 256 * 1024
+"""Longer bodies are decoded up to this size per round of the event loop, which takes some
 milliseconds."""
 LIST_DEFAULT: Final = 100
 LIST_MAX: Final = 1000
@@ -90,7 +90,7 @@ class KeyValueRoutes:
         self._context = context
         self._operations = msgspec.json.Decoder(schema.OperationsRequest)
         self._mutation = msgspec.json.Decoder(schema.Mutation)
-        self._turns = Turns()
+        self._turns = Turns(ROUND_BYTES)
 
     @staticmethod
     def takes(raw_path: bytes) -> bool:
@@ -170,11 +170,9 @@ class KeyValueRoutes:
         check_untagged(fields, "POST")
         body = await read_body(receive, fields, OPERATIONS_BODY_BYTES_MAX)
         repeat_key = idempotency_key(fields)
-        if len(body) <= SHORT_BODY_BYTES:
-            data = self._encoded(scope, body, repeat_key)
-        else:
-            async with self._turns:
-                data = self._encoded(scope, body, repeat_key)
+        if len(body) > SHORT_BODY_BYTES:
+            await self._turns.take(len(body))
+        data = self._encoded(scope, body, repeat_key)
         self._context.check_expectation(options.expect)
         return written_reply(await self._write(data, options.timeout_s), repeat_key)
 
@@ -182,8 +180,8 @@ class KeyValueRoutes:
         """Return the entry's data for a body. Raises: ProblemError."""
         request = decode_json(body, scope["fields"], self._operations)
         try:
-            operations = [_operation(operation) for operation in request.ops]
-            if any(is_operators(operation.key) for operation in operations if not isinstance(operation, Check)):
+            operations, changes_operators = operations_of(request)
+            if changes_operators:
                 self._context.admit(scope, Role.OPERATE)
             data = encode_operations(operations, repeat_key)
         except ValueError as error:
@@ -350,23 +348,3 @@ def _key_in_query(query: dict[str, bytes], name: str) -> bytes:
     if len(key) > KEY_BYTES_MAX:
         raise malformed(f"{name} has {len(key)} bytes; no key has more than {KEY_BYTES_MAX}")
     return key
-
-
-def _operation(operation: schema.Operation) -> Put | Delete | Check:
-    """Return the engine's operation.
-
-    Raises: ValueError: it has no key, or two. ProblemError: a value is too long.
-    """
-    key = operation.key_base64 if operation.key is None else operation.key.encode()
-    if key is None or (operation.key is not None and operation.key_base64 is not None):
-        raise ValueError("an operation needs either key or key_base64")
-    match operation:
-        case schema.PutOperation():
-            if len(operation.value_base64) > VALUE_BYTES_MAX:
-                detail = f"a value has {len(operation.value_base64)} bytes; at most {VALUE_BYTES_MAX} are allowed"
-                raise ProblemError("too_large", detail, measured={"bytes_max": VALUE_BYTES_MAX})
-            return Put(key, operation.value_base64)
-        case schema.DeleteOperation():
-            return Delete(key)
-        case schema.CheckOperation():
-            return Check(key, operation.revision)

@@ -21,6 +21,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from raft_engine.core.commands import Apply, BuildSnapshot, InstallSnapshot, StoreSnapshotChunk
@@ -43,9 +44,9 @@ from raft_engine.types.metrics import RestoringMetrics
 from raft_engine.types.snapshot import SnapshotMeta
 
 PIECE_ENTRIES = 4096
-PIECE_BYTES = 32 * 1024
-"""The size of the records applied in one step: about 1 ms of ordinary writes with the bundled state
-machine, or 6 ms of the shortest bulk operations."""
+PIECE_BYTES = 128 * 1024
+"""The size of the records applied in one step: a few milliseconds with the bundled state machine.
+Smaller steps would split the answers to a batch, and so the next batch."""
 READ_BYTES = 8 * 1024 * 1024
 LONG_S = 0.05
 """The default heartbeat interval."""
@@ -151,7 +152,7 @@ class ApplyWorker:
         else:
             self._busy = True
             on_disk = LogIndex(self._cache.upto_on_disk(upto))
-            self._threads.run(lambda: self._log.read(LogIndex(after), on_disk, READ_BYTES), self._apply_found)
+            self._threads.run(partial(self._log.read, LogIndex(after), on_disk, READ_BYTES), self._apply_found)
             return
         if self._may_take_long():
             self._apply_in_thread(piece)
@@ -170,15 +171,15 @@ class ApplyWorker:
         self._found = entries
         self._go_on()
 
-    def _apply_in_thread(self, entries: Sequence[Entry]) -> None:
+    def _apply_in_thread(self, entries: list[Entry]) -> None:
         self._busy = True
         self._threads.run(lambda: self._apply(entries), lambda results: self._applied_in_thread(entries, results))
 
-    def _applied_in_thread(self, entries: Sequence[Entry], results: Sequence[object]) -> None:
+    def _applied_in_thread(self, entries: list[Entry], results: Sequence[object]) -> None:
         self._note_applied(entries, results)
         self._go_on()
 
-    def _apply_watched(self, entries: Sequence[Entry]) -> Sequence[object]:
+    def _apply_watched(self, entries: list[Entry]) -> Sequence[object]:
         """Call `_apply`, and log a warning once if it delayed heartbeats."""
         begun = time.monotonic()
         results = self._apply(entries)
@@ -193,12 +194,12 @@ class ApplyWorker:
             )
         return results
 
-    def _apply(self, entries: Sequence[Entry]) -> Sequence[object]:
+    def _apply(self, entries: list[Entry]) -> Sequence[object]:
         """Return the state machine's results. Runs on the event loop or in a thread."""
         try:
             results = self._state_machine.apply(entries)
         except Exception as error:
-            raise_state_machine_error(error, lambda: f"applying {_range_text(entries)}")
+            raise_state_machine_error(error, partial(_applying, entries))
             raise
         if len(results) != len(entries):
             raise Panicked(
@@ -206,9 +207,10 @@ class ApplyWorker:
             )
         return results
 
-    def _note_applied(self, entries: Sequence[Entry], results: Sequence[object]) -> None:
+    def _note_applied(self, entries: list[Entry], results: Sequence[object]) -> None:
         self._note_membership(entries)
-        self._applied = entries[-1].log_id
+        last = entries[-1]
+        self._applied = LogId(last.term, last.node_id, last.index)
         command = self._queue[0]
         assert isinstance(command, Apply), command
         if self._applied.index >= command.upto.index:
@@ -217,7 +219,7 @@ class ApplyWorker:
         self._counters.applied_entries += len(entries)
         self._post(Applied(self._applied, list(results)))
 
-    def _note_membership(self, entries: Sequence[Entry]) -> None:
+    def _note_membership(self, entries: list[Entry]) -> None:
         for entry in entries:
             if entry.kind == _MEMBERSHIP:
                 self._membership = StoredMembership(entry.log_id, decode_membership(entry.data))
@@ -319,6 +321,10 @@ def _first_piece(entries: list[Entry]) -> list[Entry]:
     return entries
 
 
-def _range_text(entries: Sequence[Entry]) -> str:
+def _applying(entries: list[Entry]) -> str:
+    return f"applying {_range_text(entries)}"
+
+
+def _range_text(entries: list[Entry]) -> str:
     first, last = entries[0].log_id, entries[-1].log_id
     return f"entry {first}" if len(entries) == 1 else f"entries {first} to {last}, one of them"

@@ -1,32 +1,33 @@
 """Spreads long steps over several rounds of the event loop.
 
 Several long steps in a row, such as large bodies that arrived together, would delay heartbeats by
-their total duration.
+their total duration. Shorter ones share a round, so that their writes share a batch.
 Source: own design.
 """
 
 from __future__ import annotations
 
 import asyncio
-from types import TracebackType
 
 
 class Turns:
-    """Use `async with turns:` around a long step without an `await`. Waiting callers are served in
+    """Admits steps to a round until they have `size_max` together. Waiting callers are served in
     order.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, size_max: int) -> None:
+        self._size_max = size_max
+        self._size = 0
         self._lock = asyncio.Lock()
 
-    async def __aenter__(self) -> None:
-        await self._lock.acquire()
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        try:
-            if self._lock.locked():
+    async def take(self, size: int) -> None:
+        """Return when a step of this size, which has no `await`, may run."""
+        async with self._lock:
+            if self._size >= self._size_max:
                 await asyncio.sleep(0)  # one round, in which sockets are read and timers run
-        finally:
-            self._lock.release()
+            if not self._size:
+                asyncio.get_running_loop().call_soon(self._begin_round)
+            self._size += size
+
+    def _begin_round(self) -> None:
+        self._size = 0

@@ -1,4 +1,4 @@
-"""Long steps on the event loop, at most one in each iteration: raft_engine/runtime/turns.py."""
+"""Long steps on the event loop, a limited amount in each iteration: raft_engine/runtime/turns.py."""
 
 from __future__ import annotations
 
@@ -9,23 +9,27 @@ import pytest
 from raft_engine.runtime.turns import Turns
 
 
-async def test_between_two_long_steps_all_other_tasks_get_a_turn():
-    turns, order = Turns(), []
-    loop = asyncio.get_running_loop()
+@pytest.mark.parametrize(("size", "together"), [(500, 1), (100, 1), (50, 2), (20, 5)])
+async def test_steps_share_a_round_until_it_is_full_and_keep_their_order(size, together):
+    turns, order = Turns(100), []
 
     async def step(name: str) -> None:
-        async with turns:
-            order.append(name)
-            loop.call_soon(order.append, f"others after {name}")
+        await turns.take(size)
+        order.append(name)
 
-    await asyncio.gather(*map(step, "abc"))
-    assert ["a", "others after a", "b", "others after b", "c"] == order[:5]
+    steps = asyncio.gather(*map(step, "abcdefg"))
+    while not steps.done():
+        await asyncio.sleep(0)
+        order.append(" ")
+    rounds = "".join(order).split()
+    assert "".join(rounds) == "abcdefg"
+    assert together == max(map(len, rounds))
 
 
-async def test_a_step_that_fails_does_not_keep_the_others_from_theirs():
-    turns = Turns()
-    with pytest.raises(KeyError):
-        async with turns:
-            raise KeyError
-    async with asyncio.timeout(120), turns:
-        pass
+async def test_a_caller_that_is_cancelled_does_not_keep_the_others_from_their_turn():
+    turns = Turns(1)
+    first, second, third = (asyncio.ensure_future(turns.take(1)) for _ in range(3))
+    await asyncio.sleep(0)
+    assert first.done()
+    assert second.cancel()
+    await asyncio.wait_for(third, 120)
