@@ -44,7 +44,8 @@ def apply_ready(state: RaftState, out: Outbox) -> None:
     """Issue `Apply` for entries that are committed and durable, as many as the state machine
     accepts at once.
     """
-    upto = min(state.committed, state.flushed, state.applied.index + state.config.state_machine_channel_size)
+    upto = min(state.committed, state.flushed)
+    upto = min(upto, state.applied.index + state.config.state_machine_channel_size)
     if upto > state.apply_submitted and state.installing is None:
         out.push(Apply(LogIndex(state.apply_submitted), state.log.at(upto)))
         state.apply_submitted = upto

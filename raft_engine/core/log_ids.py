@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from itertools import groupby
 from operator import attrgetter
 
-from raft_engine.core.log_sizes import LogSizes
-from raft_engine.types.entry import Entry, records_bytes
+from raft_engine.core.log_sizes import LogSizes, bytes_of
+from raft_engine.types.entry import Entry
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId
 
@@ -96,7 +96,7 @@ class LogIdList:
             last = run[-1]
             assert run[0].index == self.last.index + 1
             assert last.index == self.last.index + len(run)
-            self.extend(last.term, last.node_id, last.index, records_bytes(run))
+            self.extend(last.term, last.node_id, last.index, bytes_of(run))
 
     def truncate(self, after: int) -> None:
         """Remove every id after `after`."""

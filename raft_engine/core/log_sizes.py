@@ -8,10 +8,20 @@ Source: own design; etcd and openraft count entries, PostgreSQL bounds its write
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
+from raft_engine.types.entry import Entry
+
 STEP_BYTES: Final = 1024 * 1024
+
+
+def bytes_of(entries: Sequence[Entry]) -> int:
+    """Return the total size of the records of `entries`."""
+    size = 0
+    for entry in entries:
+        size += len(entry.record)
+    return size
 
 
 class LogSizes:

@@ -25,13 +25,14 @@ from raft_engine.core.committing import commit_upto
 from raft_engine.core.configuring import adopt
 from raft_engine.core.events import ClientWrite, PeerConnected, PeerLost, PeerReplaced, PeerRolledBack, WriteRequested
 from raft_engine.core.leader import LeaderState
+from raft_engine.core.log_sizes import bytes_of
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.progress import NEVER, Mode, Progress
 from raft_engine.core.quorum import highest_agreed, majority
 from raft_engine.core.state import EntriesFlushed, RaftState
 from raft_engine.core.voting import adopt_higher_term
 from raft_engine.errors import Panicked, RolledBack
-from raft_engine.types.entry import EntryKind, make_entries, records_bytes
+from raft_engine.types.entry import EntryKind, make_entries
 from raft_engine.types.ids import LogIndex, Millis, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.messages import AppendRequest, AppendResponse
@@ -46,7 +47,7 @@ answer to an older round renews no lease."""
 # -- the leader's own log --------------------------------------------------------------------------
 
 
-def on_writes_requested(state: RaftState, writes: Sequence[ClientWrite], now: Millis, out: Outbox) -> None:
+def on_writes_requested(state: RaftState, writes: list[ClientWrite], now: Millis, out: Outbox) -> None:
     """Append client writes, or refuse them."""
     leader = state.leader
     if leader is None:
@@ -67,7 +68,8 @@ def on_writes_requested(state: RaftState, writes: Sequence[ClientWrite], now: Mi
             out.respond(write.ticket, refusal)
         return
     first = append_as_leader(state, EntryKind.NORMAL, [write.data for write in writes], now, out)
-    state.writes.extend([(index, write.ticket) for index, write in enumerate(writes, first)])
+    for position, write in enumerate(writes):
+        state.writes.append((first + position, write.ticket))
 
 
 def on_write_requested(state: RaftState, event: WriteRequested, now: Millis, out: Outbox) -> None:
@@ -123,7 +125,7 @@ def append_as_leader(state: RaftState, kind: EntryKind, payloads: Sequence[bytes
     first = state.log.last.index + 1
     entries = make_entries(term, node_id, first, kind, payloads)
     last = first + len(entries) - 1
-    size = records_bytes(entries)
+    size = bytes_of(entries)
     state.log.extend(term, node_id, last, size)
     leader.unapplied.append((last, size))
     leader.unapplied_bytes += size
@@ -142,6 +144,8 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     if state.committed == state.log.last.index:
         return
     own = state.flushed
+    if not _has_holders(leader, own, state.committed + 1):
+        return
     durable = [[own if target is None else target.matching for target in voters] for voters in leader.voter_sets]
     agreed = int(highest_agreed(durable))
     if agreed <= state.committed or agreed < leader.first_index:
@@ -153,6 +157,17 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
             # An idle target would otherwise learn of the commit with the next heartbeat. This
             # message may be delayed until the next tick, and needs no answer.
             _send_heartbeat(state, leader, progress, out, wants_answer=False)
+
+
+def _has_holders(leader: LeaderState, own: int, index: int) -> bool:
+    """Return whether a majority of the newest voters holds `index`: a quick test before the whole
+    count, as half of all reports commit nothing.
+    """
+    voters, holders = leader.voter_sets[-1], 0
+    for target in voters:
+        if (own if target is None else target.matching) >= index:
+            holders += 1
+    return holders >= majority(len(voters))
 
 
 # -- targets ---------------------------------------------------------------------------------------

@@ -41,14 +41,20 @@ def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
         if state.leader is not None:
             _lead(state, state.leader, now, late, out)
             purging.resume(state, out)
-        else:
+        elif state.candidate is not None or now >= state.election_deadline:
             election.on_time(state, now, out)
-    heartbeating.expire(state, now, out)
-    leadership_transfer.on_time(state, now, out)
-    barrier.expire(state, now, out)
-    membership_change.expire(state, now, out)
-    purging.expire(state, now, out)
-    snapshotting.expire(state, now, out)
+    # Mostly nothing waits, and no rule is called.
+    leader = state.leader
+    if leader is not None and leader.heartbeats:
+        heartbeating.expire(state, now, out)
+    if (leader is not None and leader.transfer is not None) or state.handed_over or state.transfer_waiter:
+        leadership_transfer.on_time(state, now, out)
+    if leader is not None and (leader.barriers or leader.changes):
+        barrier.expire(state, now, out)
+        membership_change.expire(state, now, out)
+    if state.purge_waiters or state.snapshot_waiters:
+        purging.expire(state, now, out)
+        snapshotting.expire(state, now, out)
     snapshotting.by_policy(state, now, out)
     reading.expire(state, now, out)
     expire_election(state, now, out)

@@ -9,11 +9,9 @@ Source: etcd `log_unstable.go`; openraft has no cache and reads from the store.
 
 from __future__ import annotations
 
-from array import array
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Sequence
-from itertools import accumulate
 
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import IoId
@@ -22,7 +20,7 @@ from raft_engine.types.log_id import LogId
 BYTES_MAX = 8 * 1024 * 1024
 """Half a second of the highest load, which covers the state machine and followers that keep up. 16
 MiB improved no measurement, and cost every node 7 MiB."""
-ENTRY_OVERHEAD_BYTES = 200
+ENTRY_OVERHEAD_BYTES = 240
 """The memory that an entry takes in addition to its record, for the objects around it (measured
 with sys.getsizeof)."""
 _KEEP_WHEN_FULL = 0.95
@@ -40,7 +38,7 @@ class EntryCache:
         self._bytes_max = bytes_max
         self._entries: list[Entry] = []
         self._first = last_index + 1
-        self._sums = array("q", [0])
+        self._sums = [0]
         """The size of all records before the first cached entry, and after each cached one."""
         self._flushed = last_index
         self._unflushed: deque[tuple[IoId, int]] = deque()
@@ -64,12 +62,12 @@ class EntryCache:
         assert entries[0].index == self._first + len(self._entries), f"{entries[0]} does not follow {self.last_index}"
         self._entries.extend(entries)
         sums = self._sums
-        if len(entries) == 1:
-            sums.append(sums[-1] + len(entries[0].record))
-        else:
-            sums.extend(accumulate([len(entry.record) for entry in entries], initial=sums.pop()))
+        total = sums[-1]
+        for entry in entries:
+            total += len(entry.record)
+            sums.append(total)
         self._unflushed.append((io_id, entries[-1].index))
-        if sums[-1] - sums[0] + ENTRY_OVERHEAD_BYTES * len(self._entries) > self._bytes_max:
+        if total - sums[0] + ENTRY_OVERHEAD_BYTES * len(self._entries) > self._bytes_max:
             self._shrink()
 
     def flushed(self, io_id: IoId) -> None:
@@ -125,7 +123,7 @@ class EntryCache:
     def _clear(self, last_index: int) -> None:
         self._entries.clear()
         self._first = last_index + 1
-        self._sums = array("q", [0])
+        self._sums = [0]
         self._flushed = last_index
         self._unflushed.clear()
 

@@ -16,13 +16,14 @@ from collections.abc import Callable
 import msgspec
 
 from raft_engine.core.commands import ReplicateEntries
+from raft_engine.core.log_sizes import bytes_of
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.storage.interface import LogStorage
 from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
-from raft_engine.types.entry import Entry, records_bytes
+from raft_engine.types.entry import Entry
 from raft_engine.types.ids import LogIndex, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.messages import AppendRequest
@@ -112,7 +113,8 @@ class PeerSender:
             if piece is None:
                 self._read_from_log(command)
                 return
-            self._send(command, *piece)
+            entries, size = piece
+            self._send(command, entries, size)
 
     def _send(self, command: ReplicateEntries, entries: list[Entry], size: int) -> None:
         """Send one request with `entries`, whose records have `size` bytes. They begin the range of
@@ -159,7 +161,7 @@ class PeerSender:
                 self.restart()
                 self._broken(self._target, f"its next entries cannot be read: {result}")
             else:
-                self._send(command, result, records_bytes(result))
+                self._send(command, result, bytes_of(result))
                 self._send_waiting()
 
         self._threads.run(read, then)

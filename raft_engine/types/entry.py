@@ -22,7 +22,7 @@ from __future__ import annotations
 import enum
 import struct
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -105,7 +105,7 @@ def make_entries(term: Term, node_id: NodeId, first: int, kind: int, datas: Iter
     for number, data in enumerate(datas, first):
         crc = crc32(data, crc32(_COVERED.pack(RECORD_VERSION, kind, 0, term, node_id, number)))
         record = pack(HEADER_BYTES + len(data), crc, RECORD_VERSION, kind, 0, term, node_id, number) + data
-        entries.append(Entry(term, node_id, LogIndex(number), kind, record))
+        entries.append(Entry(term, node_id, number, kind, record))  # type: ignore[arg-type]  # LogIndex() is a call
     return tuple(entries)
 
 
@@ -164,9 +164,3 @@ def decode_records(buffer: bytes | memoryview) -> list[Entry]:
             add(entry)
             offset += len(entry.record)
     return entries
-
-
-def records_bytes(entries: Sequence[Entry]) -> int:
-    """Return the total size of the records of `entries`."""
-    # a list comprehension is faster here than map
-    return sum([len(entry.record) for entry in entries])

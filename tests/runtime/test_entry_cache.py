@@ -5,8 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raft_engine.core.log_sizes import bytes_of
 from raft_engine.runtime.entry_cache import ENTRY_OVERHEAD_BYTES, EntryCache
-from raft_engine.types.entry import Entry, EntryKind, make_entry, records_bytes
+from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import IoId, LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId
 
@@ -66,7 +67,7 @@ def test_a_piece_has_as_many_entries_as_fit_and_at_least_one():
     after = 0
     while after < 6:
         entries_, size = cache.read_piece(after, 6, 3 * 37 + 49)
-        assert size == records_bytes(entries_)
+        assert size == bytes_of(entries_)
         after = entries_[-1].index
         pieces.append(after)
     assert pieces == [3, 4, 5, 6]
@@ -138,4 +139,4 @@ def test_what_the_cache_answers_is_what_a_plain_list_would_answer(steps, bytes_m
             assert found is None or found == wanted
             piece = cache.read_piece(after, last, number * len(wanted[0].record))
             assert (piece is None) == (found is None)
-            assert piece is None or piece == (wanted[: max(1, number)], records_bytes(piece[0]))
+            assert piece is None or piece == (wanted[: max(1, number)], bytes_of(piece[0]))

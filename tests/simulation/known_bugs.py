@@ -265,8 +265,8 @@ REPLICATION = (
         "applies_before_entries_are_durable",
         "seeds 10",
         "core.committing",
-        "upto = min(state.committed, state.flushed, ",
-        "upto = min(state.committed, ",
+        "upto = min(state.committed, state.flushed)",
+        "upto = state.committed",
         "the state machine is ahead of its log",
     ),
     Mutant(
