@@ -94,7 +94,7 @@ async def ask_once(
     answered: asyncio.Future[Reply] = loop.create_future()
     lost: asyncio.Future[None] = loop.create_future()
 
-    def on_frame(frame: memoryview) -> None:
+    def on_frame(frame: bytes) -> None:
         reply = decode_reply(frame)
         if not answered.done():
             answered.set_result(reply)

@@ -24,11 +24,12 @@ Source: own format; etcd `rafthttp/message_codec.go` (length in front, bound bef
 from __future__ import annotations
 
 import struct
-import zlib
 from collections.abc import Sequence
 from typing import Any, Final
+from zlib import crc32
 
 import msgspec
+from msgspec.structs import force_setattr
 
 from raft_engine.errors import TransportError
 from raft_engine.types.entry import DATA_BYTES_MAX, Entry, decode_records
@@ -124,11 +125,16 @@ class FrameWriter:
         if request.entries:
             request = msgspec.structs.replace(request, entries=())
         body = _encoder.encode(request)
-        records = [entry.record for entry in entries]
-        records_bytes = sum(map(len, records))
-        while len(records) > 1 and HEADER_BYTES + len(body) + records_bytes > FRAME_BYTES_MAX:
-            records_bytes -= len(records.pop())
-        return b"".join((self._head(_APPEND, body, records_bytes), *records))
+        room = FRAME_BYTES_MAX - HEADER_BYTES - len(body)
+        parts, records_bytes = [b""], 0
+        for entry in entries:
+            record = entry.record
+            if records_bytes and records_bytes + len(record) > room:
+                break
+            parts.append(record)
+            records_bytes += len(record)
+        parts[0] = self._head(_APPEND, body, records_bytes)
+        return b"".join(parts)
 
     def _head(self, kind: int, body: bytes, records_bytes: int) -> bytes:
         frame_bytes = HEADER_BYTES + len(body) + records_bytes
@@ -137,7 +143,7 @@ class FrameWriter:
                 f"a {_KINDS[kind].__name__} of {frame_bytes} bytes exceeds the largest frame of {FRAME_BYTES_MAX} bytes"
             )
         covered = self._prefix + _TAIL.pack(WIRE_VERSION, kind, 0, len(body)) + body
-        return _FRONT.pack(frame_bytes, zlib.crc32(covered)) + covered
+        return _FRONT.pack(frame_bytes, crc32(covered)) + covered
 
 
 class FrameReader:
@@ -146,8 +152,8 @@ class FrameReader:
     def __init__(self, sender: PeerId, receiver: PeerId) -> None:
         self._prefix = pack_peer(sender) + pack_peer(receiver)
 
-    def decode(self, frame: bytes | memoryview) -> Message:
-        """Return the message of one whole frame, which keeps no reference to `frame`.
+    def decode(self, frame: bytes) -> Message:
+        """Return the message of one whole frame.
 
         Raises:
             Misaddressed: another sender or receiver; the next frame may be valid.
@@ -155,12 +161,12 @@ class FrameReader:
         """
         if len(frame) < HEADER_BYTES:
             raise TransportError(f"frame of {len(frame)} bytes is shorter than a header ({HEADER_BYTES} bytes)")
-        length, crc, prefix, version, kind, _reserved, body_bytes = _HEADER.unpack_from(frame)
+        header: tuple[int, int, bytes, int, int, int, int] = _HEADER.unpack_from(frame)
+        length, crc, prefix, version, kind, _reserved, body_bytes = header
         body_end = HEADER_BYTES + body_bytes
         if length != len(frame) or body_end > length:
             raise TransportError(f"frame of {len(frame)} bytes claims {length} bytes with a body of {body_bytes} bytes")
-        view = memoryview(frame)
-        if zlib.crc32(view[_COVERED_FROM:body_end]) != crc:
+        if crc32(frame[_COVERED_FROM:body_end]) != crc:
             raise TransportError("frame checksum does not match: it was damaged in transit")
         if version != WIRE_VERSION:
             raise TransportError(f"wire version {version} is not known to this program (it speaks {WIRE_VERSION})")
@@ -168,17 +174,17 @@ class FrameReader:
             raise Misaddressed(f"frame is from and for {_describe(prefix)}, expected {_describe(self._prefix)}")
         if kind >= len(_KINDS):
             raise TransportError(f"unknown message kind {kind}")
-        return _decode_body(kind, view[HEADER_BYTES:body_end], view[body_end:])
+        return _decode_body(kind, frame[HEADER_BYTES:body_end], frame[body_end:])
 
 
-def _decode_body(kind: int, body: memoryview, records: memoryview) -> Message:
+def _decode_body(kind: int, body: bytes, records: bytes) -> Message:
     try:
         message: Message = _DECODERS[kind].decode(body)
         if type(message) is AppendRequest:
             if message.entries:
                 raise TransportError("an AppendRequest has entries in its body; they belong behind it, with checksums")
             if records:
-                msgspec.structs.force_setattr(message, "entries", tuple(decode_records(records)))
+                force_setattr(message, "entries", tuple(decode_records(records)))
             return message
     except UNREADABLE as error:
         raise TransportError(f"a {_KINDS[kind].__name__} cannot be decoded: {error}") from error

@@ -37,7 +37,7 @@ class Connection(asyncio.Protocol):
 
     def __init__(
         self,
-        on_frame: Callable[[memoryview], None],
+        on_frame: Callable[[bytes], None],
         on_lost: Callable[[str], None],
         *,
         frame_bytes_max: int,
@@ -64,7 +64,7 @@ class Connection(asyncio.Protocol):
         self.certificate: Certificate | None = None
         """That of the other side. None: the connection is not open yet, or is in plaintext."""
 
-    def frames_from_now_on(self, on_frame: Callable[[memoryview], None], frame_bytes_max: int) -> None:
+    def frames_from_now_on(self, on_frame: Callable[[bytes], None], frame_bytes_max: int) -> None:
         """Finish the greeting: later frames go to `on_frame`."""
         self._on_frame = on_frame
         self._frame_bytes_max = frame_bytes_max
@@ -162,7 +162,7 @@ class Connection(asyncio.Protocol):
                 and self.is_open
                 and LENGTH.size <= len(data) == LENGTH.unpack_from(data)[0] <= self._frame_bytes_max
             ):
-                self._on_frame(memoryview(data))  # exactly one frame, as nearly always
+                self._on_frame(data)  # exactly one frame, as nearly always
                 return
             taken = self._take_frames(buffer)
         except TransportError as error:
@@ -188,8 +188,7 @@ class Connection(asyncio.Protocol):
                     raise TransportError(f"frame length {length} is not between {LENGTH.size} and {self._frame_bytes_max}")
                 if offset + length > end:
                     break
-                with view[offset : offset + length] as frame:
-                    self._on_frame(frame)
+                self._on_frame(bytes(view[offset : offset + length]))
                 offset += length
         return offset
 

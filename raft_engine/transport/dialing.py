@@ -59,7 +59,7 @@ class Link:
         address: str,
         identity: Identity,
         events: TransportEvents,
-        deliver: Callable[[memoryview], None],
+        deliver: Callable[[bytes], None],
         backoff: Backoff,
         queue_bytes_max: int,
         succession: Succession | None = None,
@@ -240,7 +240,7 @@ class Link:
         for connection in list(self._dialed):
             connection.abort("no longer needed")
 
-    def _on_reply(self, connection: Connection, frame: memoryview) -> None:
+    def _on_reply(self, connection: Connection, frame: bytes) -> None:
         """Check the identity of the answering process.
 
         Raises: TransportError: it is not the peer that was dialed.

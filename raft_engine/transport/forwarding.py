@@ -68,17 +68,17 @@ def encode_frame(message: ForwardedWrite | ForwardedReply) -> bytes:
     return _HEAD.pack(_HEAD.size + len(body), zlib.crc32(body)) + body
 
 
-def decode_write(frame: memoryview) -> ForwardedWrite:
+def decode_write(frame: bytes) -> ForwardedWrite:
     """Raises: TransportError: the frame is damaged, or has another format."""
     return _decode(_write_decoder, frame)
 
 
-def decode_forwarded_reply(frame: memoryview) -> ForwardedReply:
+def decode_forwarded_reply(frame: bytes) -> ForwardedReply:
     """Raises: TransportError: the frame is damaged, or has another format."""
     return _decode(_reply_decoder, frame)
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[T], frame: memoryview) -> T:
+def _decode(decoder: msgspec.msgpack.Decoder[T], frame: bytes) -> T:
     body = frame[_HEAD.size :]
     if len(frame) < _HEAD.size or zlib.crc32(body) != _HEAD.unpack_from(frame)[1]:
         raise TransportError("a forwarded write was damaged on the way")
@@ -91,7 +91,7 @@ def _decode(decoder: msgspec.msgpack.Decoder[T], frame: memoryview) -> T:
 def serve_writes(connection: Connection, submit: Submit) -> None:
     """Carry out the writes that arrive on a connection after its greeting."""
 
-    def on_frame(frame: memoryview) -> None:
+    def on_frame(frame: bytes) -> None:
         write = decode_write(frame)
 
         def done(outcome: WriteOutcome | Refusal) -> None:
@@ -175,7 +175,7 @@ class ForwardingConnection:
             if self._closes_when_answered and not self._waiting:
                 self.close()
 
-    def _on_greeting(self, frame: memoryview) -> None:
+    def _on_greeting(self, frame: bytes) -> None:
         reply = decode_reply(frame)
         if isinstance(reply, Welcome):
             assert self._connection is not None, "a reply comes over a connection"
@@ -188,7 +188,7 @@ class ForwardingConnection:
         reason = reply.reason if isinstance(reply, Refused) else "another kind of greeting"
         raise TransportError(f"{self.address} takes no forwarded writes: {reason}")
 
-    def _on_reply(self, frame: memoryview) -> None:
+    def _on_reply(self, frame: bytes) -> None:
         reply = decode_forwarded_reply(frame)
         waiting = self._waiting.get(reply.number)
         if waiting is not None and not waiting.done():

@@ -149,7 +149,7 @@ def encode_greeting(greeting: Hello | Reply, bytes_max: int = HELLO_BYTES_MAX) -
     return LENGTH.pack(length) + _MAGIC + body
 
 
-def decode_hello(frame: bytes | memoryview) -> Hello:
+def decode_hello(frame: bytes) -> Hello:
     """Return the greeting of a dialer.
 
     Raises: TransportError: it is not a hello.
@@ -160,7 +160,7 @@ def decode_hello(frame: bytes | memoryview) -> Hello:
     return hello
 
 
-def decode_reply(frame: bytes | memoryview) -> Reply:
+def decode_reply(frame: bytes) -> Reply:
     """Return the reply of an acceptor.
 
     Raises: TransportError: it is not a reply to a hello.
@@ -173,9 +173,9 @@ def decode_reply(frame: bytes | memoryview) -> Reply:
     return reply
 
 
-def _decode(decoder: msgspec.json.Decoder[Any], frame: bytes | memoryview) -> Any:
+def _decode(decoder: msgspec.json.Decoder[Any], frame: bytes) -> Any:
     body_from = LENGTH.size + len(_MAGIC)
-    if bytes(frame[LENGTH.size : body_from]) != _MAGIC:
+    if frame[LENGTH.size : body_from] != _MAGIC:
         raise TransportError("the other side does not speak the raft_engine protocol")
     try:
         return decoder.decode(frame[body_from:])

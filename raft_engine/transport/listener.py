@@ -193,7 +193,7 @@ class Listener:
         if not self._open:
             self._all_gone.set()
 
-    def _on_hello(self, connection: Connection, frame: memoryview) -> None:
+    def _on_hello(self, connection: Connection, frame: bytes) -> None:
         hello = decode_hello(frame)
         if self._tells_only_status and not isinstance(hello, StatusHello):
             connection.abort("the engine of this node is stopped")
@@ -362,5 +362,5 @@ def _refusal_of_plaintext() -> bytes:
     return encode_greeting(Refused("this node accepts only TLS; set [tls] in node.toml of the other one"))
 
 
-def _refuse_more(_frame: memoryview) -> None:
+def _refuse_more(_frame: bytes) -> None:
     raise TransportError("a second request on a bootstrap connection")

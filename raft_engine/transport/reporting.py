@@ -60,7 +60,7 @@ class Reporter:
         self._events = None
 
     def frame_received(
-        self, reader: FrameReader, sender: PeerId, frame: memoryview, *, counts: Callable[[Message], bool] | None = None
+        self, reader: FrameReader, sender: PeerId, frame: bytes, *, counts: Callable[[Message], bool] | None = None
     ) -> None:
         """Decode a frame and report its message. A message for another incarnation is counted and
         dropped; so is one that does not count.

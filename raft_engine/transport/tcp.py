@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import ClassVar, Final
 
 from raft_engine.errors import TransportError
 from raft_engine.transport.bootstrap import introduce
@@ -50,6 +50,8 @@ class TcpTransport:
     for other members. `moved` has the addresses of nodes that are not where the configuration says.
     `tls` outlives this transport. With `tells_only_status`, all other connections are closed.
     """
+
+    delivers_from_loop: ClassVar[bool] = True
 
     def __init__(
         self,

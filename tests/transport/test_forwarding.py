@@ -25,9 +25,7 @@ MESSAGES = [
 
 def test_a_message_arrives_as_it_was_sent():
     decoders = [decode_write, decode_forwarded_reply, decode_forwarded_reply]
-    assert MESSAGES == [
-        decode(memoryview(encode_frame(message))) for decode, message in zip(decoders, MESSAGES, strict=True)
-    ]
+    assert MESSAGES == [decode(encode_frame(message)) for decode, message in zip(decoders, MESSAGES, strict=True)]
 
 
 @given(st.sampled_from(MESSAGES), st.integers(0), st.integers(1, 255))
@@ -46,7 +44,7 @@ def test_other_bytes_are_refused(data):
 
 def _refuses(decode, frame: bytes) -> None:
     try:
-        decode(memoryview(frame))
+        decode(frame)
     except TransportError:
         return
     raise AssertionError(frame)

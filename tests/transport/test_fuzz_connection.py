@@ -39,7 +39,7 @@ def received(pieces: list[bytes], refuse=None) -> tuple[list[bytes], Connection]
     async def run() -> tuple[list[bytes], Connection]:
         frames: list[bytes] = []
 
-        def on_frame(frame: memoryview) -> None:
+        def on_frame(frame: bytes) -> None:
             frames.append(bytes(frame))
             if refuse is not None:
                 refuse(frame)
@@ -80,7 +80,7 @@ def test_altered_streams_end_the_connection_or_yield_frames():
 
 
 def test_a_frame_that_is_refused_ends_the_connection_at_once():
-    def refuse(frame: memoryview) -> None:
+    def refuse(frame: bytes) -> None:
         raise TransportError("no")
 
     found, connection = received([FRAMES[0] + FRAMES[1]], refuse)
