@@ -43,6 +43,7 @@ from raft_engine.core.events import (
 )
 from raft_engine.errors import StorageError
 from raft_engine.runtime.apply_worker import ApplyWorker
+from raft_engine.runtime.direct_log_worker import DirectLogWorker
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.log_worker import LogCommand, LogWorker
@@ -94,7 +95,7 @@ class Dispatcher:
         transport: Transport,
         tickets: Tickets,
         cache: EntryCache,
-        log_worker: LogWorker,
+        log_worker: DirectLogWorker | LogWorker,
         apply_worker: ApplyWorker,
         threads: IoThreads,
         post: Callable[[Event], None],

@@ -54,7 +54,7 @@ class LogWorker:
             while True:
                 batch, more = self._take()
                 if batch:
-                    self._perform(batch)
+                    perform(self._log, batch)
                     self._sync()
                     self._flushed(batch[-1].io_id)
                     if self._seal is not None and self._queue.empty():
@@ -79,29 +79,32 @@ class LogWorker:
             commands = self._queue.get()
         return batch, False
 
-    def _perform(self, batch: list[LogCommand]) -> None:
-        appending: list[Entry] = []
-        for command in batch:
-            if type(command) is AppendEntries:
-                appending.extend(command.entries)
-                continue
-            if appending:
-                self._log.append(appending)
-                appending = []
-            self._perform_one(command)
-        if appending:
-            self._log.append(appending)
 
-    def _perform_one(self, command: SaveHardState | TruncateLog | PurgeLog | ResetLog) -> None:
-        match command:
-            case SaveHardState():
-                self._log.save_hard_state(command.hard_state)
-            case TruncateLog():
-                self._log.truncate(command.after)
-            case PurgeLog():
-                self._log.purge(command.upto)
-            case ResetLog():
-                self._log.reset(command.upto)
+def perform(log: LogStorage, batch: list[LogCommand]) -> None:
+    """Execute the commands without syncing. Consecutive appends become one."""
+    appending: list[Entry] = []
+    for command in batch:
+        if type(command) is AppendEntries:
+            appending.extend(command.entries)
+            continue
+        if appending:
+            log.append(appending)
+            appending = []
+        _perform_one(log, command)
+    if appending:
+        log.append(appending)
+
+
+def _perform_one(log: LogStorage, command: SaveHardState | TruncateLog | PurgeLog | ResetLog) -> None:
+    match command:
+        case SaveHardState():
+            log.save_hard_state(command.hard_state)
+        case TruncateLog():
+            log.truncate(command.after)
+        case PurgeLog():
+            log.purge(command.upto)
+        case ResetLog():
+            log.reset(command.upto)
 
 
 def _storage_failed(error: OSError) -> StorageFailed:

@@ -40,6 +40,7 @@ from raft_engine.errors import Fatal
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.batching import Batching
 from raft_engine.runtime.busy_polling import BusyPolling
+from raft_engine.runtime.direct_log_worker import DirectLogWorker, has_appender
 from raft_engine.runtime.dispatcher import Dispatcher
 from raft_engine.runtime.ending import as_fatal, needs_traceback
 from raft_engine.runtime.entry_cache import EntryCache
@@ -51,8 +52,8 @@ from raft_engine.runtime.ticker import Ticker, now_ms
 from raft_engine.runtime.tickets import NO_TICKET, Done, Tickets, WriteDone
 from raft_engine.runtime.waiting_writes import WaitingWrites
 from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine, WorksBeside
+from raft_engine.storage.segment_log import SegmentLog
 from raft_engine.transport.interface import Transport
-from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.counters import Counters
 from raft_engine.types.ids import Incarnation, IoId, Millis, NodeId, PeerId, Term, Ticket
 from raft_engine.types.log_id import LogId
@@ -120,7 +121,7 @@ class EngineLoop:
         self._writes = WaitingWrites(Batching(config.api_batch_linger_ms / 1000, config.max_append_entries, self._wake))
         self._busy_polling = BusyPolling(config.busy_poll_us, self._loop.call_soon, has_work=lambda: self._scheduled)
         self._scheduled = True  # prevents a pass before `start`
-        self._receives_from_loop = isinstance(transport, TcpTransport)
+        self._receives_from_loop = bool(getattr(transport, "delivers_from_loop", False))
         """Another transport may deliver a message from within a call of this engine."""
         self._announces = False
         self._final: RaftMetrics | None = None
@@ -131,7 +132,11 @@ class EngineLoop:
         self.tickets = Tickets()
         self.counters = Counters()
         self._threads = IoThreads(self.fail)
-        self._log_worker = LogWorker(log, self._flushed_in_thread, self._failed_in_thread)
+        self._log_worker: DirectLogWorker | LogWorker
+        if type(log) is SegmentLog and has_appender():
+            self._log_worker = DirectLogWorker(log, self._flushed, self._failed_in_thread)
+        else:
+            self._log_worker = LogWorker(log, self._flushed_in_thread, self._failed_in_thread)
         cache = EntryCache(last_index)
         self._apply_worker = ApplyWorker(
             state_machine=state_machine,
@@ -305,6 +310,9 @@ class EngineLoop:
     def peer_rolled_back(self, peer: PeerId, why: str) -> None:
         self.post(PeerRolledBack(peer, why))
 
+    def _flushed(self, io_id: IoId) -> None:
+        self._post_from_loop(LogIoFlushed(io_id))
+
     def _tick(self) -> None:
         """Handle the tick at once: after other pending work on a busy loop, a heartbeat would be
         late.
@@ -412,6 +420,8 @@ class EngineLoop:
         self._final = self._final_metrics()
         self.is_over = True
         self._threads.abandon()
+        if isinstance(self._log_worker, DirectLogWorker):
+            self._log_worker.detach()
         self._apply_worker.abandon()
         if self._ticker is not None:
             self._ticker.stop()
@@ -456,7 +466,7 @@ class EngineLoop:
 
     def _flushed_in_thread(self, io_id: IoId) -> None:
         try:
-            self._loop.call_soon_threadsafe(self._post_from_loop, LogIoFlushed(io_id))
+            self._loop.call_soon_threadsafe(self._flushed, io_id)
         except RuntimeError:  # the event loop is closed: there is no receiver
             return
 

@@ -68,6 +68,7 @@ from raft_engine.storage.segment_reader import SegmentReader
 from raft_engine.storage.segment_removal import SegmentRemoval, remove_segment
 from raft_engine.storage.segment_seal import checksums_of
 from raft_engine.storage.segment_state import Segment
+from raft_engine.storage.segment_tail import Tail
 from raft_engine.storage.segment_verification import Verification, is_unchanged
 from raft_engine.storage.spare_segment import SpareSegment
 from raft_engine.storage.two_slots import TwoSlots
@@ -93,7 +94,7 @@ _P = ParamSpec("_P")
 
 def _fail_stop(method: Callable[Concatenate[SegmentLog, _P], None]) -> Callable[Concatenate[SegmentLog, _P], None]:
     """After the first failed disk call, raise `StorageFailed` in this and every later write."""
-    action = method.__name__.removesuffix("_unsealed")
+    action = method.__name__.removesuffix("_unsealed").removesuffix("_lent")
 
     @wraps(method)
     def guarded(self: SegmentLog, /, *args: _P.args, **kwargs: _P.kwargs) -> None:
@@ -155,6 +156,7 @@ class SegmentLog:
         self._is_unsealed = False
         """The last durable record has no seal after it yet."""
         self._last = BEFORE_LOG
+        self._lent: Tail | None = None
         self._outline = Outline(LogIndex(0))
         try:
             self._open(directory)
@@ -168,7 +170,9 @@ class SegmentLog:
     # --- reading ----------------------------------------------------------------------------------
 
     def state(self) -> LogState:
-        return LogState(self._marks.purged, self._last, tuple(self._outline.runs), tuple(self._outline.memberships))
+        lent = self._lent
+        last = self._last if lent is None else lent.last
+        return LogState(self._marks.purged, last, tuple(self._outline.runs), tuple(self._outline.memberships))
 
     def sizes(self) -> tuple[tuple[int, int], ...]:
         return tuple((segment.last_index, segment.end) for segment in self._segments if segment.count)
@@ -210,9 +214,29 @@ class SegmentLog:
             self._outline.add(written, memberships)
             self._last = written[-1].log_id
             entries = entries[count:]
-        active = self._segments[-1]
-        if self._prepare_ahead and active.end * _SPARE_WHEN_FILLED > active.size:
-            self._spare.prepare()
+        self._prepare_spare()
+
+    def lend_tail(self) -> Tail | None:
+        """Return the end of the log, right after `sync`; None: the next append is no plain one. The
+        next call must be `append_lent`.
+        """
+        is_real = type(self._files) is Files  # the tail would bypass any other disk
+        continues_run = self._outline.runs and self._segments[-1].count
+        if is_real and continues_run and not self._hard_state.generations.retired:
+            self._lent = Tail(self._segments[-1], self._last, self._prepare_spare(), self._reader.lock)
+        return self._lent
+
+    @_fail_stop
+    def append_lent(self, serve: Callable[[], None]) -> None:
+        """Call `serve`, which writes, syncs and seals every append of the lent tail, and then take
+        the tail back.
+        """
+        serve()
+        if self._lent is not None:
+            self._lent.note_durable()
+            self._last = self._lent.last
+            self._outline.upto = self._segments[-1].outline.upto = self._last.index
+            self._lent = None
 
     @_fail_stop
     def truncate(self, after: LogIndex) -> None:
@@ -293,6 +317,17 @@ class SegmentLog:
         self._hard_state.close()
 
     # --- helpers for writing ----------------------------------------------------------------------
+
+    def _prepare_spare(self) -> int:
+        """Prepare the next segment if it is time. Return how far the active one may be filled
+        without another call.
+        """
+        active = self._segments[-1]
+        if active.end * _SPARE_WHEN_FILLED <= active.size:
+            return active.size // _SPARE_WHEN_FILLED
+        if self._prepare_ahead:
+            self._spare.prepare()
+        return active.size
 
     def _sync(self) -> None:
         self._hard_state.sync()

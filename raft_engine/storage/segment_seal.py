@@ -16,9 +16,9 @@ have the same question.
 from __future__ import annotations
 
 import struct
-import zlib
 from collections.abc import Sequence
 from typing import Final, NamedTuple
+from zlib import crc32
 
 from raft_engine.types.entry import HEADER_BYTES
 
@@ -29,8 +29,6 @@ _BATCH_COVERED: Final = struct.Struct("<QQII")
 SEAL_BYTES: Final = _PLAIN.size
 BATCH_SEAL_BYTES: Final = _BATCH.size
 PLAIN_MARK: Final = 0xB5E1A55E
-_CHECKSUM: Final = slice(4, 8)
-"""The position of the checksum in a record."""
 LEAST_MARK: Final = 0x80000000
 """The smallest mark; no record is that long."""
 
@@ -73,9 +71,10 @@ class Seals:
                 `covers_batches`.
         """
         if not self.covers_batches:
-            return _PLAIN.pack(self.mark, zlib.crc32(_PLAIN_COVERED.pack(offset, durable), self._salt), durable)
-        said = (durable, batch_bytes, zlib.crc32(checksums, self._salt))
-        return _BATCH.pack(self.mark, zlib.crc32(_BATCH_COVERED.pack(offset, *said), self._salt), *said)
+            return _PLAIN.pack(self.mark, crc32(_PLAIN_COVERED.pack(offset, durable), self._salt), durable)
+        batch_crc = crc32(checksums, self._salt)
+        crc = crc32(_BATCH_COVERED.pack(offset, durable, batch_bytes, batch_crc), self._salt)
+        return _BATCH.pack(self.mark, crc, durable, batch_bytes, batch_crc)
 
     def at(self, data: bytes, offset: int) -> Seal | None:
         """Return the seal at `offset`; None: there is no valid one."""
@@ -83,7 +82,7 @@ class Seals:
             return None
         mark, crc, *said = (_BATCH if self.covers_batches else _PLAIN).unpack_from(data, offset)
         covered = (_BATCH_COVERED if self.covers_batches else _PLAIN_COVERED).pack(offset, *said)
-        if mark != self.mark or crc != zlib.crc32(covered, self._salt):
+        if mark != self.mark or crc != crc32(covered, self._salt):
             return None
         return Seal(*said) if self.covers_batches else Seal(said[0], 0, 0)
 
@@ -92,7 +91,7 @@ class Seals:
         whether each is valid.
         """
         checksums = checksums_in(data, since, since + seal.batch_bytes)
-        return checksums is not None and zlib.crc32(checksums, self._salt) == seal.batch_crc
+        return checksums is not None and crc32(checksums, self._salt) == seal.batch_crc
 
     def behind(self, data: bytes, since: int) -> Before:
         """Return the combined result of all seals at or after `since`."""
@@ -109,7 +108,7 @@ class Seals:
 
 def checksums_of(records: Sequence[bytes]) -> bytes:
     """Return the checksums of records, one after the other."""
-    return b"".join([record[_CHECKSUM] for record in records])
+    return b"".join([record[4:8] for record in records])
 
 
 def checksums_in(data: bytes, since: int, until: int) -> bytes | None:

@@ -80,7 +80,7 @@ class Segment:
 
     def add(self, offsets: list[int], end: int) -> None:
         assert self.offsets is not None, "records are added to the active segment only"
-        self.offsets.extend(offsets)
+        self.offsets.fromlist(offsets)
         self.count = len(self.offsets)
         self.end = end
 

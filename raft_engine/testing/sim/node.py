@@ -32,7 +32,7 @@ from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.dispatcher import Dispatcher
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads
-from raft_engine.runtime.log_worker import LogCommand, LogWorker
+from raft_engine.runtime.log_worker import LogCommand, LogWorker, perform
 from raft_engine.runtime.startup_recovery import membership_at, restore_node
 from raft_engine.runtime.tickets import Tickets
 from raft_engine.storage.data_dir import DataDir
@@ -573,7 +573,7 @@ class _LogWorker(LogWorker):
 
     def _begin(self) -> None:
         batch, self._waiting = self._waiting, []
-        self._perform(batch)
+        perform(self._log, batch)
         self._node.later(self._node.disk_delay(), lambda: self._finish(batch[-1].io_id))
 
     def _finish(self, io_id: IoId) -> None:

@@ -1,0 +1,138 @@
+"""Writes the log of the compiled build: for a plain append, its thread runs no Python.
+
+A thread that does needs the interpreter's lock four times for a batch, and each time it or the
+event loop may be put to sleep. Here the loop encodes the batch (`storage/segment_tail.py`), and the
+thread only makes system calls (`storage/_appender.c`). It returns to Python for all other commands.
+
+One batch is in progress at a time, so the log has one owner: the loop while it holds the tail,
+otherwise the thread. After a failure nothing is written or reported any more.
+Source: docs/decisions/0020-the-log-thread-runs-no-python.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import queue
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from importlib.util import find_spec
+
+from raft_engine.core.commands import AppendEntries
+from raft_engine.runtime.log_worker import LogCommand, perform
+from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.segment_tail import Tail
+from raft_engine.types.entry import Entry
+from raft_engine.types.ids import IoId
+
+
+def has_appender() -> bool:
+    """Return whether this build has what a `DirectLogWorker` needs."""
+    return find_spec("raft_engine.storage._appender") is not None
+
+
+class DirectLogWorker:
+    """The only writer of a log. Used on the event loop, where it calls `flushed`; `failed` is
+    called in any thread.
+    """
+
+    def __init__(self, log: SegmentLog, flushed: Callable[[IoId], None], failed: Callable[[BaseException], None]) -> None:
+        from raft_engine.storage._appender import Appender
+
+        self._log = log
+        self._flushed = flushed
+        self._failed = failed
+        self._loop = asyncio.get_running_loop()
+        self._event = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        self._appender = Appender(self._event)
+        self._tail: Tail | None = None
+        self._waiting: list[LogCommand] = []
+        self._in_progress: IoId | None = None
+        self._is_detached = False
+        self._for_thread: queue.SimpleQueue[list[LogCommand] | None] = queue.SimpleQueue()
+        self._thread = threading.Thread(target=self._run, name="raft-log", daemon=True)
+        self._thread.start()
+        self._loop.add_reader(self._event, self._on_appended)
+
+    def put(self, commands: list[LogCommand]) -> None:
+        """Queue at least one command; the order is kept."""
+        if self._in_progress is None:
+            self._begin(commands)
+        else:
+            self._waiting.extend(commands)
+
+    def detach(self) -> None:
+        """Report nothing more. The thread finishes the queued commands and ends."""
+        self._is_detached = True
+        self._loop.remove_reader(self._event)
+        if self._waiting:
+            self._pass_to_thread(self._waiting)
+        self._pass_to_thread(None)
+
+    def stop(self) -> None:
+        """Wait for the end of the thread, after `detach`. Blocks; may be called in any thread."""
+        self._thread.join()
+        event, self._event = self._event, -1
+        if event >= 0:
+            os.close(event)
+
+    def _begin(self, batch: list[LogCommand]) -> None:
+        self._in_progress = batch[-1].io_id
+        entries = _only_entries(batch)
+        if not entries or self._tail is None or not self._tail.begin(entries, self._appender):
+            self._pass_to_thread(batch)
+
+    def _pass_to_thread(self, batch: list[LogCommand] | None) -> None:
+        self._tail = None
+        self._for_thread.put(batch)
+        self._appender.interrupt()
+
+    def _on_appended(self) -> None:
+        try:
+            if self._tail is not None and self._appender.finish():
+                self._tail.note_durable()
+                self._report()
+        except Exception as error:  # noqa: BLE001 (reported as the engine's end)
+            self._failed(error)
+
+    def _on_performed(self, tail: Tail | None) -> None:
+        try:
+            if not self._is_detached:
+                self._tail = tail
+                self._report()
+        except Exception as error:  # noqa: BLE001 (as above)
+            self._failed(error)
+
+    def _report(self) -> None:
+        io_id, self._in_progress = self._in_progress, None
+        assert io_id is not None
+        if self._waiting:
+            batch, self._waiting = self._waiting, []
+            self._begin(batch)
+        self._flushed(io_id)
+
+    def _run(self) -> None:
+        try:
+            while True:
+                self._log.append_lent(self._appender.serve)
+                batch = self._for_thread.get()
+                if batch is None:
+                    return
+                perform(self._log, batch)
+                self._log.sync()
+                tail = self._log.lend_tail()
+                with suppress(RuntimeError):  # the event loop is closed: there is no receiver
+                    self._loop.call_soon_threadsafe(self._on_performed, tail)
+        except BaseException as error:  # noqa: BLE001 (whatever it is, nothing may be acknowledged after it)
+            self._failed(error)
+
+
+def _only_entries(batch: list[LogCommand]) -> list[Entry]:
+    """Return the entries that the commands append; none if there is a command of another kind."""
+    entries: list[Entry] = []
+    for command in batch:
+        if type(command) is not AppendEntries:
+            return []
+        entries.extend(command.entries)
+    return entries

@@ -1,0 +1,17 @@
+"""The interface of `_appender.c`, which only the compiled build has."""
+
+class Appender:
+    def __init__(self, event: int, /) -> None:
+        """`event`: a non-blocking eventfd, which becomes readable when a write is durable."""
+
+    def begin(self, descriptor: int, offset: int, data: bytes, seal: bytes, /) -> None:
+        """Have `data` written and synced, and then `seal` written after it."""
+
+    def finish(self) -> bool:
+        """Return True, once, when the data is durable. The next write may begin then."""
+
+    def serve(self) -> None:
+        """Perform writes in this thread until `interrupt`. Raises: OSError: one has failed."""
+
+    def interrupt(self) -> None:
+        """Have one call of `serve` return, after the write that was begun before."""
