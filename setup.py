@@ -31,9 +31,11 @@ SELDOM = {
     "raft_engine/core/barrier.py",
     "raft_engine/core/copy_confirmation.py",
     "raft_engine/core/election.py",
+    "raft_engine/core/heartbeating.py",
     "raft_engine/core/invariants.py",
     "raft_engine/core/leadership_transfer.py",
     "raft_engine/core/membership_change.py",
+    "raft_engine/core/reporting.py",
     "raft_engine/core/restored_memory.py",
     "raft_engine/core/reverting.py",
     "raft_engine/core/self_exclusion.py",
@@ -43,11 +45,14 @@ SELDOM = {
 NOT_COMPILED = STRUCTS | SELDOM
 COMPILED = (
     "raft_engine/core/[!_]*.py",
+    "raft_engine/kv/plain_puts.py",
     "raft_engine/management/fast_path.py",
+    "raft_engine/management/kv_operations.py",
     "raft_engine/runtime/apply_worker.py",
     "raft_engine/runtime/batching.py",
     "raft_engine/runtime/busy_polling.py",
     "raft_engine/runtime/deadlines.py",
+    "raft_engine/runtime/direct_log_worker.py",
     "raft_engine/runtime/dispatcher.py",
     "raft_engine/runtime/entry_cache.py",
     "raft_engine/runtime/loop.py",
@@ -57,8 +62,18 @@ COMPILED = (
     "raft_engine/runtime/tickets.py",
     "raft_engine/runtime/waiting_writes.py",
     "raft_engine/service/handed_over.py",
+    "raft_engine/storage/segment_seal.py",
+    "raft_engine/storage/segment_state.py",
+    "raft_engine/storage/segment_tail.py",
     "raft_engine/transport/codec.py",
     "raft_engine/transport/reporting.py",
+)
+APPENDER = Extension("raft_engine.storage._appender", ["raft_engine/storage/_appender.c"])
+INLINE_CACHES = ROOT / "scripts" / "inline_caches.h"
+COMPILER_FLAGS = (
+    "-Wno-error",  # a warning that only a newer compiler knows is no reason to fail
+    "-fvisibility=hidden",  # modules call each other directly
+    "-fno-plt",
 )
 
 
@@ -78,9 +93,10 @@ def extensions() -> list[Extension]:
         group_name="raft_engine",
         target_dir=os.environ.get("RAFT_ENGINE_BUILD_DIRECTORY", "build"),
     )
-    for extension in made:  # a warning that only a newer compiler knows is no reason to fail
-        extension.extra_compile_args.append("-Wno-error")
-    return made
+    for extension in made:
+        extension.extra_compile_args = [*extension.extra_compile_args, *COMPILER_FLAGS]
+        extension.depends.append(str(INLINE_CACHES.relative_to(ROOT)))
+    return [*made, APPENDER]
 
 
 class BuildExtensions(build_ext):
@@ -93,8 +109,13 @@ class BuildExtensions(build_ext):
         self.parallel = min(os.cpu_count() or 1, JOBS_MAX)
         with ThreadPoolExecutor(self.parallel) as jobs:
 
+            def compile_one(source: str, extra_postargs: list[str], **options: Any) -> str:
+                is_ours = Path(source).name.startswith("__native_")  # and not mypyc's library
+                caches = ["-include", str(INLINE_CACHES)] if is_ours else []
+                return compile_in_turn([source], extra_postargs=[*extra_postargs, *caches], **options)[0]
+
             def compile_at_once(sources: list[str], **options: Any) -> list[str]:
-                return list(jobs.map(lambda source: compile_in_turn([source], **options)[0], sources))
+                return list(jobs.map(lambda source: compile_one(source, **options), sources))
 
             self.compiler.compile = compile_at_once
             super().build_extensions()

@@ -27,6 +27,7 @@ MARKER = COPY / f"built{SUFFIX}.txt"
 """
 LOG = COPY / "build.log"
 COPIED = ("raft_engine", "raftctl", "tests", "benchmarks", "completions", "deploy", "docs", "examples", "scripts", "spec")
+SOURCES = ("setup.py", "scripts/*.h", "raft_engine/**/*.py", "raft_engine/**/*.c")
 NEXT = "compiled, in .compiled/; next: make compiled-quick tests it, make compiled-wheel makes a wheel of it in dist/"
 ENVIRONMENT = {**os.environ, "RAFT_ENGINE_COMPILED": "1"}
 
@@ -110,7 +111,7 @@ def copy_file(source: Path, target: Path) -> None:
 def fingerprint() -> str:
     """What the machine code depends on."""
     digest = hashlib.sha256(SUFFIX.encode())
-    for path in [COPY / "setup.py", *sorted(COPY.glob("raft_engine/**/*.py"))]:
+    for path in sorted(path for pattern in SOURCES for path in COPY.glob(pattern)):
         digest.update(f"{path.relative_to(COPY)}\0".encode() + path.read_bytes() + b"\0")
     return digest.hexdigest() + "\n"
 
