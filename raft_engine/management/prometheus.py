@@ -202,12 +202,40 @@ def _counters(counters: Counters, family: Callable[[str, str, str, Iterable[Samp
     counter("apply_batches", "Batches applied.", counters.apply_batches)
     counter("applied_entries", "Entries applied.", counters.applied_entries)
     counter("snapshot_sent_bytes", "Bytes of snapshots sent.", counters.snapshot_bytes_sent)
-    sent = sorted((_MESSAGES[kind], count) for kind, count in counters.messages.items())
+    sent = sorted((name, counters.messages.get(kind, 0)) for kind, name in _MESSAGES.items())
     family("raft_messages_sent_total", "counter", "Messages without entries sent.", [({"kind": k}, n) for k, n in sent])
-    reports = sorted(counters.reports.items())
+    reports = sorted((dict.fromkeys(_EVENTS, 0) | counters.reports).items())
     family("raft_reports_total", "counter", "Events of the engine, as in its log.", [({"event": e}, n) for e, n in reports])
 
 
+_EVENTS = (
+    "campaign_started",
+    "excluded",
+    "leader_changed",
+    "leader_elected",
+    "log_truncated",
+    "membership_proposed",
+    "membership_taken_back",
+    "node_reverted",
+    "peer_lost",
+    "recovered",
+    "recovering",
+    "removed",
+    "revert_allowed",
+    "revert_armed",
+    "shut_down",
+    "snapshot_built",
+    "snapshot_installed",
+    "snapshot_refused",
+    "snapshot_transfer_finished",
+    "snapshot_transfer_restarted",
+    "snapshot_transfer_started",
+    "stepped_down",
+    "transfer_failed",
+    "transfer_started",
+    "two_leaders",
+)
+"""Their counters exist from the start: Prometheus sees no increase in one that appears with 1."""
 _MESSAGES: Mapping[type, str] = {
     AppendRequest: "heartbeat",
     AppendResponse: "append_answer",

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from typing import get_args
 
+import raft_engine.core
 from raft_engine.management.prometheus import _MESSAGES
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.messages import AppendRequest, Message
@@ -115,3 +117,12 @@ async def test_what_the_engine_has_done_is_counted(node, client):
 def test_every_message_that_can_be_sent_has_a_name():
     assert set(get_args(Message)) == set(_MESSAGES)
     assert len(set(_MESSAGES.values())) == len(_MESSAGES)
+
+
+async def test_events_and_messages_are_counted_from_zero_so_that_the_first_one_is_an_increase(client):
+    core = "".join(path.read_text("utf-8") for path in Path(raft_engine.core.__file__).parent.glob("*.py"))
+    events = set(re.findall(r'\.report\(\s*"(\w+)"', core))
+    samples = await scrape(client)
+    counted = {name: value for name, value in samples.items() if name.startswith("raft_reports_total")}
+    assert {f'raft_reports_total{{event="{event}"}}': "0" for event in events} == counted
+    assert samples['raft_messages_sent_total{kind="vote"}'] == "0"
