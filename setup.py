@@ -8,6 +8,7 @@ Whether a wheel is compiled is decided by scripts/build_backend.py, which runs t
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -67,6 +68,7 @@ COMPILED = (
     "raft_engine/storage/segment_tail.py",
     "raft_engine/transport/codec.py",
     "raft_engine/transport/reporting.py",
+    "raft_engine/types/counters.py",
 )
 APPENDER = Extension("raft_engine.storage._appender", ["raft_engine/storage/_appender.c"])
 INLINE_CACHES = ROOT / "scripts" / "inline_caches.h"
@@ -75,6 +77,8 @@ COMPILER_FLAGS = (
     "-fvisibility=hidden",  # modules call each other directly
     "-fno-plt",
 )
+GCC_FLAGS = ("-freorder-blocks-algorithm=stc", "-freorder-blocks-and-partition")
+"""Move the handling of errors out of the way: the part of -O2 that counts here."""
 
 
 def extensions() -> list[Extension]:
@@ -87,7 +91,7 @@ def extensions() -> list[Extension]:
     found = {str(path.relative_to(ROOT)) for pattern in COMPILED for path in ROOT.glob(pattern)}
     made: list[Extension] = mypycify(
         ["--config-file=", "--ignore-missing-imports", "--no-error-summary", *sorted(found - NOT_COMPILED)],
-        opt_level="1",  # the time is spent in calls of the interpreter, which no level makes faster
+        opt_level="1",  # level 2 takes a third longer to compile
         multi_file=True,
         debug_level="0",
         group_name="raft_engine",
@@ -106,13 +110,15 @@ class BuildExtensions(build_ext):
 
     def build_extensions(self) -> None:
         compile_in_turn = self.compiler.compile
+        version = subprocess.run([self.compiler.compiler_so[0], "--version"], capture_output=True, check=False)  # noqa: S603
+        flags = GCC_FLAGS if b"Free Software Foundation" in version.stdout else ()
         self.parallel = min(os.cpu_count() or 1, JOBS_MAX)
         with ThreadPoolExecutor(self.parallel) as jobs:
 
             def compile_one(source: str, extra_postargs: list[str], **options: Any) -> str:
                 is_ours = Path(source).name.startswith("__native_")  # and not mypyc's library
                 caches = ["-include", str(INLINE_CACHES)] if is_ours else []
-                return compile_in_turn([source], extra_postargs=[*extra_postargs, *caches], **options)[0]
+                return compile_in_turn([source], extra_postargs=[*extra_postargs, *flags, *caches], **options)[0]
 
             def compile_at_once(sources: list[str], **options: Any) -> list[str]:
                 return list(jobs.map(lambda source: compile_one(source, **options), sources))

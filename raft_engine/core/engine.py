@@ -135,6 +135,11 @@ class Engine:
         return 0 if self.state.leader is None else self.state.leader.unapplied_bytes
 
     @property
+    def needs_followers(self) -> bool:
+        """Whether this node leads, and commits nothing without an answer from another one."""
+        return self.state.leader is not None and len(self.state.leader.voter_sets[-1]) > 1
+
+    @property
     def leader_id(self) -> NodeId | None:
         return self.state.known_leader
 

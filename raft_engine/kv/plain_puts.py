@@ -9,13 +9,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raft_engine.kv.commands import PUT, Applied, Command, Result, decode_or_raise
+import msgspec
+
+from raft_engine.kv.commands import COMMAND_VERSION, PUT, Applied, Command, Result, decode_or_raise
 from raft_engine.kv.read_cache import ITEM_BYTES
 from raft_engine.kv.views import Item
 from raft_engine.types.entry import HEADER_BYTES, Entry, EntryKind
 from raft_engine.types.unreadable import UNREADABLE
 
 _NORMAL: Final = int(EntryKind.NORMAL)
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def encode_plain_put(key: bytes, value: bytes) -> bytes:
+    """As `commands.encode_put`, for a caller that has checked the sizes."""
+    return _encode((COMMAND_VERSION, None, ((PUT, key, value, None),)))
 
 
 def collect_puts(entries: Sequence[Entry], results: list[Result | None], puts: dict[bytes, Item | None]) -> Command | None:

@@ -53,6 +53,7 @@ class Context:
         self._engine_seen: Raft | None = None
         self._engines = 0
         self._standing: HeaderList = []
+        self._standing_for: object = None
         self._standing_until = 0.0
 
     def raft(self) -> Raft:
@@ -122,7 +123,9 @@ class Context:
         """
         now = asyncio.get_running_loop().time()
         if fresh or now >= self._standing_until:
-            self._standing = standing_headers(self.node.node_id, *self._term_and_leader(), self.node.cluster_id)
+            facts = (*self._term_and_leader(), self.node.cluster_id)
+            if facts != self._standing_for:
+                self._standing, self._standing_for = standing_headers(self.node.node_id, *facts), facts
             self._standing_until = now + _STANDING_MAX_AGE_S
         return [*self._standing, (b"x-raft-applied", b"%d" % self.node.store.last_applied.index)]
 

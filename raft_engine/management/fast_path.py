@@ -25,8 +25,9 @@ import msgspec
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE
 
 from raft_engine.common.certificates import Certificate
-from raft_engine.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX, Applied, encode_put
+from raft_engine.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX, Applied
 from raft_engine.kv.operator_keys import is_operators
+from raft_engine.kv.plain_puts import encode_plain_put
 from raft_engine.management.access import Role, Security
 from raft_engine.management.authentication import digest_of
 from raft_engine.management.context import Context
@@ -141,6 +142,7 @@ class FastPath:
         self._security: Security | None = None
         self._heads: dict[bytes, Head] = {}
         self._ok = b""
+        self._ok_headers: HeaderList = []
         self._ok_until = 0.0
         self._requests = context.requests
         self._written = b""
@@ -290,8 +292,9 @@ class FastPath:
         """
         now = self.now()
         if now >= self._ok_until:
-            standing = self.context.standing()[:-1]
-            self._ok = STATUS_LINE[200] + _lines(self._default_headers()) + _lines(standing)
+            headers = self._default_headers() + self.context.standing()[:-1]
+            if headers != self._ok_headers:
+                self._ok, self._ok_headers = STATUS_LINE[200] + _lines(headers), headers
             self._ok_until = now + _HEAD_AGE_S
         return self._ok
 
@@ -325,7 +328,9 @@ class Slot:
             self.raft = raft = context.node.raft or context.raft()
             value = request.value
             if value is not None:
-                self.ticket = raft.submit_write(encode_put(request.key, value), self.written)
+                data = encode_plain_put(request.key, value)
+                ticket = raft.write_from_loop(data, self.written)
+                self.ticket = raft.submit_write(data, self.written) if ticket is None else ticket
             elif request.consistency == _STALE:
                 context.raft()  # a failed engine must not serve reads
                 check_has_data(context.node)

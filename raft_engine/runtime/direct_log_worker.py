@@ -50,6 +50,10 @@ class DirectLogWorker:
         self._waiting: list[LogCommand] = []
         self._in_progress: IoId | None = None
         self._is_detached = False
+        self.may_be_quiet = False
+        """Set while the next append is of no use before a message arrives. It then does not wake
+        the loop, which must call `poll` in its next pass."""
+        self._is_quiet = False
         self._for_thread: queue.SimpleQueue[list[LogCommand] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="raft-log", daemon=True)
         self._thread.start()
@@ -58,9 +62,15 @@ class DirectLogWorker:
     def put(self, commands: list[LogCommand]) -> None:
         """Queue at least one command; the order is kept."""
         if self._in_progress is None:
-            self._begin(commands)
+            self._begin(commands, quiet=self.may_be_quiet)
         else:
             self._waiting.extend(commands)
+
+    def poll(self) -> None:
+        """Report a quiet append now if it is durable, otherwise as soon as it is."""
+        if self._is_quiet:
+            self._is_quiet = False
+            self._on_appended()
 
     def detach(self) -> None:
         """Report nothing more. The thread finishes the queued commands and ends."""
@@ -77,10 +87,12 @@ class DirectLogWorker:
         if event >= 0:
             os.close(event)
 
-    def _begin(self, batch: list[LogCommand]) -> None:
+    def _begin(self, batch: list[LogCommand], *, quiet: bool = False) -> None:
         self._in_progress = batch[-1].io_id
         entries = _only_entries(batch)
-        if not entries or self._tail is None or not self._tail.begin(entries, self._appender):
+        if entries and self._tail is not None and self._tail.begin(entries, self._appender, quiet=quiet):
+            self._is_quiet = quiet
+        else:
             self._pass_to_thread(batch)
 
     def _pass_to_thread(self, batch: list[LogCommand] | None) -> None:

@@ -21,6 +21,7 @@ import msgspec
 
 from raft_engine.config import Config
 from raft_engine.core.commands import Command
+from raft_engine.core.engine import Engine
 from raft_engine.core.events import (
     ClientWrite,
     ClientWritesRequested,
@@ -111,6 +112,8 @@ class EngineLoop:
         ended: Callable[[], None],
     ) -> None:
         self._engine = engine
+        self._core = engine if isinstance(engine, Engine) else None
+        """The same, unless a test has replaced it. Compiled code calls a known class directly."""
         self.config = config
         self.home = Home()
         self._loop = self.home.loop
@@ -124,6 +127,8 @@ class EngineLoop:
         self._receives_from_loop = bool(getattr(transport, "delivers_from_loop", False))
         """Another transport may deliver a message from within a call of this engine."""
         self._announces = False
+        self._was_alone = False
+        """The last batch had a single write."""
         self._final: RaftMetrics | None = None
         self.is_over = False
         """Every caller was answered, and no request is accepted any more."""
@@ -214,6 +219,22 @@ class EngineLoop:
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._drain)
+        return ticket
+
+    def write_from_loop(self, data: bytes, done: WriteDone) -> Ticket | None:
+        """As `write`, from a callback of the event loop, but `done` may be called before this
+        returns. None: the engine has ended.
+
+        The write of a single caller has nothing to wait for, so it is appended at once. Its sync is
+        handled together with the answer of a follower. That saves two turns of the loop.
+        """
+        if self.is_over:
+            return None
+        if self._scheduled or not self._was_alone or len(self.tickets) > 0:
+            return self.write(data, done)
+        self._scheduled = True
+        ticket = self.write(data, done)
+        self._drain(quiet=self._core is not None and self._core.needs_followers)
         return ticket
 
     def read(self, lease: bool, wait_ms: Millis, done: Done) -> Ticket:
@@ -332,7 +353,13 @@ class EngineLoop:
 
     # -- processing events -------------------------------------------------------------------------
 
-    def _drain(self) -> None:
+    def _drain(self, *, quiet: bool = False) -> None:
+        """`quiet`: see `DirectLogWorker.may_be_quiet`."""
+        log_worker = self._log_worker
+        if isinstance(log_worker, DirectLogWorker):
+            self._scheduled = True  # its report belongs to this pass
+            log_worker.poll()
+            log_worker.may_be_quiet = quiet
         if self.is_over:
             return
         now = now_ms()
@@ -357,18 +384,24 @@ class EngineLoop:
         if self.watch.watchers:
             self.watch.look(now)
 
+    def _handle(self, event: Event, now: Millis) -> list[Command]:
+        return self._engine.handle(event, now) if self._core is None else self._core.handle(event, now)
+
+    def _unapplied_bytes(self) -> int:
+        return self._engine.unapplied_bytes if self._core is None else self._core.unapplied_bytes
+
     def _is_waiting(self) -> bool:
         return bool(self._events or self._reads or (self._writes.writes and self._may_take_writes()))
 
     def _may_take_writes(self) -> bool:
-        return self._writes.may_be_taken(self._engine.unapplied_bytes, self.tickets.open_writes)
+        return self._writes.may_be_taken(self._unapplied_bytes(), self.tickets.open_writes)
 
     def _handle_waiting(self, now: Millis) -> Millis:
         """Pass the waiting events to the engine; return the time passed with the last one."""
         events, self._events = self._events, []
         for event in events:
             self._dispatcher.notice(event)
-            commands = self._engine.handle(event, now)
+            commands = self._handle(event, now)
             if commands:
                 self._dispatcher.dispatch(commands)
         if self._reads:
@@ -378,13 +411,14 @@ class EngineLoop:
                     # The process may have been suspended since the pass began, so a lease is
                     # checked against the current time.
                     now = now_ms()
-                self._dispatcher.dispatch(self._engine.handle(ReadsRequested(tickets, lease, wait_ms), now))
+                self._dispatcher.dispatch(self._handle(ReadsRequested(tickets, lease, wait_ms), now))
         if not self._writes.writes or not self._may_take_writes():
             return now
-        for requested in self._batches(self._writes.take(self._engine.unapplied_bytes)):
+        for requested in self._batches(self._writes.take(self._unapplied_bytes())):
             self.counters.write_batches += 1
             self.counters.writes += len(requested.writes)
-            self._dispatcher.dispatch(self._engine.handle(requested, now))
+            self._was_alone = len(requested.writes) == 1
+            self._dispatcher.dispatch(self._handle(requested, now))
         return now
 
     # -- the end of the engine ---------------------------------------------------------------------
@@ -394,7 +428,7 @@ class EngineLoop:
         if self.is_over:
             return
         try:
-            self._dispatcher.dispatch(self._engine.handle(ShutdownRequested(reason), now_ms()))
+            self._dispatcher.dispatch(self._handle(ShutdownRequested(reason), now_ms()))
             # without this node the others may lack the quorum to learn the commit index
             self._dispatcher.announce_commit()
             self._dispatcher.flush()

@@ -25,6 +25,8 @@ class Writes(Requests):
         super().__init__(loop)
         self._thread = self._home.thread
         self._check = state_machine.check if isinstance(state_machine, ChecksWrites) else None
+        self.write_from_loop = loop.write_from_loop
+        """For the endpoint of the key-value store, which has checked the data itself."""
 
     def submit_write(self, data: bytes, done: WriteDone) -> Ticket:
         """Commit and apply `data`. `done` is called once with the result, after this returns.

@@ -22,11 +22,15 @@ typedef struct {
     size_t seal_bytes;
 } Write;
 
+enum { SIGNALS, QUIET, DURABLE }; /* the states of a write */
+
 typedef struct {
     PyObject_HEAD
     int event;
     sem_t calls; /* counts `begin` and `interrupt` */
     atomic_int has_write;
+    atomic_int state;
+    int is_quiet; /* as the thread that begins writes knows it */
     Write write;
     PyObject *data; /* keeps `write.data` alive from `begin` to `finish` */
 } Appender;
@@ -45,13 +49,14 @@ static int write_all(int file, const char *data, size_t size, off_t offset) {
     return 0;
 }
 
-static int perform(Write write, int event) {
+static int perform(Appender *self) {
+    Write write = self->write;
     int error = write_all(write.file, write.data, write.data_bytes, write.offset);
     if (error) return error;
     while (fdatasync(write.file) < 0) {
         if (errno != EINTR) return errno;
     }
-    if (eventfd_write(event, 1) < 0) return errno;
+    if (atomic_exchange(&self->state, DURABLE) == SIGNALS && eventfd_write(self->event, 1) < 0) return errno;
     return write_all(write.file, write.seal, write.seal_bytes, write.offset + write.data_bytes);
 }
 
@@ -61,7 +66,7 @@ static int perform_until_interrupted(Appender *self) {
             if (errno != EINTR) return errno;
         }
         if (!atomic_exchange(&self->has_write, 0)) return 0;
-        int error = perform(self->write, self->event);
+        int error = perform(self);
         if (error) return error;
     }
 }
@@ -84,9 +89,9 @@ static PyObject *wake(Appender *self, PyObject *Py_UNUSED(none)) {
 }
 
 static PyObject *begin(Appender *self, PyObject *const *arguments, Py_ssize_t count) {
-    if (count != 4 || !PyBytes_Check(arguments[2]) || !PyBytes_Check(arguments[3]) ||
+    if (count != 5 || !PyBytes_Check(arguments[2]) || !PyBytes_Check(arguments[3]) ||
         PyBytes_GET_SIZE(arguments[3]) > SEAL_BYTES_MAX) {
-        return PyErr_Format(PyExc_TypeError, "begin takes a descriptor, an offset, data, and a short seal");
+        return PyErr_Format(PyExc_TypeError, "begin takes a descriptor, an offset, data, a short seal, and a flag");
     }
     if (self->data != NULL) return PyErr_Format(PyExc_RuntimeError, "the write before is not finished");
     Write *write = &self->write;
@@ -99,13 +104,18 @@ static PyObject *begin(Appender *self, PyObject *const *arguments, Py_ssize_t co
     write->data_bytes = PyBytes_GET_SIZE(self->data);
     write->seal_bytes = PyBytes_GET_SIZE(arguments[3]);
     memcpy(write->seal, PyBytes_AS_STRING(arguments[3]), write->seal_bytes);
+    self->is_quiet = Py_IsTrue(arguments[4]);
+    atomic_store(&self->state, self->is_quiet ? QUIET : SIGNALS);
     atomic_store(&self->has_write, 1);
     return wake(self, NULL);
 }
 
 static PyObject *finish(Appender *self, PyObject *Py_UNUSED(none)) {
     eventfd_t count;
-    if (eventfd_read(self->event, &count) < 0) {
+    if (self->is_quiet) {
+        self->is_quiet = 0;
+        if (atomic_exchange(&self->state, SIGNALS) != DURABLE) Py_RETURN_FALSE;
+    } else if (eventfd_read(self->event, &count) < 0) {
         if (errno == EAGAIN || errno == EINTR) Py_RETURN_FALSE;
         return PyErr_SetFromErrno(PyExc_OSError);
     }

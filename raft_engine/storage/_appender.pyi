@@ -4,8 +4,10 @@ class Appender:
     def __init__(self, event: int, /) -> None:
         """`event`: a non-blocking eventfd, which becomes readable when a write is durable."""
 
-    def begin(self, descriptor: int, offset: int, data: bytes, seal: bytes, /) -> None:
-        """Have `data` written and synced, and then `seal` written after it."""
+    def begin(self, descriptor: int, offset: int, data: bytes, seal: bytes, quiet: bool, /) -> None:
+        """Have `data` written and synced, and then `seal` written after it. `quiet`: the event is
+        signalled only if `finish` has been called too early.
+        """
 
     def finish(self) -> bool:
         """Return True, once, when the data is durable. The next write may begin then."""

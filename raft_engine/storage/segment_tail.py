@@ -43,7 +43,7 @@ class Tail:
         """The last durable entry."""
         return LogId(self._term, self._node_id, LogIndex(self._last_index))
 
-    def begin(self, entries: list[Entry], appender: Appender) -> bool:
+    def begin(self, entries: list[Entry], appender: Appender, *, quiet: bool) -> bool:
         """Pass the entries to `appender` if they are a plain append; return whether they are."""
         assert not self._offsets, "the append before is not durable yet"
         seals, start = self._segment.seals, self._end
@@ -60,7 +60,7 @@ class Tail:
                 return False
         checksums = checksums_of(parts) if seals.covers_batches else b""
         parts.insert(0, seals.encode(start, start, end - start - seals.size, checksums))
-        appender.begin(self._descriptor, start, b"".join(parts), seals.encode(end, end))
+        appender.begin(self._descriptor, start, b"".join(parts), seals.encode(end, end), quiet)
         self._offsets, self._end = offsets, end
         return True
 

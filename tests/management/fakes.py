@@ -183,6 +183,9 @@ class FakeRaft:
         )
         return Backup(description, snapshots.hold(meta), meta.size_bytes, threading.Event())
 
+    def write_from_loop(self, data: bytes, done) -> Ticket:
+        return self.submit_write(data, done)
+
     def submit_write(self, data: bytes, done) -> Ticket:
         self._ticket += 1
         if self.write_answer is None:

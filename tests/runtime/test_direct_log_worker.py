@@ -10,7 +10,9 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import select
 import sys
+from concurrent.futures import Future
 
 import pytest
 
@@ -25,6 +27,7 @@ from raft_engine.testing.storage_cases.given import entry, log_id, membership_en
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.vote import Vote
 from tests.c_modules import ROOT, build
+from tests.service.services import Services
 
 MODULE = "raft_engine.storage._appender"
 
@@ -197,9 +200,37 @@ def test_a_log_on_a_replaced_disk_lends_no_tail(tmp_path):
 
 def test_the_appender_refuses_what_would_overwrite_its_memory(appender):
     made = appender.Appender(-1)
-    for arguments in [(), (1, 0, "text", b""), (1, 0, b"", bytes(65))]:
+    for arguments in [(), (1, 0, "text", b"", False), (1, 0, b"", bytes(65), False)]:
         with pytest.raises(TypeError):
             made.begin(*arguments)
-    made.begin(1, 0, b"", b"")
+    made.begin(1, 0, b"", b"", False)
     with pytest.raises(RuntimeError, match="not finished"):
-        made.begin(1, 0, b"", b"")
+        made.begin(1, 0, b"", b"", False)
+
+
+@pytest.mark.parametrize("asks_early", [False, True])
+def test_a_quiet_write_is_signalled_only_to_a_caller_that_asked_too_early(appender, tmp_path, asks_early):
+    with os.fdopen(os.eventfd(0, os.EFD_NONBLOCK)) as event, (tmp_path / "file").open("wb") as file:
+        made = appender.Appender(event.fileno())
+        made.begin(file.fileno(), 0, b"data", b"seal", True)
+        if asks_early:
+            assert not made.finish()
+        made.interrupt()
+        made.serve()
+        assert asks_early == bool(select.select([event], [], [], 0)[0])
+        assert [made.finish(), made.finish()] == [True, False]
+    assert (tmp_path / "file").read_bytes() == b"dataseal"
+
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_lone_writes_need_no_tick_to_be_answered(tmp_path, count):
+    services = Services(tmp_path, count)
+    try:
+        leader = await services.start_without_ticks()
+        assert isinstance(leader._loop._log_worker, DirectLogWorker)
+        for number in range(1, 30):
+            answer = Future()
+            leader._home.loop.call_soon_threadsafe(leader.write_from_loop, b"1", answer.set_result)
+            assert number == (await asyncio.wait_for(asyncio.wrap_future(answer), 50)).result
+    finally:
+        await services.stop()

@@ -6,11 +6,13 @@ import asyncio
 from pathlib import Path
 
 from raft_engine import BEFORE_LOG, Config, EntryKind, Member, open_raft
+from tests.management.wire import until
 from tests.ports import free_ports
 
 CONFIG = Config(
     election_timeout_min_ms=400, election_timeout_max_ms=800, heartbeat_interval_ms=50, reconnect_backoff_max_ms=50
 )
+NO_TICKS = Config(election_timeout_min_ms=400_000, election_timeout_max_ms=800_000, heartbeat_interval_ms=300_000)
 
 
 class Counter:
@@ -59,6 +61,15 @@ class Services:
     async def start(self, *node_ids: int, **options) -> None:
         opened = await asyncio.gather(*(self.open(node_id, **options) for node_id in node_ids or self.members))
         self.rafts |= dict(zip(node_ids or self.members, opened, strict=True))
+
+    async def start_without_ticks(self):
+        """Start all nodes so that their first tick comes after a minute; return node 1, which leads."""
+        await self.start(config=NO_TICKS)
+        # nothing is repeated that was sent before its connection was there
+        others = len(self.members) - 1
+        await until(lambda: all(len(raft._loop._engine.state.connected) == others for raft in self.rafts.values()))
+        await self.rafts[1].trigger.elect(wait_s=30)
+        return self.rafts[1]
 
     def open(self, node_id: int, **options):
         settings = {

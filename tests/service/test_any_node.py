@@ -8,8 +8,7 @@ import asyncio
 
 import pytest
 
-from raft_engine import Config, ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
-from tests.management.wire import until
+from raft_engine import ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
 from tests.service.services import Counter, Services
 
 
@@ -29,13 +28,9 @@ async def test_a_write_on_any_node_is_applied_there_when_it_returns(services):
 
 
 async def test_neither_a_write_nor_a_read_on_a_follower_waits_for_a_timer(tmp_path):
-    no_ticks = Config(election_timeout_min_ms=400_000, election_timeout_max_ms=800_000, heartbeat_interval_ms=300_000)
     services = Services(tmp_path)
-    await services.start(config=no_ticks)
     try:
-        # without ticks, nothing is repeated that was sent before its connection was there
-        await until(lambda: all(len(raft._loop._engine.state.connected) == 2 for raft in services.rafts.values()))
-        await services.rafts[1].trigger.elect(wait_s=30)
+        await services.start_without_ticks()
         for number in range(1, 21, 2):
             follower = services.rafts[2 + number // 2 % 2]
             assert number == (await follower.client_write(b"1", forward=True)).result
