@@ -201,7 +201,7 @@ def batch_cost(options: Options) -> Iterator[Row]:
             for name, tree in _trees(options, plain=True).items()
         }
         systems["upper bound"] = stack.enter_context(UpperBound())
-        for name in turns(list(systems), options.rounds):
+        for name in turns(list(systems), 3 * options.rounds):  # the kernel only samples these times
             with alone(systems, name) as system:
                 before = system.cpu_parts_s()
                 count = wrk(system, 1, options.seconds).per_s * options.seconds
@@ -288,11 +288,14 @@ def _gaps(
     gaps: dict[str, list[Gap]] = {}
     with ExitStack() as stack:
         systems = _peers(stack, _trees(options), TIMEOUTS)
+        for system in systems.values():  # the first round would measure the start of the others
+            open_loop(system, lambda: None, seconds=1, alive=[0, 1, 2])
         for name in turns(list(systems), options.repetitions):
             system = systems[name]
             leader = system.leader()
             action, alive = act(system, leader)
-            seen = open_loop(system, action, seconds=2.5, alive=alive)
+            # Long after a transfer, the longest gap would be a pause of the machine.
+            seen = open_loop(system, action, seconds=2.5 if restart else 1, alive=alive)
             gaps.setdefault(name, []).append(seen)
             row.add(name, seen.gap_ms)
             if restart:
