@@ -8,7 +8,6 @@ Whether a wheel is compiled is decided by scripts/build_backend.py, which runs t
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -77,8 +76,6 @@ COMPILER_FLAGS = (
     "-fvisibility=hidden",  # modules call each other directly
     "-fno-plt",
 )
-GCC_FLAGS = ("-freorder-blocks-algorithm=stc", "-freorder-blocks-and-partition")
-"""Move the handling of errors out of the way: the part of -O2 that counts here."""
 
 
 def extensions() -> list[Extension]:
@@ -91,7 +88,7 @@ def extensions() -> list[Extension]:
     found = {str(path.relative_to(ROOT)) for pattern in COMPILED for path in ROOT.glob(pattern)}
     made: list[Extension] = mypycify(
         ["--config-file=", "--ignore-missing-imports", "--no-error-summary", *sorted(found - NOT_COMPILED)],
-        opt_level="1",  # level 2 takes a third longer to compile
+        opt_level="2",
         multi_file=True,
         debug_level="0",
         group_name="raft_engine",
@@ -110,15 +107,13 @@ class BuildExtensions(build_ext):
 
     def build_extensions(self) -> None:
         compile_in_turn = self.compiler.compile
-        version = subprocess.run([self.compiler.compiler_so[0], "--version"], capture_output=True, check=False)  # noqa: S603
-        flags = GCC_FLAGS if b"Free Software Foundation" in version.stdout else ()
         self.parallel = min(os.cpu_count() or 1, JOBS_MAX)
         with ThreadPoolExecutor(self.parallel) as jobs:
 
             def compile_one(source: str, extra_postargs: list[str], **options: Any) -> str:
                 is_ours = Path(source).name.startswith("__native_")  # and not mypyc's library
                 caches = ["-include", str(INLINE_CACHES)] if is_ours else []
-                return compile_in_turn([source], extra_postargs=[*extra_postargs, *flags, *caches], **options)[0]
+                return compile_in_turn([source], extra_postargs=[*extra_postargs, *caches], **options)[0]
 
             def compile_at_once(sources: list[str], **options: Any) -> list[str]:
                 return list(jobs.map(lambda source: compile_one(source, **options), sources))

@@ -146,8 +146,10 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     own = state.flushed
     if not _has_holders(leader, own, state.committed + 1):
         return
-    durable = [[own if target is None else target.matching for target in voters] for voters in leader.voter_sets]
-    agreed = int(highest_agreed(durable))
+    agreed = state.committed + 1
+    if agreed < state.log.last.index or len(leader.voter_sets) > 1:  # else that was the whole count
+        durable = [[own if target is None else target.matching for target in voters] for voters in leader.voter_sets]
+        agreed = int(highest_agreed(durable))
     if agreed <= state.committed or agreed < leader.first_index:
         return
     commit_upto(state, agreed, out)

@@ -97,7 +97,8 @@ class KeyValueStore(ABC):
                 if len(results) < len(entries):
                     results.append(self._apply_other(entries[len(results)], command))
             if entries:
-                self.last_applied = entries[-1].log_id
+                last = entries[-1]
+                self.last_applied = LogId(last.term, last.node_id, last.index)
         return results
 
     @abstractmethod

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from time import clock_gettime
 from typing import Final
 
 from raft_engine.types.ids import Millis
@@ -23,7 +24,7 @@ treated as valid."""
 
 def now_ms() -> Millis:
     """Return the time since the machine was booted, in milliseconds; it never decreases."""
-    return time.clock_gettime(_CLOCK) * 1000.0
+    return clock_gettime(_CLOCK) * 1000.0
 
 
 class Ticker:

@@ -66,8 +66,11 @@ class Tail:
 
     def note_durable(self) -> None:
         """Show readers the entries of the last append, which is durable."""
-        with self._lock:
+        self._lock.acquire()  # compiled, `with` takes several times as long
+        try:
             self._segment.add(self._offsets, self._end)
+        finally:
+            self._lock.release()
         self._segment.durable = self._end
         self._last_index += len(self._offsets)
         self._offsets = []

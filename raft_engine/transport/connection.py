@@ -23,6 +23,7 @@ from raft_engine.transport.tls import end_sending
 _USER_TIMEOUT_MS: Final = 5000
 _KEEPALIVE_S: Final = 1
 _KEEPALIVE_PROBES: Final = 3
+_LENGTH_BYTES: Final = LENGTH.size
 _TLS_HANDSHAKE: Final = b"\x16\x03"
 """How TLS begins (RFC 8446, section 5.1); no frame has such a length."""
 
@@ -160,7 +161,7 @@ class Connection(asyncio.Protocol):
             if (
                 buffer is data
                 and self.is_open
-                and LENGTH.size <= len(data) == LENGTH.unpack_from(data)[0] <= self._frame_bytes_max
+                and _LENGTH_BYTES <= len(data) == LENGTH.unpack_from(data)[0] <= self._frame_bytes_max
             ):
                 self._on_frame(data)  # exactly one frame, as nearly always
                 return

@@ -204,12 +204,12 @@ class TcpTransport:
         """Send `request` with `entries`, whose records are sent unchanged. They are sent at once,
         so that the target can work while the next request is prepared.
         """
-        found = self._outgoing(target)
-        if found is None:
+        found = self._links.get(target)
+        if found is None or (connection := found[0].connection) is None:
             self.dropped_count += 1
             return
         try:
-            if not found[0].send_now(found[1].encode_append(request, entries)):
+            if not connection.send_now(found[0].writer.encode_append(request, entries)):
                 self.dropped_count += 1
         except TransportError as error:
             self._drop(target, error)

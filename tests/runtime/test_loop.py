@@ -40,7 +40,7 @@ from tests.runtime.scripted import ScriptedEngine, turns
 
 def test_time_goes_on_while_the_machine_is_suspended(monkeypatch):
     clocks = {time.CLOCK_MONOTONIC: 1.0, time.CLOCK_BOOTTIME: 5.0}
-    monkeypatch.setattr(time, "clock_gettime", clocks.__getitem__)
+    monkeypatch.setattr("raft_engine.runtime.ticker.clock_gettime", clocks.__getitem__)
     monkeypatch.setattr(time, "monotonic", lambda: clocks[time.CLOCK_MONOTONIC])
     assert ticker.now_ms() == 5000.0
 
