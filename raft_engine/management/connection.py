@@ -142,7 +142,7 @@ class Connection(ParsingConnection):
         if self._held is not None:
             self.loop.call_soon(self._go_on)
         elif self._is_last:
-            self.transport.close()
+            self.loop.call_soon(self._close_if_over)  # `_take` may have further requests
 
     def _go_on(self) -> None:
         """Process the data that waited for earlier replies."""

@@ -415,3 +415,16 @@ async def test_a_stopping_endpoint_answers_a_waiting_reader(node, monkeypatch):
 async def test_an_idle_connection_is_closed(two, monkeypatch):
     monkeypatch.setattr(connection, "KEEP_ALIVE_S", -1.0)
     assert (await _replies(two.ports[0], PUT, 2, 0)).count(b"HTTP/1.1 200") == 1
+
+
+async def test_a_stopping_endpoint_answers_every_held_request_that_is_answered_at_once(node, monkeypatch):
+    server = ManagementServer(node)
+    port = await server.start("127.0.0.1", 0)
+    writes = asyncio.Queue()
+    monkeypatch.setattr(node.raft, "submit_write", lambda *write: writes.put_nowait(write) or 1)
+    waiting = asyncio.create_task(_replies(port, PUT + GET.replace(b" HTTP", b"?consistency=stale HTTP") * 2, 3, 0))
+    data, done = await writes.get()
+    shutdown = connection.Connection.shutdown
+    monkeypatch.setattr(connection.Connection, "shutdown", lambda self: (shutdown(self), done(node.raft.apply(data))))
+    await server.stop()
+    assert (await waiting).count(b"HTTP/1.1 200 OK") == 3
