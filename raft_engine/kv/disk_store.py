@@ -68,8 +68,6 @@ SLOW_READ_S: Final = 0.005
 hundredth of it."""
 QUICK_READS: Final = 1000
 """After this many fast reads in a row, the disk no longer counts as slow."""
-SLOW_FOR_S: Final = 5.0
-"""Nor does it after this time without a slow read: what is read may all be in memory by now."""
 _FILE_PATTERN: Final = re.compile(r"state-(\d+)\.db")
 _BUILDING_NAME: Final = "building.db"
 _COMPANIONS: Final = ("-wal", "-shm", "-journal")
@@ -136,7 +134,6 @@ class DiskStore(KeyValueStore):
         self._is_urgent = False
         self._is_idle = False
         self._quick_reads = 0
-        self._slow_until = 0.0
         self._blocks = threading.local()
         self._frozen_bytes = 0
         """The size of all layers but the newest."""
@@ -199,7 +196,7 @@ class DiskStore(KeyValueStore):
         """Return whether `apply` would wait for the writing thread or a slow disk, or has
         failed.
         """
-        return self._failure is not None or self._is_beyond(SLOWING_BYTES) or (self.is_slow and self._is_still_slow())
+        return self._failure is not None or self._is_beyond(SLOWING_BYTES) or self.is_slow
 
     def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
         if self._failure is not None or self._is_beyond(SLOWING_BYTES):
@@ -274,8 +271,6 @@ class DiskStore(KeyValueStore):
     # --- reading ----------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Item | None:
-        if self.is_slow:
-            self._is_still_slow()
         while True:
             now = self._now
             for layer in now.layers:
@@ -293,18 +288,15 @@ class DiskStore(KeyValueStore):
             else:
                 now.read.keep(key, found)
                 if time.monotonic() - begun > SLOW_READ_S and self._has_waited_for_disk():
-                    self._slow_until = time.monotonic() + SLOW_FOR_S
                     self.is_slow, self._quick_reads = True, 0
                 elif self.is_slow:
                     self._quick_reads += 1
                     self.is_slow = self._quick_reads < QUICK_READS
                 return found
 
-    def _is_still_slow(self) -> bool:
-        """Update `is_slow` by the time, and return it."""
-        if time.monotonic() >= self._slow_until:
-            self.is_slow = False
-        return self.is_slow
+    def is_cached(self, key: bytes) -> bool:
+        now = self._now
+        return now.read.get(key) is not ABSENT or any(key in layer.items for layer in now.layers)
 
     def _has_waited_for_disk(self) -> bool:
         """Return whether this thread has read from a disk since the last call. A read that took long

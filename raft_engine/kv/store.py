@@ -125,6 +125,10 @@ class KeyValueStore(ABC):
     def get(self, key: bytes) -> Item | None:
         """Return value and revision; None if the key does not exist."""
 
+    def is_cached(self, _key: bytes, /) -> bool:
+        """Return whether `get` needs no disk for this key, so that `is_slow` does not matter."""
+        return False
+
     @abstractmethod
     def scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
         """Return the first keys that begin with `prefix` and come after `after`, with value and

@@ -329,12 +329,12 @@ class Slot:
             value = request.value
             if value is not None:
                 data = encode_plain_put(request.key, value)
-                ticket = raft.write_from_loop(data, self.written)
+                ticket = raft._write_unchecked(data, self.written)  # noqa: SLF001 (not for applications)
                 self.ticket = raft.submit_write(data, self.written) if ticket is None else ticket
             elif request.consistency == _STALE:
                 context.raft()  # a failed engine must not serve reads
                 check_has_data(context.node)
-                if context.node.store.is_slow:
+                if context.node.store.is_slow and not context.node.store.is_cached(self.key):
                     self._fetch_and_read()
                 else:
                     self._reply(self.lane.read(self.key))
@@ -356,7 +356,7 @@ class Slot:
             assert isinstance(outcome, Refusal), outcome
             self.reply = self.lane.problem("GET", unreadable(outcome))
             self.answered()
-        elif self.lane.context.node.store.is_slow:
+        elif (store := self.lane.context.node.store).is_slow and not store.is_cached(self.key):
             self._fetch_and_read()
         else:
             self.reply = self.lane.read(self.key)

@@ -51,6 +51,6 @@ async def last_backup(store: KeyValueStore, cluster_id: str) -> float | None:
 
 async def fetch(store: KeyValueStore, key: bytes) -> None:
     """Load an item into memory for the next `store.get`, if that might wait for a disk."""
-    if store.is_slow:
+    if store.is_slow and not store.is_cached(key):
         with contextlib.suppress(Exception):  # the next read reports the error
             await asyncio.to_thread(store.get, key)

@@ -45,8 +45,9 @@ from raft_engine.types.snapshot import SnapshotMeta
 
 PIECE_ENTRIES = 4096
 PIECE_BYTES = 128 * 1024
-"""The size of the records applied in one step: a few milliseconds with the bundled state machine.
-Smaller steps would split the answers to a batch, and so the next batch."""
+"""The size of the records applied in one step: about 4 ms of ordinary writes with the bundled state
+machine, or 24 ms of the shortest bulk operations. Smaller steps would split the answers to a batch,
+and so the next batch."""
 READ_BYTES = 8 * 1024 * 1024
 LONG_S = 0.05
 """The default heartbeat interval."""

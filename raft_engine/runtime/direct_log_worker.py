@@ -56,8 +56,13 @@ class DirectLogWorker:
         self._is_quiet = False
         self._for_thread: queue.SimpleQueue[list[LogCommand] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="raft-log", daemon=True)
-        self._thread.start()
-        self._loop.add_reader(self._event, self._on_appended)
+        try:
+            self._loop.add_reader(self._event, self._on_appended)
+            self._thread.start()
+        except BaseException:
+            self._loop.remove_reader(self._event)
+            os.close(self._event)
+            raise
 
     def put(self, commands: list[LogCommand]) -> None:
         """Queue at least one command; the order is kept."""

@@ -137,11 +137,7 @@ class EngineLoop:
         self.tickets = Tickets()
         self.counters = Counters()
         self._threads = IoThreads(self.fail)
-        self._log_worker: DirectLogWorker | LogWorker
-        if type(log) is SegmentLog and has_appender():
-            self._log_worker = DirectLogWorker(log, self._flushed, self._failed_in_thread)
-        else:
-            self._log_worker = LogWorker(log, self._flushed_in_thread, self._failed_in_thread)
+        self._log_worker = self._worker_for(log)
         cache = EntryCache(last_index)
         self._apply_worker = ApplyWorker(
             state_machine=state_machine,
@@ -169,6 +165,14 @@ class EngineLoop:
             counters=self.counters,
         )
         self.watch = MetricsWatch(self._metrics, self.home)
+
+    def _worker_for(self, log: LogStorage) -> DirectLogWorker | LogWorker:
+        if type(log) is SegmentLog and has_appender():
+            try:
+                return DirectLogWorker(log, self._flushed, self._failed_in_thread)
+            except OSError as error:  # it needs a file descriptor
+                logger.warning("the log is written more slowly until the engine is restarted: %s", error)
+        return LogWorker(log, self._flushed_in_thread, self._failed_in_thread)
 
     def start(self) -> None:
         """Start the engine."""

@@ -25,7 +25,7 @@ class Writes(Requests):
         super().__init__(loop)
         self._thread = self._home.thread
         self._check = state_machine.check if isinstance(state_machine, ChecksWrites) else None
-        self.write_from_loop = loop.write_from_loop
+        self._write_unchecked = loop.write_from_loop
         """For the endpoint of the key-value store, which has checked the data itself."""
 
     def submit_write(self, data: bytes, done: WriteDone) -> Ticket:

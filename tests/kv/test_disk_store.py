@@ -28,6 +28,7 @@ from raft_engine.kv.commands import Applied, Delete, Put, encode_operations, enc
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import REMEMBERED_MAX
+from raft_engine.management.store_reads import fetch
 from raft_engine.storage.files import Files
 from raft_engine.types.entry import Entry
 from raft_engine.types.log_id import BEFORE_LOG
@@ -488,20 +489,16 @@ def test_a_disk_that_reads_slowly_is_not_waited_for_on_the_event_loop(open_store
     assert not store.is_slow
 
 
-@pytest.mark.parametrize(
-    "use", [lambda store: store.get(b"key1"), lambda store: store.may_take_long()], ids=["get", "apply"]
-)
-def test_one_slow_read_does_not_slow_down_a_store_that_no_longer_reads_its_disk(open_store, monkeypatch, use):
-    store = filled(open_store(), 20)
-    clock = itertools.count(step=disk_store.SLOW_READ_S * 2)
-    monkeypatch.setattr(disk_store, "time", SimpleNamespace(monotonic=clock.__next__))
-    monkeypatch.setattr(disk_store, "blocks_read", itertools.count(1).__next__)
+async def test_after_a_slow_read_only_keys_on_the_disk_are_read_in_a_thread(open_store, monkeypatch):
+    store = filled(open_store(write_after_s=3600), 20)
     store.get(b"key1")
-    use(store)
-    assert store.is_slow
-    monkeypatch.setattr(disk_store, "time", SimpleNamespace(monotonic=lambda: 60.0))
-    use(store)
-    assert not store.is_slow
+    store.apply([entry(21, encode_put(b"new", b"v"))])
+    store.is_slow = True
+    in_thread = []
+    monkeypatch.setattr(store, "get", in_thread.append)
+    for key in (b"key1", b"new", b"key2"):
+        await fetch(store, key)
+    assert in_thread == [b"key2"]
 
 
 def test_reads_that_wait_for_the_interpreter_do_not_make_a_disk_slow(open_store, monkeypatch):

@@ -183,7 +183,7 @@ class FakeRaft:
         )
         return Backup(description, snapshots.hold(meta), meta.size_bytes, threading.Event())
 
-    def write_from_loop(self, data: bytes, done) -> Ticket:
+    def _write_unchecked(self, data: bytes, done) -> Ticket:
         return self.submit_write(data, done)
 
     def submit_write(self, data: bytes, done) -> Ticket:

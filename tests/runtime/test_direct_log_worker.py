@@ -8,11 +8,13 @@ the same after every batch. tests/acceptance/test_storage_errors.py fails its sy
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import random
 import select
 import sys
 from concurrent.futures import Future
+from unittest.mock import Mock
 
 import pytest
 
@@ -175,6 +177,23 @@ async def test_after_a_failed_write_or_sync_nothing_is_reported_or_written(tmp_p
     assert before == files_in(tmp_path)
 
 
+async def test_a_vote_is_not_reported_before_its_sync(tmp_path, monkeypatch):
+    with Writer(tmp_path) as writer:
+        await writer.do(append(1))
+        monkeypatch.setattr(Files, "fdatasync", Mock(side_effect=OSError(errno.EIO, "I/O error")))
+        assert isinstance(await writer.do(SaveHardState(2, HardState(Vote(9, 1, False)))), StorageFailed)
+
+
+async def test_an_engine_without_a_descriptor_for_it_writes_the_other_way(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "eventfd", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
+    services = Services(tmp_path, 1)
+    try:
+        leader = await services.start_without_ticks()
+        assert (await leader.client_write(b"1")).result == 1
+    finally:
+        await services.stop()
+
+
 async def test_the_next_segment_is_prepared_in_time(tmp_path):
     with Writer(tmp_path, prepare_ahead=True) as writer:
         for index in range(1, 12):
@@ -230,7 +249,7 @@ async def test_lone_writes_need_no_tick_to_be_answered(tmp_path, count):
         assert isinstance(leader._loop._log_worker, DirectLogWorker)
         for number in range(1, 30):
             answer = Future()
-            leader._home.loop.call_soon_threadsafe(leader.write_from_loop, b"1", answer.set_result)
+            leader._home.loop.call_soon_threadsafe(leader._loop.write_from_loop, b"1", answer.set_result)
             assert number == (await asyncio.wait_for(asyncio.wrap_future(answer), 50)).result
     finally:
         await services.stop()
