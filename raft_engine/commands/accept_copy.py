@@ -53,7 +53,7 @@ def run(options: argparse.Namespace) -> int:
         identity = data_dir.identity
         _check(path, identity, identity.fenced)
         found = _gather(path, identity, _tls(options))
-        for line in _told(path, identity, found):
+        for line in _summary(path, identity, found):
             _say(line)
         if found.silent and options.config is None:
             _say("if the nodes speak TLS: name this one with --config node.toml, so that they can be asked")
@@ -109,7 +109,7 @@ def _gather(path: Path, identity: Identity, tls: NodeTls) -> Evidence:
         raise storage_failed(error, "reading the copy", path) from error
 
 
-def _told(path: Path, identity: Identity, found: Evidence) -> Iterator[str]:
+def _summary(path: Path, identity: Identity, found: Evidence) -> Iterator[str]:
     """Return a line for each thing that is known."""
     contact = load_contact(path, Files())
     at = f"; at {contact.at} it held every acknowledged write" if contact is not None else ""

@@ -25,9 +25,9 @@ def note_change(directory: Path, node_id: NodeId, command: str, **facts: object)
     """
     at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     line = {"at": at, "node": node_id, "event": "command", "who": _user(), "by": "user", "command": command}
-    told = {name: fact for name, fact in facts.items() if fact}
+    known = {name: fact for name, fact in facts.items() if fact}
     try:
-        AuditFile(directory).append(msgspec.json.encode(line | told))
+        AuditFile(directory).append(msgspec.json.encode(line | known))
     except OSError as error:
         print(f"raft-engine: this is missing in {directory / FILE_NAME}: {error.strerror}", file=sys.stderr)
 

@@ -214,8 +214,8 @@ def not_confirmed(options: argparse.Namespace) -> int:
         _say("not confirmed; nothing was changed")
         return SAID_NO
     where = "without a terminal to ask on, " if options.confirm is None else ""
-    told = f"{where}--confirm must be the name of the directory's cluster (raft-engine inspect shows it)"
-    _say(f"error: nothing was changed: {told}")
+    problem = f"{where}--confirm must be the name of the directory's cluster (raft-engine inspect shows it)"
+    _say(f"error: nothing was changed: {problem}")
     return USAGE
 
 

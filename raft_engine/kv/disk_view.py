@@ -21,7 +21,7 @@ class DiskView:
     def __init__(self, last_applied: LogId) -> None:
         self._last_applied = last_applied
         self._pinned: Future[Pinned] = Future()
-        self._finalizer = weakref.finalize(self, _let_go, self._pinned)
+        self._finalizer = weakref.finalize(self, _release, self._pinned)
         self._finalizer.atexit = False
 
     @property
@@ -69,6 +69,6 @@ def open_view(reference: weakref.ref[DiskView], database: Database) -> None:
         view.open(database)
 
 
-def _let_go(pinned: Future[Pinned]) -> None:
+def _release(pinned: Future[Pinned]) -> None:
     if not pinned.cancel():
         pinned.add_done_callback(lambda done: None if done.exception() else done.result().close())

@@ -81,7 +81,7 @@ async def new_cluster(call: Call) -> Reply:
     body: schema.NewClusterRequest = call.body
     if body.offset + len(body.data) > body.size_bytes:
         raise malformed("the part goes beyond size_bytes")
-    async with call.context.lever:
+    async with call.context.lifecycle_lock:
         call.context.check_expectation(body.expect)
         received = await call.context.node.take_backup(Part(body.checksum, body.size_bytes, body.offset, body.data))
     return json_reply(schema.NewClusterReply(received.received_bytes, received.cluster_id or None))

@@ -33,11 +33,11 @@ HALF_CLOSED_S: Final = 5.0
 class Connection(ParsingConnection):
     """One client connection."""
 
-    def __init__(self, lane: FastPath | None, admission: Admission, **kwargs: Any) -> None:
+    def __init__(self, fast_path: FastPath | None, admission: Admission, **kwargs: Any) -> None:
         super().__init__(**kwargs)
         self._admission = admission
         self._bodies = admission.bodies
-        self._lane = lane
+        self._fast_path = fast_path
         self._slots: deque[Slot] = deque()
         self._partial = b""
         """The beginning of an incomplete plain request."""
@@ -84,14 +84,14 @@ class Connection(ParsingConnection):
             return
         if self._held is not None:
             self._held += data
-        elif self._lane is None or self.is_parsing or (self.cycle is not None and not self.cycle.response_complete):
+        elif self._fast_path is None or self.is_parsing or (self.cycle is not None and not self.cycle.response_complete):
             self.parse(data)  # the parser's last request is not answered yet
         else:
             if self._partial:
                 data = self._take_partial() + data
-            self._take(self._lane, data)
+            self._take(self._fast_path, data)
 
-    def _take(self, lane: FastPath, data: bytes) -> None:
+    def _take(self, fast_path: FastPath, data: bytes) -> None:
         """Begin every plain request in `data`; the first other one goes to the parser, with
         everything after it.
 
@@ -100,7 +100,7 @@ class Connection(ParsingConnection):
         """
         at, end = 0, len(data)
         while at < end:
-            request = lane.find(data, at, self.host, self.certificate) if len(self._slots) < SLOTS_MAX else None
+            request = fast_path.find(data, at, self.host, self.certificate) if len(self._slots) < SLOTS_MAX else None
             if request is MORE and self._bodies.takes(end - at):
                 self._partial = data[at:]
                 if not self._slots and self.begun == NEVER:
@@ -119,7 +119,7 @@ class Connection(ParsingConnection):
                 if self.timeout_keep_alive_task is not None:
                     self._unset_keepalive_if_required()
             at = request.end
-            slot = Slot(lane, self._send_replies, request)
+            slot = Slot(fast_path, self._send_replies, request)
             self._slots.append(slot)
             slot.begin(request)
 
@@ -163,7 +163,7 @@ class Connection(ParsingConnection):
 
     # -- timeouts and closing ----------------------------------------------------------------------
 
-    def look(self, now: float) -> None:
+    def check_timeouts(self, now: float) -> None:
         """Answer requests that waited too long, and close a connection on which nothing arrives."""
         for slot in [slot for slot in self._slots if slot.reply is None and slot.begun < now - DEFAULT_WAIT_S]:
             slot.time_out()
@@ -174,7 +174,7 @@ class Connection(ParsingConnection):
                 self.transport.close()
         elif self.idle_from < now - KEEP_ALIVE_S or self._half_closed_since < now - HALF_CLOSED_S:
             self.transport.close()
-        self.lingering.look(now)
+        self.lingering.check_timeouts(now)
 
     def _refuse_partial(self, problem: ProblemError) -> None:
         """Answer an incomplete request."""
@@ -234,4 +234,4 @@ async def sweep(connections: Iterable[object], loop: asyncio.AbstractEventLoop) 
         await asyncio.sleep(SWEEP_INTERVAL_S)
         now = loop.time()
         for connection in [cast("Connection", one) for one in connections]:
-            connection.look(now)
+            connection.check_timeouts(now)

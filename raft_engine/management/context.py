@@ -41,7 +41,7 @@ class Context:
 
     def __init__(self, node: NodeControl) -> None:
         self.node: Final = node
-        self.lever: Final = asyncio.Lock()
+        self.lifecycle_lock: Final = asyncio.Lock()
         """Serialises the operations that stop, start, wipe or initialise the node."""
         self.authentication: Final = Authentication()
         self.replays: Final = Replays()

@@ -305,12 +305,12 @@ class Slot:
     directly.
     """
 
-    __slots__ = ("answered", "begun", "is_read", "key", "lane", "raft", "reply", "ticket")
+    __slots__ = ("answered", "begun", "fast_path", "is_read", "key", "raft", "reply", "ticket")
 
-    def __init__(self, lane: FastPath, answered: Callable[[], None], request: Request) -> None:
-        self.lane = lane
+    def __init__(self, fast_path: FastPath, answered: Callable[[], None], request: Request) -> None:
+        self.fast_path = fast_path
         self.answered = answered
-        self.begun = lane.now()
+        self.begun = fast_path.now()
         self.key = request.key
         self.is_read = request.value is None
         self.reply: bytes | None = None
@@ -323,7 +323,7 @@ class Slot:
 
     def begin(self, request: Request) -> None:
         """Pass the request to the engine. Any error becomes the reply."""
-        context = self.lane.context
+        context = self.fast_path.context
         try:
             self.raft = raft = context.node.raft or context.raft()
             value = request.value
@@ -337,34 +337,34 @@ class Slot:
                 if context.node.store.is_slow and not context.node.store.is_cached(self.key):
                     self._fetch_and_read()
                 else:
-                    self._reply(self.lane.read(self.key))
+                    self._reply(self.fast_path.read(self.key))
             else:
                 lease = request.consistency == _LEASE
                 self.ticket = raft.submit_read(lease, DEFAULT_WAIT_S * 1000, self.readable)
         except Exception as error:  # noqa: BLE001 (everything has an answer)
-            self._reply(self.lane.not_begun(self.method, error))
+            self._reply(self.fast_path.not_begun(self.method, error))
 
     def written(self, outcome: WriteOutcome | Refusal) -> None:
         if isinstance(outcome, WriteOutcome):
-            self.reply = self.lane.written(outcome)
+            self.reply = self.fast_path.written(outcome)
         else:
-            self.reply = self.lane.problem("PUT", refusal_problem(outcome))
+            self.reply = self.fast_path.problem("PUT", refusal_problem(outcome))
         self.answered()
 
     def readable(self, outcome: Outcome) -> None:
         if not isinstance(outcome, ReadOutcome):
             assert isinstance(outcome, Refusal), outcome
-            self.reply = self.lane.problem("GET", unreadable(outcome))
+            self.reply = self.fast_path.problem("GET", unreadable(outcome))
             self.answered()
-        elif (store := self.lane.context.node.store).is_slow and not store.is_cached(self.key):
+        elif (store := self.fast_path.context.node.store).is_slow and not store.is_cached(self.key):
             self._fetch_and_read()
         else:
-            self.reply = self.lane.read(self.key)
+            self.reply = self.fast_path.read(self.key)
             self.answered()
 
     def _fetch_and_read(self) -> None:
-        fetching = asyncio.ensure_future(fetch(self.lane.context.node.store, self.key))
-        fetching.add_done_callback(lambda _: self._reply(self.lane.read(self.key)))
+        fetching = asyncio.ensure_future(fetch(self.fast_path.context.node.store, self.key))
+        fetching.add_done_callback(lambda _: self._reply(self.fast_path.read(self.key)))
 
     def time_out(self) -> None:
         """End the wait. The outcome is unknown, unless it is a write that was not appended."""
@@ -375,12 +375,12 @@ class Slot:
         else:
             detail = f"no leader confirmed the read within {DEFAULT_WAIT_S:g} s"
             problem = ProblemError(RefusalCode.TIMED_OUT.value, detail)
-        self._reply(self.lane.problem(self.method, problem))
+        self._reply(self.fast_path.problem(self.method, problem))
 
     def give_up(self) -> None:
         """Answer that the endpoint is stopping."""
         self.forget()
-        self._reply(self.lane.problem(self.method, left_unanswered(self.method)))
+        self._reply(self.fast_path.problem(self.method, left_unanswered(self.method)))
 
     def forget(self) -> None:
         """Drop the ticket: the engine's answer is no longer needed."""

@@ -45,7 +45,7 @@ class LingeringTransport(asyncio.Transport):
         if self._socket.can_write_eof():
             self._socket.write_eof()
 
-    def look(self, now: float) -> None:
+    def check_timeouts(self, now: float) -> None:
         """Close the socket if the time limit has passed."""
         if self.lingers_since < now - LINGER_S:
             self._socket.close()

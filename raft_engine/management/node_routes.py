@@ -16,7 +16,7 @@ from raft_engine.types.outcomes import RefusalCode, TriggerOutcome
 
 async def stop_raft(call: Call) -> Reply:
     context = call.context
-    async with context.lever:
+    async with context.lifecycle_lock:
         context.check_expectation(call.body.expect)
         running = context.node.raft is not None
         await context.node.stop_raft()
@@ -26,7 +26,7 @@ async def stop_raft(call: Call) -> Reply:
 
 async def start_raft(call: Call) -> Reply:
     context = call.context
-    async with context.lever:
+    async with context.lifecycle_lock:
         context.check_expectation(call.body.expect)
         stopped = context.node.raft is None
         await context.node.start_raft()
@@ -38,7 +38,7 @@ async def wipe(call: Call) -> Reply:
     body: schema.WipeRequest = call.body
     context = call.context
     node = context.node
-    async with context.lever:
+    async with context.lifecycle_lock:
         _check_confirmation(context, body.confirm_node, body.confirm_cluster)
         _check_stopped(context, "wiped")
         context.check_expectation(body.expect)
@@ -52,7 +52,7 @@ async def wipe(call: Call) -> Reply:
 async def restore(call: Call) -> Reply:
     body: schema.RestoreRequest = call.body
     context = call.context
-    async with context.lever:
+    async with context.lifecycle_lock:
         _check_confirmation(context, body.confirm_node, body.confirm_cluster)
         _check_stopped(context, "restored")
         context.check_expectation(body.expect)

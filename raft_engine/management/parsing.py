@@ -244,9 +244,9 @@ class ParsingConnection(HttpToolsProtocol):
             }
         )
         lines = [(b"content-type", PROBLEM_JSON), (b"content-length", b"%d" % len(body)), (b"connection", b"close")]
-        doorman = cast("StatusSource", self.app)
-        doorman.count_refused(problem.status)
-        headers = (*self.server_state.default_headers, *doorman.standing(), *problem_headers(problem), *lines)
+        source = cast("StatusSource", self.app)
+        source.count_refused(problem.status)
+        headers = (*self.server_state.default_headers, *source.standing(), *problem_headers(problem), *lines)
         return STATUS_LINE[problem.status] + b"".join(b"%b: %b\r\n" % header for header in headers) + b"\r\n" + body
 
     def _send_last(self, reply: bytes) -> None:

@@ -145,7 +145,7 @@ class _Server(uvicorn.Server):
         super().__init__(config)
         self.ready = asyncio.Event()
         self._app = app
-        self._lane: FastPath | None = None
+        self._fast_path: FastPath | None = None
         self._admission = Admission(cast("set[Connection]", self.server_state.connections), app.context.bodies)
 
     @contextlib.contextmanager
@@ -157,12 +157,14 @@ class _Server(uvicorn.Server):
         await super().startup(sockets)
         now = asyncio.get_running_loop().time
         if self._app.context.node.has_store:
-            self._lane = FastPath(self._app.context, lambda: self.server_state.default_headers, now)
+            self._fast_path = FastPath(self._app.context, lambda: self.server_state.default_headers, now)
         self.ready.set()
 
     def make_connection(self) -> asyncio.Protocol:
         state = self.lifespan.state
-        return Connection(self._lane, self._admission, config=self.config, server_state=self.server_state, app_state=state)
+        return Connection(
+            self._fast_path, self._admission, config=self.config, server_state=self.server_state, app_state=state
+        )
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         await super().shutdown(sockets)

@@ -73,7 +73,7 @@ async def init(call: Call) -> Reply:
     members = {NodeId(node_id): address_of(address) for node_id, address in body.members.items()}
     for node_id, address in members.items():
         check_address(f"members.{node_id}", address.raft, address.management)
-    async with context.lever:
+    async with context.lifecycle_lock:
         context.check_expectation(body.expect)
         if body.abort:
             await context.node.abort_init()

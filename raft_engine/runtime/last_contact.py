@@ -65,10 +65,10 @@ async def _contact(raft: Raft, data_dir: DataDir, ask: Ask) -> Contact | None:
     if known is None or known.vote.term != seen.term:
         return None
 
-    def is_level(metrics: RaftMetrics) -> bool:
+    def has_caught_up(metrics: RaftMetrics) -> bool:
         return metrics.term != seen.term or metrics.last_log >= known.last
 
-    reached = await raft.wait(timeout_s=EVERY_S).metrics(is_level, f"a log up to {known.last}")
+    reached = await raft.wait(timeout_s=EVERY_S).metrics(has_caught_up, f"a log up to {known.last}")
     return Contact(_text(now), seen.leader, seen.term, known.last) if reached.term == seen.term else None
 
 

@@ -386,7 +386,7 @@ class EngineLoop:
             self._loop.call_soon(self._drain)
         self._busy_polling.step(now, self.counters.appended_entries, self.tickets.open_writes)
         if self.watch.watchers:
-            self.watch.look(now)
+            self.watch.poll(now)
 
     def _handle(self, event: Event, now: Millis) -> list[Command]:
         return self._engine.handle(event, now) if self._core is None else self._core.handle(event, now)

@@ -75,7 +75,7 @@ class MetricsWatch:
                     watcher.set_result(None)
         return self.latest
 
-    def look(self, now: Millis) -> None:
+    def poll(self, now: Millis) -> None:
         """Update the metrics after an event if a caller watches, but not before the interval since
         the last update is over.
         """
@@ -90,7 +90,7 @@ class MetricsWatch:
 
     def _look_later(self, now: Millis) -> None:
         self._later = None
-        self.look(now)
+        self.poll(now)
 
     async def wait_change(self, version: int, timeout_s: float) -> RaftMetrics:
         """Return the metrics once their version differs from `version`, or when the time is up."""

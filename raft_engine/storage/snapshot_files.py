@@ -85,11 +85,11 @@ def _writing(method: Callable[Concatenate[SnapshotFiles, _P], _R]) -> Callable[C
 class HeldFile:
     """A `HeldSnapshot` on disk."""
 
-    def __init__(self, files: Files, descriptor: int, path: Path, let_go: Callable[[int], None]) -> None:
+    def __init__(self, files: Files, descriptor: int, path: Path, release: Callable[[int], None]) -> None:
         self._files = files
         self._descriptor: int | None = descriptor
         self._path = path
-        self._let_go = let_go
+        self._release = release
         # a descriptor closed during a read could already belong to another file
         self._lock = threading.Lock()
 
@@ -103,7 +103,7 @@ class HeldFile:
         with self._lock:
             descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
-            self._let_go(descriptor)
+            self._release(descriptor)
 
 
 class SnapshotFiles:
@@ -187,9 +187,9 @@ class SnapshotFiles:
                 self._readers.add((meta.snapshot_id, descriptor))
         except OSError as error:
             raise StorageError(f"snapshot {meta.snapshot_id} is gone: {error.strerror}", path=str(self.directory)) from error
-        return HeldFile(self._files, descriptor, path, partial(self._let_go, meta))
+        return HeldFile(self._files, descriptor, path, partial(self._release, meta))
 
-    def _let_go(self, meta: SnapshotMeta, descriptor: int) -> None:
+    def _release(self, meta: SnapshotMeta, descriptor: int) -> None:
         """Close a held file. Raises: StorageError."""
         with self._lock:
             self._readers.discard((meta.snapshot_id, descriptor))

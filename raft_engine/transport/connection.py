@@ -205,7 +205,7 @@ class Connection(asyncio.Protocol):
         on_lost(self._reason or (str(exc) if exc else "the other side closed the connection"))
 
 
-def _ignore(_told: object) -> None:
+def _ignore(_reported: object) -> None:
     """Do nothing."""
 
 

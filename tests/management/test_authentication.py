@@ -137,7 +137,7 @@ async def test_a_right_guess_shows_nothing_on_the_fast_path_either():
         return head.split()[1]
 
     try:
-        lane = server._server._lane
+        lane = server._server._fast_path
         digest = hashlib.sha256(GOOD.encode()).digest()
         lane.context.authentication._tried["192.0.2.1", digest] = float("inf")
         assert [b"401"] * FREE_GUESSES == [await ask(f"guess {number}") for number in range(FREE_GUESSES)]

@@ -80,7 +80,7 @@ async def two():
     nodes = (FakeNode(), FakeNode())
     servers = [ManagementServer(node) for node in nodes]
     ports = [await server.start("127.0.0.1", 0) for server in servers]
-    servers[1]._server._lane = None
+    servers[1]._server._fast_path = None
     yield Two((ports[0], ports[1]), nodes, servers)
     for server in servers:
         await server.stop()

@@ -59,7 +59,7 @@ async def endpoints():
     servers = [ManagementServer(node) for node in nodes]
     for server in servers:
         await server.start("127.0.0.1", 0)
-    servers[2]._server._lane = None
+    servers[2]._server._fast_path = None
     yield list(zip(nodes, servers, strict=True))
     for server in servers:
         await server.stop()

@@ -307,13 +307,13 @@ async def test_a_poll_wakes_a_watcher_and_an_unwatched_engine_takes_no_metrics_s
         return msgspec.structs.replace(ScriptedEngine().metrics(0), term=Term(len(pictures)))
 
     watch = MetricsWatch(picture)
-    watch.look(1000)
+    watch.poll(1000)
     assert len(pictures) == 1
     watch.current()
     seen_by_then = watch.version + 1  # every look is another picture here, and waiting begins with one
     waiting = asyncio.ensure_future(watch.wait_change(seen_by_then, 30))
     await turns()
-    watch.look(2000)
+    watch.poll(2000)
     await waiting
     assert watch.version > 2
 
@@ -324,12 +324,12 @@ async def test_an_event_just_after_a_poll_is_seen_when_the_interval_is_over():
     first = asyncio.ensure_future(watch.wait_change(watch.version, 30))
     await turns()
     engine.term = Term(2)
-    watch.look(1000)
+    watch.poll(1000)
     await first
     second = asyncio.ensure_future(watch.wait_change(watch.version, 30))
     await turns()
     engine.term = Term(3)
-    watch.look(1001)
+    watch.poll(1001)
     async with asyncio.timeout(120):
         assert (await second).term == 3
 
@@ -338,11 +338,11 @@ async def test_however_much_happens_just_after_a_poll_one_poll_follows(monkeypat
     watch = MetricsWatch(lambda: ScriptedEngine().metrics(0))
     waiting = asyncio.ensure_future(watch.wait_change(watch.version, 30))
     await turns()
-    watch.look(1000)
+    watch.poll(1000)
     timers = []
     monkeypatch.setattr(asyncio.get_running_loop(), "call_later", lambda delay_s, *call: timers.append(delay_s) or call)
     for moment in (1001, 1002, 1003):
-        watch.look(moment)
+        watch.poll(moment)
     assert [pytest.approx(0.004)] == timers
     waiting.cancel()
 
