@@ -20,7 +20,7 @@ from raft_engine.types.log_id import LogId
 BYTES_MAX = 8 * 1024 * 1024
 """Half a second of the highest load, which covers the state machine and followers that keep up. 16
 MiB improved no measurement, and cost every node 7 MiB."""
-ENTRY_OVERHEAD_BYTES = 240
+ENTRY_OVERHEAD_BYTES = 200
 """The memory that an entry takes in addition to its record, for the objects around it (measured
 with sys.getsizeof)."""
 _KEEP_WHEN_FULL = 0.95

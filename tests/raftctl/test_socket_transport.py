@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import socket
 import threading
+from contextlib import suppress
 
 import pytest
 
@@ -37,8 +38,9 @@ class Server:
             while length is not None and len(body) < int(length[1]):
                 body += connection.recv(65536)
             self.asked = head + b"\r\n\r\n" + body
-            for piece in pieces:
-                connection.sendall(piece)
+            with suppress(ConnectionError):  # the client leaves as soon as it knows enough
+                for piece in pieces:
+                    connection.sendall(piece)
             if hold:
                 self.done.wait(120)
 

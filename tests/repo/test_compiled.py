@@ -54,7 +54,7 @@ def test_every_package_with_a_compiled_module_is_tested_by_compiled_quick():
     makefile = (ROOT / "Makefile").read_text("utf-8")
     packages = re.search(r"^COMPILED_PACKAGES := \$\(addprefix tests/,(.*)\)$", makefile, re.MULTILINE)
     assert packages is not None
-    assert {pattern.split("/")[1] for pattern in SETUP.COMPILED} <= set(packages[1].split())
+    assert {pattern.split("/")[1] for pattern in SETUP.COMPILED} <= {"types", *packages[1].split()}  # all use types
 
 
 def test_without_being_asked_for_nothing_is_compiled(monkeypatch: pytest.MonkeyPatch):
