@@ -1,4 +1,4 @@
-"""Tells which build of the engine runs: plain Python, or with compiled modules.
+"""Reports which build of the engine runs: plain Python, or with compiled modules.
 
 Both are built from the same source and behave alike (docs/services.md, "Install").
 """

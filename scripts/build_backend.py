@@ -63,7 +63,7 @@ Settings = dict[str, Any] | None
 
 
 class NotCompiled(Exception):
-    """Why there is no wheel with compiled modules, in a few words, and all that the compiler said."""
+    """Why there is no wheel with compiled modules, in a few words, and the compiler's output."""
 
     def __init__(self, reason: str, log: str = "") -> None:
         super().__init__(reason)
@@ -145,10 +145,10 @@ def build_compiled(scratch: Path, wheel_directory: str, config_settings: Setting
         code = subprocess.run(
             command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=output, stderr=output, check=False
         ).returncode
-    said = log.read_text("utf-8", "replace")
+    printed = log.read_text("utf-8", "replace")
     wheels = list(made.glob("*.whl"))
     if code != 0 or not wheels:
-        raise NotCompiled(f"compiling failed: {first_error(said)}", said)
+        raise NotCompiled(f"compiling failed: {first_error(printed)}", printed)
     check_that_it_loads(wheels[0], scratch / "unpacked")
     shutil.copy(wheels[0], wheel_directory)
     return wheels[0].name
@@ -162,12 +162,12 @@ def check_that_it_loads(wheel: Path, unpacked: Path) -> None:
     command = [sys.executable, "-c", LOAD, str(unpacked), *names]
     ran = subprocess.run(command, cwd=unpacked, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if ran.returncode != 0:
-        said = ran.stderr.strip() or f"Python ended with {ran.returncode}"
-        raise NotCompiled(f"the compiled modules cannot be loaded: {said.splitlines()[-1]}")
+        output = ran.stderr.strip() or f"Python ended with {ran.returncode}"
+        raise NotCompiled(f"the compiled modules cannot be loaded: {output.splitlines()[-1]}")
 
 
-def first_error(said: str) -> str:
-    lines = [line.strip() for line in said.splitlines() if line.strip()]
+def first_error(output: str) -> str:
+    lines = [line.strip() for line in output.splitlines() if line.strip()]
     return ([line for line in lines if "error: " in line.lower()] or lines[-1:] or ["nothing was said"])[0]
 
 

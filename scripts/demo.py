@@ -247,7 +247,7 @@ def is_free(port: int) -> bool:
 
 
 class Writer:
-    """Puts keys until told to stop, follows the leader, and remembers what was acknowledged."""
+    """Puts keys until it is stopped, follows the leader, and remembers what was acknowledged."""
 
     def __init__(self, acknowledged: dict[str, bytes]) -> None:
         self.acknowledged = acknowledged
@@ -334,7 +334,7 @@ def read_page(url: str, after: str) -> Any:
 
 
 def show_last_words() -> None:
-    """What the nodes said last: the directory will be gone in a moment."""
+    """The last output of the nodes: the directory will be gone in a moment."""
     for log in sorted((PLACE / "nodes").glob("n*/node.log")):
         lines = log.read_text("utf-8", "replace").splitlines()[-5:]
         print(f"last lines of {log.relative_to(ROOT)}:", *lines, sep="\n  ", file=sys.stderr)

@@ -3,7 +3,7 @@
 A fingerprint beside the installed packages says for which pyproject.toml, which Python and which
 place they were installed. The same fingerprint: nothing to do. Another pyproject.toml: install
 again. Another Python, another place, or an environment that does not run: a new one. Whatever goes
-wrong is one sentence and a hint; what pip said stands in a log file. Standard library only: this
+wrong is one sentence and a hint; pip's output is in a log file. Standard library only: this
 runs before anything is installed.
 """
 
@@ -158,8 +158,8 @@ def install(level: str) -> None:
     pip = [str(PYTHON), "-m", "pip", "install", "--quiet", "--no-input", "--no-cache-dir", "--disable-pip-version-check"]
     if run([*pip, "--editable", WHAT[level]]) == 0:
         return
-    said = LOG.read_text("utf-8", "replace")
-    if any(sign in said for sign in SIGNS_OF_NO_NETWORK):
+    output = LOG.read_text("utf-8", "replace")
+    if any(sign in output for sign in SIGNS_OF_NO_NETWORK):
         raise SetUpError(
             "the packages could not be downloaded: the package index was not reached, or lacks them",
             f"connect to the network, or name an index you can reach (PIP_INDEX_URL); details: {LOG.relative_to(ROOT)}",

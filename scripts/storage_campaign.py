@@ -5,7 +5,7 @@ every acknowledgement is checked.
 
 Prints what was done and found, and ends with 0 only if nothing acknowledged was lost or altered and
 every data directory is sound. What it does is in `tests/acceptance/campaign.py`. Tracing system
-calls needs strace, a small disk the right to mount; what cannot be had is said to be skipped.
+calls needs strace, a small disk the right to mount; what cannot be had is reported as skipped.
 """
 
 from __future__ import annotations

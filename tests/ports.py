@@ -1,8 +1,8 @@
 """Ports for nodes of tests, each for one node only.
 
-Whoever draws a port by lot and looks whether it is free has it taken by somebody who looks at the
-same moment, or while its node is down. So each process that runs tests has blocks of ports of its
-own: a socket that listens on a block's first port tells the others that it is taken, until the
+A process that picks a random port and checks that it is free can lose it to another that checks at
+the same moment, or while its node is down. So each process that runs tests has blocks of ports of
+its own: a socket that listens on a block's first port shows the others that it is taken, until the
 process ends. In its blocks it goes round, and comes to a port again only when the nodes that had it
 are long gone.
 """
@@ -27,7 +27,7 @@ SANDBOX_NODES = 3
 
 
 def free_ports(count: int) -> list[int]:
-    """Return different ports that nobody else gets."""
+    """Return different ports that no other caller gets."""
     free = (port for port in itertools.islice(_ports, BLOCK * BLOCKS_EACH) if is_free(port))
     found = list(itertools.islice(free, count))
     assert len(found) == count, f"no {count} free ports in the blocks of this process"
@@ -52,7 +52,7 @@ def is_free(port: int) -> bool:
 
 
 def _own_block() -> int:
-    """Take a block; return its first port, which is the one that tells others."""
+    """Take a block; return its first port, which is the one that marks it as taken."""
     blocks = list(range(FIRST, BEHIND, BLOCK))
     for first in random.sample(blocks, len(blocks)):
         try:

@@ -2,7 +2,7 @@
 confirm.
 
 It first shows what can be known without this node, and refuses a copy that is certainly not the
-newest directory. What nobody can tell is left to the operator.
+newest directory. What cannot be determined is left to the operator.
 """
 
 # ruff: noqa: T201 (a program prints)

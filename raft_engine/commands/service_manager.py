@@ -38,7 +38,7 @@ def sandbox_hint(environment: Mapping[str, str]) -> str:
 
 
 def watchdog_s(environment: Mapping[str, str], pid: int) -> float | None:
-    """Return how often systemd expects a sign of life of this process; None: never."""
+    """Return how often systemd expects a watchdog ping from this process; None: never."""
     if environment.get("WATCHDOG_PID", str(pid)) != str(pid):
         return None
     limit = environment.get("WATCHDOG_USEC", "")
@@ -46,7 +46,7 @@ def watchdog_s(environment: Mapping[str, str], pid: int) -> float | None:
 
 
 async def feed_watchdog() -> None:
-    """Send signs of life from the event loop, at twice the expected rate, until cancelled."""
+    """Send watchdog pings from the event loop, at twice the expected rate, until cancelled."""
     interval_s = watchdog_s(os.environ, os.getpid())
     while interval_s is not None:
         notify(os.environ, _ALIVE)

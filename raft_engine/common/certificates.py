@@ -68,7 +68,7 @@ class Certificate(msgspec.Struct, frozen=True):
 
 
 def renewal_due(not_before: float, not_after: float) -> float:
-    """Return when a certificate should be renewed: before the last quarter of its life, or its
+    """Return when a certificate should be renewed: before the last quarter of its validity, or its
     last 30 days if that is later.
     """
     return not_after - min((not_after - not_before) / 4, _RENEWED_BEFORE_S)

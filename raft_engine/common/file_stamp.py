@@ -1,4 +1,4 @@
-"""Tells whether a file was replaced or changed since it was read."""
+"""Detects whether a file was replaced or changed since it was read."""
 
 from __future__ import annotations
 

@@ -122,7 +122,7 @@ class AuditLog:
             self._start(self._write(event="refused", **{"from": client}, count=count, code=last.code, detail=last.detail))
 
     def change_access(self, before: Security, now: Security) -> None:
-        """Write a line if somebody has changed who may use this endpoint, in the files that the
+        """Write a line if access to this endpoint has changed in the files that the
         node reads while it runs.
         """
         old, new = set(before.tokens), set(now.tokens)

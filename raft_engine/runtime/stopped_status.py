@@ -1,4 +1,4 @@
-"""Tells other members the status of a node whose engine is stopped or has failed.
+"""Reports to other members the status of a node whose engine is stopped or has failed.
 
 A running engine does this over its transport. Without it, `/v1/cluster` would show such a node as
 unreachable, but not why it stopped.
@@ -18,7 +18,7 @@ logger = logging.getLogger("raft_engine.node")
 
 
 class StoppedStatus:
-    """`make` returns a transport that only tells the status."""
+    """`make` returns a transport that only reports the status."""
 
     def __init__(self, make: Callable[[], TcpTransport]) -> None:
         self._make = make

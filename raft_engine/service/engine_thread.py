@@ -72,7 +72,7 @@ class _Inline(ThreadPoolExecutor):
         future: Future[T] = Future()
         try:
             future.set_result(fn(*args, **kwargs))
-        except BaseException as error:  # noqa: BLE001 (told to who waits)
+        except BaseException as error:  # noqa: BLE001 (raised in the caller)
             future.set_exception(error)
         return future
 

@@ -259,5 +259,5 @@ class MachineMaker:
 def _content(machine: StateMachine) -> list[bytes] | None:
     try:
         return list(machine.snapshot())
-    except Exception:  # noqa: BLE001 (only needed if the engine starts again, and then it is told)
+    except Exception:  # noqa: BLE001 (only needed if the engine starts again, and then it is reported)
         return None

@@ -74,8 +74,8 @@ class KnowsSizes(Protocol):
 
 @runtime_checkable
 class SealsLater(Protocol):
-    """A log whose `sync` also writes what only a later start reads. Optional; with it, nobody waits
-    for that.
+    """A log whose `sync` also writes what only a later start reads. Optional; with it, no caller
+    waits for that.
     """
 
     def sync_unsealed(self) -> None:

@@ -122,8 +122,8 @@ def described(path: Path) -> BackupDescription | None:
 
 def _delete(path: Path) -> None:
     """Delete a file, and free its space in steps: syncs on the same disk wait while it frees much
-    at once. A file that has another name, or that somebody reads, is left to the system. Raises:
-    OSError.
+    at once. A file that has another name, or that another process reads, is left to the system.
+    Raises: OSError.
     """
     with contextlib.ExitStack() as opened:
         file = None

@@ -107,7 +107,7 @@ class Discovery:
         """Find out which cluster a request without a poll before it is meant for: what most
         endpoints say.
 
-        Once one has answered, the others are not awaited for long; what too few said is not
+        Once one has answered, the others are not awaited for long; what too few reported is not
         remembered.
         Raises: CtlError: they belong to different clusters.
         """

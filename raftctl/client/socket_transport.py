@@ -227,8 +227,8 @@ def ask(
 
 
 def _send(connection: socket.socket, request: bytes) -> None:
-    """Send a request. If the node closes the connection first, it may have said why: a reply or the
-    alert of TLS is read next.
+    """Send a request. If the node closes the connection first, it may have sent the reason: a reply
+    or the alert of TLS is read next.
     """
     try:
         connection.sendall(request)

@@ -78,7 +78,7 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
         with contextlib.suppress(NotSentError):
             theirs = _presented(host, port, _PROBE_TIMEOUT_S)
     own = None
-    with contextlib.suppress(TlsFileError):  # they were read before, and somebody is replacing them
+    with contextlib.suppress(TlsFileError):  # they were read before, and are being replaced
         own = read_credentials(files.cert, files.key, files.cacert)
     why = explain(
         cause,

@@ -3,7 +3,7 @@ every acknowledgement is checked.
 
 A round is one fault, the end of it, and the repair that an operator would do: look into the
 directory with `raft-engine inspect`, start the process again. After some rounds the writers pause,
-and everything they were ever told is held against every node. Nothing here damages a file, so
+and every reply they ever got is checked against every node. Nothing here damages a file, so
 whatever inspect calls damage, and every start that is refused, is a failure of the engine.
 """
 
@@ -142,14 +142,14 @@ class Campaign:
         fault(victim)
         is_struck = any(not _works(node) for node in self._cluster)
         self.figures.struck[name] += is_struck
-        self._mend()
+        self._restart_failed()
         took_s = time.monotonic() - begun
         what = "struck" if is_struck else "went by"
         self._say(
             f"round {self.figures.rounds + 1}: {name} on node {victim.node_id} {what}, {took_s:.1f} s; {self._ledger.writes} writes"
         )
 
-    def _mend(self) -> None:
+    def _restart_failed(self) -> None:
         """Start again whatever ended, after a look into its directory, and wait until all is
         well.
         """
@@ -282,7 +282,7 @@ class Campaign:
 
     def _check_every_node(self) -> None:
         """And as each node has it by itself, once it has applied everything."""
-        self._mend()
+        self._restart_failed()
         self._cluster.settled()
         for node in self._cluster:
             self._hold_against(node, "stale")

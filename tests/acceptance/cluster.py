@@ -1,5 +1,5 @@
-"""Real clusters for the acceptance tests: processes, ports, signals, and only the doors that
-everybody has.
+"""Real clusters for the acceptance tests: processes, ports, signals, and only the public
+interfaces.
 
 A `Cluster` starts `python -m raft_engine serve` once per node, speaks HTTP with it and runs
 `raftctl` beside it. Nothing here imports the engine. Waiting means asking until it is so:
@@ -115,11 +115,11 @@ class Ran:
     @property
     def refused_by(self) -> set[str]:
         """The rules that refused it, if any did."""
-        told = self.stderr.partition("nothing was changed: ")[2]
-        in_short = re.match(r"([a-z, -]+) do(es)? not hold", told)
+        reasons = self.stderr.partition("nothing was changed: ")[2]
+        in_short = re.match(r"([a-z, -]+) do(es)? not hold", reasons)
         if in_short:
             return set(re.split(r", | and ", in_short[1]))
-        return set(re.findall(r"(?:^|\); )([a-z-]+): ", told))
+        return set(re.findall(r"(?:^|\); )([a-z-]+): ", reasons))
 
     @property
     def is_refused_for_a_moment(self) -> bool:
@@ -134,7 +134,7 @@ class Ran:
     def command(self) -> str:
         return shlex.join(["raftctl", *self.arguments])
 
-    def told(self) -> str:
+    def transcript(self) -> str:
         outputs = [
             f"-- {name}\n{last_of(text)}" for name, text in (("stdout", self.stdout), ("stderr", self.stderr)) if text
         ]
@@ -142,7 +142,7 @@ class Ran:
 
 
 class Running(subprocess.Popen[str]):
-    """A raftctl that runs; what it said is told with the others' when the test fails."""
+    """A raftctl that runs; its output is shown with the others' when the test fails."""
 
     def __init__(self, cluster: Cluster, arguments: Sequence[str]) -> None:
         self._cluster = cluster
@@ -500,27 +500,27 @@ raft = "{node.raft_address}"
         def rests() -> bool:
             leader = self.leader().status()
             others = [node.status() for node in self if node.alive]
-            told = leader["replication"] or {}
+            replication = leader["replication"] or {}
             return all(
                 status["applied"] == leader["last_log"]
-                and told.get(str(status["node_id"]), {"state": "replicate"})["state"] == "replicate"
+                and replication.get(str(status["node_id"]), {"state": "replicate"})["state"] == "replicate"
                 for status in others
             )
 
         wait_until(rests, "everything is applied by everybody")
 
     def until_leader(self, holds: Callable[[Json], Any], what: str, among: Sequence[int] | None = None) -> Json:
-        """Wait until that holds for the status of whoever leads; return it."""
+        """Wait until that holds for the status of the current leader; return it."""
 
-        def told() -> Json | None:
+        def matching_status() -> Json | None:
             status = self.leader(among).status()
             return status if holds(status) else None
 
-        return wait_until(told, what)
+        return wait_until(matching_status, what)
 
     def ask_leader(self, path: str, body: Json, among: Sequence[int] | None = None) -> Json:
-        """Post to whoever leads, again while that one says that it leads no more; the reply must be
-        a success.
+        """Post to the current leader, again while it replies that it leads no more; the reply must
+        be a success.
         """
 
         def answered() -> httpx.Response | None:
@@ -532,7 +532,7 @@ raft = "{node.raft_address}"
         return reply.json()
 
     def put(self, key: str, value: bytes) -> None:
-        """Have whoever leads write it, again until it is acknowledged: an election may come in
+        """Have the current leader write it, again until it is acknowledged: an election may come in
         between at any time.
         """
 
@@ -580,7 +580,7 @@ raft = "{node.raft_address}"
         while code == 0 and ran.is_refused_for_a_moment and time.monotonic() < end:
             ran = self._ran(arguments, stdin, more)
         if code is not None:
-            assert ran.code == code, f"not {code}:\n{ran.told()}"
+            assert ran.code == code, f"not {code}:\n{ran.transcript()}"
         return ran
 
     def _ran(self, arguments: Sequence[str], stdin: str | None, more: dict[str, str] | None) -> Ran:
@@ -621,8 +621,8 @@ raft = "{node.raft_address}"
         return max(items, key=lambda run: run["began"])
 
     def start_raftctl(self, *arguments: str) -> Running:
-        """Start raftctl and return the process, for tests that interrupt it: also where whoever
-        runs the tests ignores Ctrl-C.
+        """Start raftctl and return the process, for tests that interrupt it: also where the test
+        runner ignores Ctrl-C.
         """
         self._running.append(Running(self, arguments))
         return self._running[-1]
@@ -635,7 +635,7 @@ raft = "{node.raft_address}"
             running.kill()
             with suppress(ValueError, subprocess.TimeoutExpired):  # the test has read and closed its output
                 running.communicate(timeout=10)
-        runs = [("what raftctl did", ran.told()) for ran in self.ran]
+        runs = [("what raftctl did", ran.transcript()) for ran in self.ran]
         logs = [node.log for node in self] + sorted((self.directory / "home" / "dev").glob("*/node.log"))
         return runs + [(f"the end of {log}", last_of(log.read_text("utf-8", "replace"))) for log in logs if log.exists()]
 
@@ -644,7 +644,7 @@ class Load:
     """Writers that follow the leader, each key once, and the record of what was acknowledged.
 
     A write whose outcome is unknown is asked again with the same key and value: whichever attempt
-    took effect, the key has that value or, if nobody ever acknowledged it, may be missing.
+    took effect, the key has that value or, if it was never acknowledged, may be missing.
     """
 
     def __init__(self, cluster: Cluster, prefix: str, writers: int = 2, tls: ssl.SSLContext | None = None) -> None:

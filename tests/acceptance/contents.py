@@ -1,4 +1,4 @@
-"""Holding what nodes have against each other: at one entry, as whoever still writes may be one
+"""Compares the data of nodes at one entry, as a client that still writes may be one
 entry further on one of them.
 """
 
@@ -35,7 +35,7 @@ def digest(node: Node) -> tuple[int, str]:
 
 
 def assert_equal_contents(nodes: Sequence[Node]) -> None:
-    """Wait until all are at one entry (nobody writes any more but what runs out); there they must
+    """Wait until all are at one entry (the only writes left are expiries); there they must
     have the same.
     """
 

@@ -1,7 +1,7 @@
-"""A door in front of a node's endpoint that a test can hold shut.
+"""A proxy in front of a node's endpoint that a test can hold shut.
 
 It forwards bytes both ways. A request whose first line contains `hold_at` is kept back and never
-arrives; `reached`, which several doors may share, tells that it came, and its sender waits until
+arrives; `reached`, which several gates may share, signals that it came, and its sender waits until
 `drop` ends the connection.
 """
 

@@ -15,7 +15,7 @@ from tests.acceptance.gate import Gate
 from tests.ports import free_ports
 
 SURE = ("--yes", "--confirm", "demo")
-PATIENT = ("--request-timeout", f"{DEADLINE_S:g}s")
+LONG_TIMEOUT = ("--request-timeout", f"{DEADLINE_S:g}s")
 """For a raftctl whose request is held: it must not give it up by itself."""
 STEPS = ["stop-raft", "barrier", "allow-next-revert", "wipe", "start-raft"]
 """Requests of a rejoin, in order; the barrier and the permission go to the leader, the rest to the
@@ -35,7 +35,7 @@ class Gated:
         """Begin a rejoin and return when that request is on its way, to whichever node; it is held,
         and never arrives.
         """
-        return self.held_at(request, "rejoin-node", str(node.node_id), *SURE, *PATIENT, "-o", "json", *options)
+        return self.held_at(request, "rejoin-node", str(node.node_id), *SURE, *LONG_TIMEOUT, "-o", "json", *options)
 
     def held_at(self, request: str, *arguments: str) -> Running:
         """Start that raftctl and return when that request of it is held."""

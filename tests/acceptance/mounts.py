@@ -23,7 +23,7 @@ def ran(*command: str) -> bool:
 
 @contextmanager
 def mounted(path: Path, size: str) -> Iterator[bool]:
-    """A file system of its own at `path`, gone when the block ends; tells whether this process may
+    """A file system of its own at `path`, gone when the block ends; yields whether this process may
     mount one.
     """
     path.mkdir(mode=0o700, parents=True, exist_ok=True)

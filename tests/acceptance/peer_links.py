@@ -1,10 +1,10 @@
-"""Doors in front of the nodes' peer addresses, so that a test can cut the link between any two
+"""Proxies in front of the nodes' peer addresses, so that a test can cut the link between any two
 nodes, in either direction.
 
-Every node advertises its door. A door learns from the greeting who dials, passes bytes on, and for
-a direction that is cut keeps them back until it is healed, as TCP does over a network that loses
-everything. Severed instead, connections end and no new ones come to be. Bootstrap requests name no
-sender; they always pass.
+Every node advertises its proxy. A proxy learns from the greeting which node dials, passes bytes on,
+and for a direction that is cut keeps them back until it is healed, as TCP does over a network that
+loses everything. Severed instead, connections end and no new ones come to be. Bootstrap requests
+name no sender; they always pass.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.ports import free_ports
 
 Way = tuple[int, int]
 """From a node to a node."""
-NOBODY = 0
+NO_NODE = 0
 
 
 class PeerLinks:
@@ -40,13 +40,13 @@ class PeerLinks:
             threading.Thread(target=self._accept, args=(node,), daemon=True).start()
 
     def cut(self, ways: Iterable[Way]) -> None:
-        """Nothing passes these ways; nobody is told."""
+        """Nothing passes these ways; neither end is notified."""
         with self._changed:
             self._is_felt = False
             self._cut.update(ways)
 
     def sever(self, ways: Iterable[Way]) -> None:
-        """End the connections of whoever dials these ways; new ones end at once."""
+        """End the connections that were dialled these ways; new ones end at once."""
         with self._changed:
             self._is_felt = False
             self._severed.update(ways)
@@ -151,12 +151,12 @@ def read_frame(source: socket.socket) -> bytes:
 
 def sender_of(greeting: bytes) -> int:
     """Return the node that greets: JSON behind a length and a magic word."""
-    said = json.loads(greeting[8:])
-    return said["node_id"] if said["type"] == "peer" else NOBODY
+    fields = json.loads(greeting[8:])
+    return fields["node_id"] if fields["type"] == "peer" else NO_NODE
 
 
 class Linked:
-    """A cluster whose peers meet at doors."""
+    """A cluster whose peers connect through proxies."""
 
     def __init__(self, cluster: Cluster, links: PeerLinks) -> None:
         self.cluster = cluster

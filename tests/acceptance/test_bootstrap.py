@@ -91,7 +91,7 @@ def test_a_wiped_node_with_a_bootstrap_section_does_not_found_a_second_cluster(m
     first.kill()
     shutil.rmtree(first.data)
     first.start()
-    told = cluster.until_leader(lambda status: status["alarms"], "the loss is seen", among=[2, 3])
+    reported = cluster.until_leader(lambda status: status["alarms"], "the loss is seen", among=[2, 3])
     cluster.put("a", b"1")
     assert (first.status()["term"], first.status()["bootstrap_state"]) == (0, "blank")
-    assert told["cluster_id"] == cluster_id
+    assert reported["cluster_id"] == cluster_id

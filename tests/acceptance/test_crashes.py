@@ -121,13 +121,13 @@ def test_a_directory_emptied_by_hand_makes_the_node_mute_and_the_cluster_goes_on
         shutil.rmtree(victim.data)
         victim.start()
         others = [node.node_id for node in cluster if node is not victim]
-        told = cluster.until_leader(
+        reported = cluster.until_leader(
             lambda status: any(alarm["code"] == "node_reverted" for alarm in status["alarms"]),
             "an alarm about the lost directory",
             among=others,
         )
         load.more(30)
-    alarm = next(alarm for alarm in told["alarms"] if alarm["code"] == "node_reverted")
+    alarm = next(alarm for alarm in reported["alarms"] if alarm["code"] == "node_reverted")
     assert alarm["node"] == victim.node_id
     assert f"raftctl rejoin-node {victim.node_id} --blank" == alarm["hint"]
     assert victim.status()["term"] == 0
@@ -151,14 +151,14 @@ def test_a_node_that_lost_its_directory_rejoins_with_a_new_incarnation_once_allo
         cluster.until_leader(lambda status: status["alarms"], "the loss is seen", among=others)
         cluster.ask_leader("/v1/trigger/allow-next-revert", {"to": victim.node_id}, among=others)
         new_incarnation = victim.status()["incarnation"]
-        told = cluster.until_leader(
+        reported = cluster.until_leader(
             lambda status: status["membership"]["incarnations"][str(victim.node_id)] == [new_incarnation],
             "the new incarnation votes",
             among=others,
         )
         load.more(30)
     assert new_incarnation != old_incarnation
-    assert told["membership"]["configs"] == [[1, 2, 3]]
+    assert reported["membership"]["configs"] == [[1, 2, 3]]
     assert missing(load, victim) == []
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.acceptance.cluster import QUICK, ROOT, Cluster, Load, Node, missing, wait_until
 from tests.acceptance.conftest import ClusterMaker
 
-IMPATIENT = {"RAFTCTL_REQUEST_TIMEOUT": "1s", "RAFTCTL_TIMEOUT": "5s"}
+SHORT_TIMEOUTS = {"RAFTCTL_REQUEST_TIMEOUT": "1s", "RAFTCTL_TIMEOUT": "5s"}
 """A paused node does not answer, however long one waits."""
 
 
@@ -43,7 +43,7 @@ def make_plan(cluster: Cluster, survivor: Node, lost: list[Node]) -> dict:
     report = cluster.directory / "report.json"
     report.write_text(raft_engine("inspect", survivor.data, "-o", "json"))
     given_up = [option for node in lost for option in ("--lost", f"{node.node_id}=burnt")]
-    cluster.raftctl("recover", "plan", str(report), *given_up, "--to", "plan.json", more=IMPATIENT)
+    cluster.raftctl("recover", "plan", str(report), *given_up, "--to", "plan.json", more=SHORT_TIMEOUTS)
     return json.loads((cluster.directory / "plan.json").read_text())["plan"]
 
 
@@ -56,7 +56,7 @@ def follow_plan(cluster: Cluster, survivor: Node) -> None:
 
 
 def start_again(node: Node) -> None:
-    """Somebody starts a lost node with its old data after all."""
+    """An operator starts a lost node with its old data after all."""
     (node.directory / "lost").rename(node.data)
     node.start()
 
@@ -136,7 +136,9 @@ def test_lost_nodes_that_take_writes_again_stop_when_they_meet_the_new_cluster(m
         node.kill()
         raft_engine("backup", node.data, cluster.directory / f"n{node.node_id}.raftbackup")
     file = f"n{lost[0].node_id}.raftbackup"
-    restored = cluster.raftctl("backup", "restore-keys", file, "--only", "old", "--after", str(end), "--yes", more=IMPATIENT)
+    restored = cluster.raftctl(
+        "backup", "restore-keys", file, "--only", "old", "--after", str(end), "--yes", more=SHORT_TIMEOUTS
+    )
     assert "put back: 1 key" in restored.stdout
     assert survivor.read("old") == b"x"
 
@@ -171,8 +173,8 @@ def test_everything_is_destroyed_and_a_backup_is_left(make_cluster: ClusterMaker
     cluster.start()
 
     members = [option for node in cluster for option in ("--member", f"{node.node_id}={node.raft_address},{node.url}")]
-    told = cluster.raftctl("backup", "restore", "last.raftbackup", *members, "--yes", "-o", "json").data
-    assert told["voters"] == [1, 2, 3]
+    result = cluster.raftctl("backup", "restore", "last.raftbackup", *members, "--yes", "-o", "json").data
+    assert result["voters"] == [1, 2, 3]
     cluster.settled()
     cluster.raftctl("health")
     with Load(cluster, "later/") as later:
@@ -182,4 +184,4 @@ def test_everything_is_destroyed_and_a_backup_is_left(make_cluster: ClusterMaker
         assert missing(later, node) == []
     assert min(later.revisions.values()) > max(load.revisions.values())
     again = cluster.raftctl("backup", "restore", "last.raftbackup", *members[:2], "--yes", "-o", "json").data
-    assert (again["cluster_id"], again["voters"]) == (told["cluster_id"], [1, 2, 3])
+    assert (again["cluster_id"], again["voters"]) == (result["cluster_id"], [1, 2, 3])

@@ -1,4 +1,4 @@
-"""What happens when the disk fails, is held by somebody else, or does not hold what it should?"""
+"""What happens when the disk fails, is held by another process, or does not hold what it should?"""
 
 from __future__ import annotations
 
@@ -36,10 +36,10 @@ def test_a_follower_whose_disk_is_full_stops_with_a_reason_and_the_others_go_on(
     with Load(cluster, "load/") as load:
         for number in range(4):
             cluster.put(f"big/{number}", b"x" * MIB)
-        told = follower.wait(lambda status: status["fatal"], "the node says why it stopped")
+        reported = follower.wait(lambda status: status["fatal"], "the node says why it stopped")
         load.more(20)
-    assert told["state"] == "shutdown"
-    assert "File too large" in told["fatal"] or "EFBIG" in told["fatal"]
+    assert reported["state"] == "shutdown"
+    assert "File too large" in reported["fatal"] or "EFBIG" in reported["fatal"]
     assert follower.client.get("/readyz").status_code == 503
     assert missing(load, cluster.leader(among=others)) == []
 

@@ -1,4 +1,4 @@
-"""Does the advice of `doctor` mend real nodes? The commonest mistakes, and an operator who does
+"""Does the advice of `doctor` fix real nodes? The commonest mistakes, and an operator who does
 only what it says.
 """
 
@@ -34,7 +34,7 @@ def test_following_the_advice_repairs_real_nodes(make_cluster: ClusterMaker):
     node = cluster[3]
 
     # Its disk is lost, and the new node.toml has a wrong name and the id of another node.
-    for old, new, told in [
+    for old, new, expected in [
         ('cluster = "demo"', 'cluster = "dmeo"', "cluster = 'demo'"),
         ("node_id = 3", "node_id = 2", "node_id = 3"),
     ]:
@@ -44,7 +44,7 @@ def test_following_the_advice_repairs_real_nodes(make_cluster: ClusterMaker):
         node.start()
         fix = first_finding(cluster)["fix"]
         assert "stop it, correct its settings and move its data directory away" in fix
-        assert told in fix
+        assert expected in fix
         node.terminate()
         shutil.rmtree(node.data)
         corrected(node, new, old)

@@ -170,8 +170,8 @@ def test_a_member_is_replaced_by_one_that_a_person_starts(tmp_path: Path, is_dea
         def asked() -> str | None:
             """Return the member list, once a person is asked to start the new one."""
             assert process.poll() is None, (tmp_path / "output").read_text("utf-8")
-            told = (tmp_path / "output").read_text("utf-8").split()
-            return told[told.index("--initial-cluster") + 1] if "--initial-cluster-state" in told else None
+            printed = (tmp_path / "output").read_text("utf-8").split()
+            return printed[printed.index("--initial-cluster") + 1] if "--initial-cluster-state" in printed else None
 
         initial = wait_until(asked, "a request to start m4")
         process.kill()

@@ -11,7 +11,7 @@ from tests.ports import free_ports
 
 
 def give_new_ports(cluster: Cluster, node: Node) -> str:
-    """Change the ports of a stopped node; return what `set-address` is told."""
+    """Change the ports of a stopped node; return the arguments for `set-address`."""
     node.management_port, node.raft_port = free_ports(2)
     node.client.close()
     node.client = httpx.Client(base_url=node.url, timeout=httpx.Timeout(60, connect=20), trust_env=False)
@@ -26,7 +26,7 @@ def test_nodes_that_move_one_after_another_are_found_and_nothing_is_lost(make_cl
         cluster.put(f"before-{number}", b"x")
         node.terminate()
         member = give_new_ports(cluster, node)
-        if number % 2:  # the cluster may be told first, or afterwards
+        if number % 2:  # the cluster may be updated first, or afterwards
             cluster.raftctl("member", "set-address", member, "--yes")
             node.start()
         else:
@@ -39,7 +39,7 @@ def test_nodes_that_move_one_after_another_are_found_and_nothing_is_lost(make_cl
     assert [b"x"] * 3 == [cluster[1].read(f"before-{number}") for number in range(3)]
 
 
-def test_nodes_that_all_moved_at_once_are_told_offline_as_the_refusal_says(make_cluster: ClusterMaker):
+def test_nodes_that_all_moved_at_once_are_readdressed_offline_as_the_refusal_says(make_cluster: ClusterMaker):
     cluster = make_cluster()
     cluster.begin()
     cluster.put("before", b"x")

@@ -17,18 +17,18 @@ def test_what_is_explained_is_what_then_happens(shared: Cluster):
     shared.settled()
     leader = shared.leader().node_id
     heir = shared.followers()[0].node_id
-    told = shared.raftctl("explain", "transfer-leader", "--to", str(heir), "-o", "json").data
-    assert [True] == [chance["can_win"] for chance in told["elections"][0]["chances"] if chance["node"] == heir]
-    assert (told["refused"], told["undo"]) == (False, f"raftctl transfer-leader --to {leader}")
+    explanation = shared.raftctl("explain", "transfer-leader", "--to", str(heir), "-o", "json").data
+    assert [True] == [chance["can_win"] for chance in explanation["elections"][0]["chances"] if chance["node"] == heir]
+    assert (explanation["refused"], explanation["undo"]) == (False, f"raftctl transfer-leader --to {leader}")
     shared.raftctl("transfer-leader", "--to", str(heir), "--yes")
     assert shared.leader().node_id == heir
 
 
 def test_what_explain_says_would_be_refused_is_refused(shared: Cluster):
     leader = str(shared.leader().node_id)
-    told = shared.raftctl("explain", "allow-next-revert", "--to", leader, "-o", "json").data
-    rules = [rule["rule"] for rule in told["rules"] if rule["verdict"] == "fail"]
-    assert (told["refused"], rules) == (
+    explanation = shared.raftctl("explain", "allow-next-revert", "--to", leader, "-o", "json").data
+    rules = [rule["rule"] for rule in explanation["rules"] if rule["verdict"] == "fail"]
+    assert (explanation["refused"], rules) == (
         True,
         shared.raftctl("allow-next-revert", "--to", leader, "--yes", "--confirm", "demo", "-o", "json", code=5).error[
             "rule_ids"
@@ -131,8 +131,8 @@ def test_doctor_and_explain_do_the_arithmetic_of_what_is_left(make_cluster: Clus
     first, second = cluster.followers()
     first.kill()
     cluster.leader(among=[node.node_id for node in cluster if node is not first])
-    told = cluster.raftctl("explain", "heartbeat", "-o", "json").data["quorum"][0]["count"]
-    assert (told["up"], told["tolerance"]) == (2, 0)
+    quorum_count = cluster.raftctl("explain", "heartbeat", "-o", "json").data["quorum"][0]["count"]
+    assert (quorum_count["up"], quorum_count["tolerance"]) == (2, 0)
     assert {"answers", "tolerance"} <= {
         one["rule"] for one in cluster.raftctl("doctor", "-o", "json", code=10).data["findings"]
     }

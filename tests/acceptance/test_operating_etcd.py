@@ -28,7 +28,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
 
 
 def pids(cluster: EtcdCluster) -> dict[int, int]:
-    """The running process of each member, whoever started it."""
+    """The running process of each member, however it was started."""
     found = {}
     for place in Path("/proc").glob("[0-9]*/cmdline"):
         try:

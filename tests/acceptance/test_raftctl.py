@@ -57,9 +57,9 @@ def test_a_purge_says_what_was_asked_and_what_was_done(shared: Cluster):
     shared.leader()
     shared.raftctl("kv", "put", "a", "1")
     end = shared.raftctl("snapshot", "-o", "json").data["effective"]["upto"]
-    said = shared.raftctl("purge-log", "--upto", str(end + 500), "--yes").stdout
-    assert f"purged up to {end}" in said
-    assert str(end + 500) in said
+    output = shared.raftctl("purge-log", "--upto", str(end + 500), "--yes").stdout
+    assert f"purged up to {end}" in output
+    assert str(end + 500) in output
 
 
 @pytest.mark.sampled(3)
@@ -69,7 +69,7 @@ def test_a_purge_says_what_was_asked_and_what_was_done(shared: Cluster):
         (["transfer-leader", "--to", "9", "--yes"], 13),
         (["snapshot", "--node", "9"], 13),
         (["kv", "get", "no-such-key"], 13),
-        (["transfer-leader", "--to", "1"], 2),  # nobody can be asked, and no --yes
+        (["transfer-leader", "--to", "1"], 2),  # no terminal to prompt on, and no --yes
         (["purge-log", "--upto", "0", "--yes"], 2),
         (["no-such-command"], 2),
         (["-c", "no-such-context", "status"], 3),

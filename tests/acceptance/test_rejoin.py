@@ -38,8 +38,8 @@ def assert_whole(cluster: Cluster, node: Node) -> None:
         status = cluster.leader().status()
         return status if status["replication"] and status["alarms"] == [] else None
 
-    told = wait_until(untroubled, "a leader without alarms")
-    assert [peer for peer, target in told["replication"].items() if target["revert_armed"]] == []
+    reported = wait_until(untroubled, "a leader without alarms")
+    assert [peer for peer, target in reported["replication"].items() if target["revert_armed"]] == []
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -111,7 +111,7 @@ def test_the_journal_of_a_run_is_whole_and_is_listed(cluster: Cluster):
 # -- refused: nothing changed ----------------------------------------------------------------------
 
 
-def picture(cluster: Cluster) -> list[Json]:
+def node_states(cluster: Cluster) -> list[Json]:
     keys = ("incarnation", "boot_count", "state", "recovering", "last_log", "snapshot", "purged", "term", "membership")
     return [{key: node.status()[key] for key in keys} for node in cluster if node.alive]
 
@@ -129,9 +129,9 @@ def test_a_dry_run_measures_every_rule_and_changes_nothing(shared: Cluster):
     fill(shared, 20)
     node = shared.followers()[0]
     runs = shared.directory / "home" / "state" / "raftctl" / "runs"
-    before = picture(shared), [files(each) for each in shared], sorted(runs.glob("*"))
+    before = node_states(shared), [files(each) for each in shared], sorted(runs.glob("*"))
     plan = shared.raftctl("rejoin-node", str(node.node_id), "--dry-run", "-o", "json").data
-    assert before == (picture(shared), [files(each) for each in shared], sorted(runs.glob("*")))
+    assert before == (node_states(shared), [files(each) for each in shared], sorted(runs.glob("*")))
     rules = {rule["rule"]: rule for rule in plan["rules"]}
     assert sorted(rules) == [
         "config-settled",
@@ -153,12 +153,12 @@ def test_it_is_refused_with_rules_and_numbers_when_another_node_is_down(cluster:
     node, other = cluster.followers()
     other.kill()
     cluster.leader(among=[each.node_id for each in cluster if each is not other])
-    before = picture(cluster)
+    before = node_states(cluster)
     for options in ((), ("--dry-run",), ("--override", "others-healthy")):
         error = rejoin(cluster, node, *options, code=5).error
         assert "holders-without-target" in error["rule_ids"]
         assert "1 of 3" in json.dumps(error) or "1 of 3" in error["message"]
-    assert picture(cluster) == before
+    assert node_states(cluster) == before
 
 
 def test_it_is_refused_while_another_node_is_recovering_or_armed(cluster: Cluster):
@@ -176,11 +176,11 @@ def test_a_node_that_is_no_member_is_not_found(shared: Cluster):
 def test_without_a_terminal_it_needs_yes_and_the_cluster_s_name(shared: Cluster):
     shared.leader()
     node = str(shared.followers()[0].node_id)
-    before = picture(shared)
+    before = node_states(shared)
     assert "--yes" in shared.raftctl("rejoin-node", node, code=2).stderr
     assert "--confirm" in shared.raftctl("rejoin-node", node, "--yes", code=2).stderr
     shared.raftctl("rejoin-node", node, "--yes", "--confirm", "production", code=5)
-    assert picture(shared) == before
+    assert node_states(shared) == before
 
 
 # -- a lost directory ------------------------------------------------------------------------------

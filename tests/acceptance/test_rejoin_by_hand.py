@@ -1,4 +1,4 @@
-"""What if nobody uses the runbook: openraft's four steps by hand, and a directory that is wiped
+"""What if the runbook is not used: openraft's four steps by hand, and a directory that is wiped
 without asking?
 """
 
@@ -45,8 +45,8 @@ def test_the_four_steps_of_openraft_s_documentation_end_well(cluster: Cluster):
         assert node.terminate() == 0
         allow(cluster, node)
         leader = cluster.leader(among=others(cluster, node))
-        told = cluster.raftctl("status", code=None).stdout
-        assert f"by leader {leader.node_id} of term {leader.status()['term']}" in told
+        output = cluster.raftctl("status", code=None).stdout
+        assert f"by leader {leader.node_id} of term {leader.status()['term']}" in output
         empty(node)
         cluster.raftctl("health", "--wait")
         load.more(20)

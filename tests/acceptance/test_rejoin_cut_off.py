@@ -79,8 +79,8 @@ class Rejoined:
         """Wait until it reports, heal, have what it hands over finished, and return how it
         ended.
         """
-        _, told = self.running.communicate(timeout=2 * DEADLINE_S)
-        assert self.running.returncode in {0, 5, 8, 9, -signal.SIGINT, 130}, told
+        _, stderr = self.running.communicate(timeout=2 * DEADLINE_S)
+        assert self.running.returncode in {0, 5, 8, 9, -signal.SIGINT, 130}, stderr
         self.links.heal()
         if self.running.returncode == 9:
             self.cluster.raftctl("runs", "resume", self.run()["run"], code=None)
@@ -178,9 +178,9 @@ def test_a_run_that_cannot_end_while_the_node_is_cut_off_hands_over_and_is_resum
         rejoin.cut("mute")
         rejoin.links.wait_until_felt()
         rejoin.begin("stop", "--timeout", "3s")
-        _, told = rejoin.running.communicate(timeout=2 * DEADLINE_S)
-        assert rejoin.running.returncode == 9, told
-        assert "no leader replicates to it" in told
+        _, stderr = rejoin.running.communicate(timeout=2 * DEADLINE_S)
+        assert rejoin.running.returncode == 9, stderr
+        assert "no leader replicates to it" in stderr
         assert rejoin.run()["resumable"]
         rejoin.links.heal()
         rejoin.cluster.raftctl("runs", "resume", rejoin.run()["run"], code=8)

@@ -13,7 +13,7 @@ import pytest
 
 from tests.acceptance.cluster import DEADLINE_S, QUICK, Load, missing
 from tests.acceptance.conftest import ClusterMaker
-from tests.acceptance.gated import PATIENT, STEPS, SURE, Gated, gated_cluster
+from tests.acceptance.gated import LONG_TIMEOUT, STEPS, SURE, Gated, gated_cluster
 from tests.acceptance.test_rejoin import assert_whole, files, fill
 
 
@@ -46,8 +46,8 @@ def test_ctrl_c_or_a_polite_end_undoes_everything(gated: Gated, request_: str, s
         running = gated.begin(node, request_)
         running.send_signal(sent)
         gated.hold_no_more()
-        _, told = running.communicate(timeout=2 * DEADLINE_S)
-        assert running.returncode == (-signal.SIGINT if sent is signal.SIGINT else 130), told
+        _, stderr = running.communicate(timeout=2 * DEADLINE_S)
+        assert running.returncode == (-signal.SIGINT if sent is signal.SIGINT else 130), stderr
         load.more(20)
     assert [name for name in files(node) if "retired" not in name] == before
     assert gated.run()["outcome"] == "interrupted"
@@ -64,7 +64,7 @@ def test_a_rejoin_whose_reader_goes_away_goes_on_as_if_it_had_stayed(
     fill(cluster, 30)
     node = cluster.followers()[0]
     with Load(cluster, "load/") as load:
-        running = gated.held_at("wipe", "rejoin-node", str(node.node_id), *SURE, *PATIENT)
+        running = gated.held_at("wipe", "rejoin-node", str(node.node_id), *SURE, *LONG_TIMEOUT)
         for stream in (running.stdout, running.stderr):
             assert stream is not None
             stream.close()
@@ -127,7 +127,7 @@ def test_a_run_of_a_lost_directory_whose_raftctl_was_killed_is_gone_on_with(gate
     node.start()
     others = [each.node_id for each in cluster if each is not node]
     cluster.until_leader(lambda status: status["alarms"], "the loss is seen", among=others)
-    running = gated.held_at("allow-next-revert", "rejoin-node", str(node.node_id), "--blank", *SURE, *PATIENT)
+    running = gated.held_at("allow-next-revert", "rejoin-node", str(node.node_id), "--blank", *SURE, *LONG_TIMEOUT)
     running.kill()
     running.communicate(timeout=60)
     gated.drop()
@@ -179,8 +179,8 @@ def dies_while_a_request_is_on_its_way(gated: Gated, request_: str, victim_is: s
         victim.kill()
         victim.start()
         gated.drop()
-        _, told = running.communicate(timeout=2 * DEADLINE_S)
-        assert running.returncode in {0, 8, 9}, told
+        _, stderr = running.communicate(timeout=2 * DEADLINE_S)
+        assert running.returncode in {0, 8, 9}, stderr
         if running.returncode == 9:
             cluster.raftctl("runs", "resume", gated.run()["run"], code=None)
         load.more(20)
@@ -197,8 +197,8 @@ def test_a_connection_that_is_cut_is_made_again(gated: Gated, request_: str):
     with Load(cluster, "load/") as load:
         running = gated.begin(node, request_)
         gated.drop()
-        _, told = running.communicate(timeout=2 * DEADLINE_S)
-        assert running.returncode == 0, told
+        _, stderr = running.communicate(timeout=2 * DEADLINE_S)
+        assert running.returncode == 0, stderr
     assert_nothing_lost(gated, load)
     assert_whole(cluster, node)
 
@@ -213,8 +213,8 @@ def test_two_operators_cannot_rejoin_at_once(gated: Gated):
     assert gated.run()["run"] in json.dumps(refused["measured"])
     running.send_signal(signal.SIGINT)
     gated.hold_no_more()
-    _, told = running.communicate(timeout=2 * DEADLINE_S)
-    assert running.returncode == -signal.SIGINT, told
+    _, stderr = running.communicate(timeout=2 * DEADLINE_S)
+    assert running.returncode == -signal.SIGINT, stderr
     cluster.raftctl("rejoin-node", str(other.node_id), *SURE, more=elsewhere(gated))
     assert_whole(cluster, other)
 
@@ -224,7 +224,7 @@ def test_two_operators_cannot_rejoin_at_once(gated: Gated):
 
 @pytest.mark.parametrize("count", [2, 4, 5])
 def test_a_node_of_a_cluster_of_another_size_is_rebuilt_after_raftctl_was_killed(make_cluster: ClusterMaker, count: int):
-    # of two, the one that is left must notice soon that it leads nobody
+    # of two, the one that is left must notice soon that it has no follower
     with gated_cluster(make_cluster, count) as gated:
         cluster = gated.cluster
         fill(cluster, 60)

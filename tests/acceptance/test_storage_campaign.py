@@ -87,7 +87,7 @@ def test_an_injected_fault_reaches_a_running_process(tmp_path):
         [sys.executable, "-c", code, str(tmp_path / "x")], stdin=subprocess.PIPE, stderr=subprocess.PIPE, cwd=ROOT
     )
     with injected(process.pid, "fsync:error=EIO"):
-        _, said = process.communicate(b"x")
-    assert b"Input/output error" in said
+        _, stderr = process.communicate(b"x")
+    assert b"Input/output error" in stderr
     assert has_ended(process.pid)
     assert not has_ended(os.getpid())

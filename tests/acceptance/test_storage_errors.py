@@ -29,9 +29,9 @@ def refused(node: Node, *before: str) -> str:
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=240, check=False)
     assert ran.returncode == 4, ran.stderr
     assert "Traceback" not in ran.stderr
-    [said] = [line for line in ran.stderr.splitlines() if line.startswith("raft-engine: error: ")]
-    assert "hint: " in said
-    return said.removeprefix("raft-engine: error: ")
+    [message] = [line for line in ran.stderr.splitlines() if line.startswith("raft-engine: error: ")]
+    assert "hint: " in message
+    return message.removeprefix("raft-engine: error: ")
 
 
 def alone(make_cluster: ClusterMaker) -> Node:
@@ -49,9 +49,9 @@ def stopped(make_cluster: ClusterMaker) -> Node:
     return node
 
 
-def told(node: Node) -> str:
-    """Wait until the running node says why its engine ended, in the same words at each of its
-    doors.
+def fatal_error(node: Node) -> str:
+    """Wait until the running node reports why its engine ended, in the same words on every
+    interface.
     """
     fatal = node.wait(lambda status: status["fatal"], "the node says why it stopped")["fatal"]
     assert fatal in node.client.get("/readyz").json()["detail"]
@@ -67,10 +67,10 @@ def told(node: Node) -> str:
 def test_a_disk_that_is_full_at_the_start(size, make_cluster):
     node = make_cluster(1)[1]
     with small_disk(node.data, size):
-        said = refused(node)
-        assert re.search(r"^(opening|saving) the .* failed with (ENOSPC|SQLITE_FULL): ", said)
-        assert str(node.data) in said
-        assert "hint: free space on this disk, then start the node again" in said
+        message = refused(node)
+        assert re.search(r"^(opening|saving) the .* failed with (ENOSPC|SQLITE_FULL): ", message)
+        assert str(node.data) in message
+        assert "hint: free space on this disk, then start the node again" in message
 
 
 def test_a_disk_that_fills_up(make_cluster):
@@ -81,9 +81,9 @@ def test_a_disk_that_fills_up(make_cluster):
         acknowledged = 0
         while node.put(f"k{acknowledged}", b"x" * 900_000, timeout="30s").status_code == 200:
             acknowledged += 1
-        said = told(node)
+        message = fatal_error(node)
         assert re.search(
-            r"failed with (ENOSPC|SQLITE_FULL): .*hint: free space on this disk, then start the node again", said
+            r"failed with (ENOSPC|SQLITE_FULL): .*hint: free space on this disk, then start the node again", message
         )
         assert node.terminate() == 0
         make_larger(node.data, "80m")
@@ -98,17 +98,17 @@ def test_a_disk_that_was_mounted_read_only(make_cluster):
     node = make_cluster(1)[1]
     with small_disk(node.data, "1m"):
         make_read_only(node.data)
-        said = refused(node)
-        assert said.startswith("opening the data directory failed with EROFS: Read-only file system")
-        assert "check the kernel log, remount it, then start the node again" in said
+        message = refused(node)
+        assert message.startswith("opening the data directory failed with EROFS: Read-only file system")
+        assert "check the kernel log, remount it, then start the node again" in message
 
 
 @pytest.mark.parametrize("call", ["fdatasync", "fsync", "pwrite64", "rename"])
 def test_a_disk_that_fails_at_the_start(call, make_cluster):
     node = stopped(make_cluster)
-    said = refused(node, *failing_calls(f"{call}:error=EIO"))
-    assert re.search(r"^(opening|saving) the (data directory|log|identity) failed with EIO: Input/output error \(", said)
-    assert "check the kernel log, replace the disk, then rejoin the node" in said
+    message = refused(node, *failing_calls(f"{call}:error=EIO"))
+    assert re.search(r"^(opening|saving) the (data directory|log|identity) failed with EIO: Input/output error \(", message)
+    assert "check the kernel log, replace the disk, then rejoin the node" in message
 
 
 @pytest.mark.sampled(2)
@@ -120,9 +120,9 @@ def test_a_sync_that_fails_is_final_and_what_was_acknowledged_is_there_again(err
     with injected(node.process.pid, f"fdatasync:error={error}:when=1"):
         reply = node.put("late", b"1")
         assert reply.status_code in {500, 503, 504}, reply.text
-        said = told(node)
-        assert re.search(rf"^(log sync failed with {error}|writing the state machine failed with SQLITE_\w+): ", said)
-        assert advice in said
+        message = fatal_error(node)
+        assert re.search(rf"^(log sync failed with {error}|writing the state machine failed with SQLITE_\w+): ", message)
+        assert advice in message
     assert node.put("later", b"1").status_code == 500, "the disk works again, and the engine stays down"
     assert node.terminate() == 0
     node.start()
@@ -136,9 +136,9 @@ def test_a_sync_that_fails_is_final_and_what_was_acknowledged_is_there_again(err
 def test_a_directory_that_vanishes_under_a_running_node(make_cluster):
     node = alone(make_cluster)
     node.data.rename(node.directory / "moved")
-    said = told(node)
-    assert said.startswith(f"the data directory was moved, removed or replaced while the node ran ({node.data})")
-    assert "restore the directory and start the node" in said
+    message = fatal_error(node)
+    assert message.startswith(f"the data directory was moved, removed or replaced while the node ran ({node.data})")
+    assert "restore the directory and start the node" in message
     assert node.put("late", b"1").status_code == 500
     assert node.terminate() == 0
     assert not node.data.exists(), "nothing was put in its place"
@@ -156,9 +156,9 @@ def test_directories_of_two_nodes_that_were_swapped(make_cluster):
     cluster[1].data.rename(cluster.directory / "aside")
     cluster[2].data.rename(cluster[1].data)
     (cluster.directory / "aside").rename(cluster[2].data)
-    said = refused(cluster[1])
-    assert said.startswith("this directory belongs to node 2 of cluster 'demo', not to node 1 of cluster 'demo'")
-    assert "correct the directory, node_id or cluster of this process" in said
+    message = refused(cluster[1])
+    assert message.startswith("this directory belongs to node 2 of cluster 'demo', not to node 1 of cluster 'demo'")
+    assert "correct the directory, node_id or cluster of this process" in message
 
 
 def test_an_older_copy_of_a_directory_is_fenced_and_reported(cluster: Cluster):
@@ -196,10 +196,10 @@ def test_a_directory_that_others_can_read_is_made_private(mode, make_cluster):
 def test_a_directory_of_another_user(make_cluster):
     node = stopped(make_cluster)
     os.chown(node.data, 65534, -1)
-    said = refused(node)
-    assert said.startswith("the data directory belongs to user 65534, this process runs as user 0")
-    assert "run this as its owner: sudo -u '#65534'" in said
-    assert f"chown -R 0 {node.data}" in said
+    message = refused(node)
+    assert message.startswith("the data directory belongs to user 65534, this process runs as user 0")
+    assert "run this as its owner: sudo -u '#65534'" in message
+    assert f"chown -R 0 {node.data}" in message
 
 
 def test_a_file_and_a_link_to_nowhere_in_place_of_the_directory(make_cluster):
@@ -208,9 +208,9 @@ def test_a_file_and_a_link_to_nowhere_in_place_of_the_directory(make_cluster):
     assert refused(node) == f"the data directory is not a directory ({node.data}); hint: correct data_dir"
     node.data.unlink()
     node.data.symlink_to("absent")
-    said = refused(node)
-    assert said.startswith("opening the data directory failed with ENOENT: ")
-    assert "check data_dir, links and mounts" in said
+    message = refused(node)
+    assert message.startswith("opening the data directory failed with ENOENT: ")
+    assert "check data_dir, links and mounts" in message
 
 
 # -- later formats ---------------------------------------------------------------------------------
@@ -254,12 +254,12 @@ def test_a_file_of_a_later_version_is_left_alone_and_reported(make_cluster):
         [file] = node.data.glob(pattern)
         sound = file.read_bytes()
         changed(file, change)
-        said = refused(node)
-        numbers = re.search(r"format (\d)(?: of this file)? is newer than this program knows \((\d)\)", said)
+        message = refused(node)
+        numbers = re.search(r"format (\d)(?: of this file)? is newer than this program knows \((\d)\)", message)
         assert numbers is not None, pattern
         assert numbers.groups() == (("3", "2") if change in {later_segment, later_identity} else ("2", "1")), pattern
-        assert str(file) in said
-        assert "run the version that wrote it, or a later one" in said
+        assert str(file) in message
+        assert "run the version that wrote it, or a later one" in message
         assert file.read_bytes() != sound
         file.write_bytes(sound)
     node.start()
@@ -271,9 +271,9 @@ def test_a_state_machine_that_was_altered_names_the_file_and_the_way_to_make_it_
     with sqlite3.connect(file) as database:
         database.execute("UPDATE meta SET key_count = 99")
     database.close()
-    said = refused(node)
-    assert str(file) in said
-    assert "stop the node and move its sm/ directory away; the next start rebuilds it" in said
+    message = refused(node)
+    assert str(file) in message
+    assert "stop the node and move its sm/ directory away; the next start rebuilds it" in message
     (node.data / "sm").rename(node.directory / "sm.bad")
     node.start()
     wait_until(lambda: node.status()["state"] == "leader", "it leads again")

@@ -1,4 +1,4 @@
-"""TLS with real processes: what curl and openssl are told, and settings that change under writers
+"""TLS with real processes: the replies to curl and openssl, and settings that change under writers
 without an election or a lost write.
 """
 

@@ -79,12 +79,12 @@ def test_certificates_and_their_authority_are_replaced_without_a_restart(secure:
 def test_who_is_refused_reads_why(secure: Cluster):
     (endpoint, *_others) = secure.raftctl("context", "show", "-o", "json").data["endpoints"]
     authority = secure.raftctl("context", "show", "-o", "json").data["cacert"]
-    for options, code, told in (
+    for options, code, expected in (
         (("-e", endpoint), 4, "which is not known here"),
         (("-e", endpoint, "--cacert", authority), 12, "--cert"),
         (("-e", endpoint.replace("https", "http")), 3, "use https://"),
     ):
-        assert told in secure.raftctl(*options, "heartbeat", code=code).stderr
+        assert expected in secure.raftctl(*options, "heartbeat", code=code).stderr
 
 
 # -- each reason for a refusal, as raftctl, curl and openssl say it --------------------------------
@@ -114,11 +114,13 @@ def test_every_refusal_names_its_cause(make_cluster: ClusterMaker, tmp_path: Pat
             node.process.send_signal(signal.SIGHUP)
         wait_until(lambda: presented() == new["fingerprint"], f"{certificate} is presented")
 
-    def refused(code: int, told: str, curl: str, openssl: str = "", *, ca: Path = authority.file, client: str = "") -> None:
+    def refused(
+        code: int, expected: str, curl: str, openssl: str = "", *, ca: Path = authority.file, client: str = ""
+    ) -> None:
         files = [str(authority.folder / f"{client}.{end}") for end in ("crt", "key")] if client else []
         own = [word for pair in zip(("--cert", "--key"), files, strict=False) for word in pair]
         error = cluster.raftctl("-e", url, "--cacert", str(ca), *own, "heartbeat", code=code).stderr
-        assert told in " ".join(error.split())
+        assert expected in " ".join(error.split())
         assert curl in run("curl", "-sS", "--cacert", str(ca), *own, f"{url}/v1/status")
         address = url.removeprefix("https://")
         names = ["-verify_ip", "127.0.0.1"]
@@ -129,12 +131,12 @@ def test_every_refusal_names_its_cause(make_cluster: ClusterMaker, tmp_path: Pat
     refused(4, "which is not known here", "certificate", "certificate in certificate chain", ca=stranger.file)
     authority.client("late", begins=-9 * DAY, ends=-DAY)
     refused(12, "as expired, valid until", "alert certificate expired", client="client-late")
-    for row, told, openssl in (
+    for row, expected, openssl in (
         ({"begins": -9 * DAY, "ends": -DAY}, "expired on", "certificate has expired"),
         ({"begins": DAY}, "is not valid before", "certificate is not yet valid"),
     ):
         uses(authority.node(1, **row)[0])
-        refused(4, told, "certificate", openssl)
+        refused(4, expected, "certificate", openssl)
     uses(authority.issue("node-1", "node-1.demo", "10.0.0.1")[0])
     refused(4, "does not name 127.0.0.1, only node-1.demo, 10.0.0.1", "127.0.0.1", "IP address mismatch")
 

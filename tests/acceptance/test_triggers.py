@@ -190,7 +190,7 @@ def test_not_waiting_is_accepted_and_not_observed(shared: Cluster):
 
 @pytest.fixture(scope="module")
 def left_alone(tmp_path_factory: pytest.TempPathFactory):
-    """Three nodes of which only the first one lives: without a leader for good."""
+    """Three nodes of which only the first one runs: without a leader for good."""
     cluster = Cluster(tmp_path_factory.mktemp("lonely"))
     try:
         cluster.begin()

@@ -1,4 +1,4 @@
-"""Does `make profile` say where its pictures are?"""
+"""Does `make profile` print where its flame graphs are?"""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 
 class Spy:
-    """py-spy, which writes what it was told to."""
+    """py-spy, which writes the file it was asked for."""
 
     returncode = 0
 
@@ -21,7 +21,7 @@ class Spy:
         return "", ""
 
 
-def test_a_profile_ends_with_the_paths_of_its_pictures(
+def test_a_profile_ends_with_the_paths_of_its_flame_graphs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ):
     monkeypatch.setattr(sys, "path", list(sys.path))
@@ -32,7 +32,7 @@ def test_a_profile_ends_with_the_paths_of_its_pictures(
     monkeypatch.setattr(flame, "subprocess", SimpleNamespace(Popen=Spy, DEVNULL=None, PIPE=None))
     cluster = SimpleNamespace(leader=lambda: 0, processes=[SimpleNamespace(pid=pid) for pid in (1, 2, 3)])
     flame.watch(cluster, "py-spy", tmp_path, 64, 1)
-    told = capsys.readouterr().out.splitlines()[-2:]
-    paths = [Path(line.rpartition(": ")[2]) for line in told]
+    printed = capsys.readouterr().out.splitlines()[-2:]
+    paths = [Path(line.rpartition(": ")[2]) for line in printed]
     assert [tmp_path / "results" / "flame-leader.svg", tmp_path / "results" / "flame-follower.svg"] == paths
     assert all(path.is_file() for path in paths)

@@ -96,7 +96,7 @@ def test_a_group_that_fails_leaves_the_others_measured(results, monkeypatch, cap
 
 def test_a_peer_that_answers_nothing_leaves_the_others_measured(results, monkeypatch, capsys):
     def silent(_how: Options) -> Iterator[Row]:
-        """What has nobody to compare with."""
+        """What has no peer to compare with."""
         yield Row("puts", "1/s", {}, samples={"ours": [90.0], "bare": [0.0]})
 
     measuring(monkeypatch, silent, fine)

@@ -33,13 +33,13 @@ class Node:
             def _answer(self) -> None:
                 body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
                 node.seen.append((self.command, self.headers.get("Idempotency-Key", "")))
-                etag, (status, said) = node.answer(self.command, self.path, body, dict(self.headers))
+                etag, (status, reply) = node.answer(self.command, self.path, body, dict(self.headers))
                 self.send_response(status)
-                self.send_header("Content-Length", str(len(said)))
+                self.send_header("Content-Length", str(len(reply)))
                 if etag:
                     self.send_header("ETag", etag)
                 self.end_headers()
-                self.wfile.write(said)
+                self.wfile.write(reply)
 
             def do_GET(self) -> None:
                 self._answer()

@@ -55,8 +55,8 @@ def contents(path: Path) -> dict[str, tuple[bytes, os.stat_result]]:
     found = {}
     for file in sorted([path, *path.rglob("*")]):
         status = file.stat()
-        told = (status.st_mode, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-        found[str(file.relative_to(path))] = (file.read_bytes() if file.is_file() else b"", told)
+        metadata = (status.st_mode, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+        found[str(file.relative_to(path))] = (file.read_bytes() if file.is_file() else b"", metadata)
     return found
 
 

@@ -45,7 +45,7 @@ def test_a_copy_can_be_accepted_before_its_node_was_started_on_it(copy):
 
 
 @pytest.mark.parametrize(("typed", "code", "copied"), [("demo\n", 0, Copied.NO), ("yes\n", 20, Copied.RUNNING)])
-def test_a_person_is_asked_what_nobody_else_can_know(copy, capsys, monkeypatch, typed, code, copied):
+def test_the_operator_is_asked_what_the_program_cannot_know(copy, capsys, monkeypatch, typed, code, copied):
     start(copy)
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: True, readline=lambda: typed))
     assert code == main(["accept-copy", str(copy)])
@@ -65,9 +65,9 @@ def test_a_copy_that_is_known_to_be_older_cannot_be_accepted(copy, capsys):
     data_dir.fence("node 2 says: start 3 is known")
     data_dir.close()
     assert 5 == main(["accept-copy", str(copy), "--confirm", "demo"])
-    said = capsys.readouterr().err
-    assert "a later one is known: node 2 says: start 3 is known; nothing was changed" in said
-    assert "rejoin-node 1 --blank" in said
+    stderr = capsys.readouterr().err
+    assert "a later one is known: node 2 says: start 3 is known; nothing was changed" in stderr
+    assert "rejoin-node 1 --blank" in stderr
     assert load_identity(copy, Files()).fenced
 
 

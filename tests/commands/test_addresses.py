@@ -27,7 +27,7 @@ def test_a_taken_port_is_named_with_its_setting():
 
 
 def test_an_address_of_another_machine_is_reported_as_such():
-    # 192.0.2.0/24 is for documentation and nobody's (RFC 5737)
+    # 192.0.2.0/24 is for documentation and unassigned (RFC 5737)
     assert "192.0.2.1:7101 is not an address of this machine; " in why_not("listen.raft", "192.0.2.1:7101")
 
 

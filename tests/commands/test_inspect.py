@@ -74,8 +74,8 @@ def test_files_that_no_node_put_there_are_noted(directory, capsys):
     for stray in ("notes.txt", "log/old.seg.bak", "log/1.idx", "log/spare", "snapshots/copy"):
         (directory / stray).write_bytes(b"")
     notes = inspected(capsys, directory)["notes"]
-    told = [note.removeprefix("not part of a data directory: ") for note in notes]
-    assert told == ["notes.txt", "log/old.seg.bak", "snapshots/copy"]
+    reported = [note.removeprefix("not part of a data directory: ") for note in notes]
+    assert reported == ["notes.txt", "log/old.seg.bak", "snapshots/copy"]
 
 
 @pytest.mark.parametrize(("named", "meant"), [("n1", "n1/data"), (".", "n1/data"), ("n1/log", "n1")])

@@ -105,7 +105,7 @@ def write_backup(path: Path, **changes) -> Path:
 
 
 def refused(tmp_path: Path, capsys, arguments: list[str], code: int) -> str:
-    """Run a command that must refuse with `code` and change no data; return what it said."""
+    """Run a command that must refuse with `code` and change no data; return its output."""
     before = {name: found for name, (found, _) in contents(tmp_path / "n1").items() if name != "lock"}
     assert main(arguments) == code
     assert {name: found for name, (found, _) in contents(tmp_path / "n1").items() if name != "lock"} == before
@@ -168,15 +168,15 @@ def test_a_damaged_log_is_taken_up_to_the_damage(tmp_path, config, directory):
 
 
 @pytest.mark.parametrize(
-    ("changes", "code", "said"),
+    ("changes", "code", "message"),
     [
         ({"cluster": "orders"}, 6, "the plan is for cluster 'orders'"),
         ({"survivors": ()}, 5, "gives node 1 up, but its data is here"),
         ({"old_cluster_id": "0" * 32}, 6, "not the directory that was reported"),
     ],
 )
-def test_a_plan_that_does_not_fit_changes_nothing(tmp_path, config, directory, capsys, changes, code, said):
-    assert said in refused(tmp_path, capsys, [*write_plan(tmp_path, plan_for(directory, **changes)), *NAMED], code)
+def test_a_plan_that_does_not_fit_changes_nothing(tmp_path, config, directory, capsys, changes, code, message):
+    assert message in refused(tmp_path, capsys, [*write_plan(tmp_path, plan_for(directory, **changes)), *NAMED], code)
 
 
 def test_a_node_that_ran_since_its_report_is_refused(tmp_path, config, directory, capsys):
@@ -253,7 +253,7 @@ def test_two_clusters_out_of_one_backup_have_nothing_in_common(tmp_path, config,
 
 
 @pytest.mark.parametrize(
-    ("spoil", "code", "said"),
+    ("spoil", "code", "message"),
     [
         (lambda data: data[:-1], 14, "checksum"),
         (lambda data: data[:-100], 14, "cut short"),
@@ -261,21 +261,23 @@ def test_two_clusters_out_of_one_backup_have_nothing_in_common(tmp_path, config,
         (lambda _data: b"something else", 14, "not a backup"),
     ],
 )
-def test_a_damaged_backup_changes_nothing(tmp_path, config, directory, capsys, spoil, code, said):
+def test_a_damaged_backup_changes_nothing(tmp_path, config, directory, capsys, spoil, code, message):
     backup = write_backup(tmp_path / "demo.raftbackup")
     backup.write_bytes(spoil(backup.read_bytes()))
-    assert said in refused(tmp_path, capsys, ["new-cluster", "--config", str(config), "--from", str(backup), *NAMED], code)
+    assert message in refused(
+        tmp_path, capsys, ["new-cluster", "--config", str(config), "--from", str(backup), *NAMED], code
+    )
 
 
 def test_the_state_of_another_program_is_refused(tmp_path, config, directory, capsys):
     backup = write_backup(tmp_path / "demo.raftbackup", state_machine="bank.Ledger")
-    said = refused(tmp_path, capsys, ["new-cluster", "--config", str(config), "--from", str(backup), *NAMED], 5)
-    assert "this is the state of bank.Ledger" in said
+    message = refused(tmp_path, capsys, ["new-cluster", "--config", str(config), "--from", str(backup), *NAMED], 5)
+    assert "this is the state of bank.Ledger" in message
 
 
 def test_a_backup_that_is_not_there_is_named(tmp_path, config, directory, capsys):
-    said = refused(tmp_path, capsys, ["new-cluster", "--config", str(config), "--from", str(tmp_path / "no"), *NAMED], 13)
-    assert str(tmp_path / "no") in said
+    message = refused(tmp_path, capsys, ["new-cluster", "--config", str(config), "--from", str(tmp_path / "no"), *NAMED], 13)
+    assert str(tmp_path / "no") in message
 
 
 # -- joining, and back -----------------------------------------------------------------------------
@@ -295,17 +297,17 @@ def members_at(**ports: int) -> Membership:
 
 
 @pytest.mark.parametrize(
-    ("members", "said"),
+    ("members", "expected"),
     [
         (None, "if raftctl nodes lists no node 1: raftctl member add 1=127.0.0.1:9201,http://127.0.0.1:9101"),
         (members_at(n2=9202), "start it, then: raftctl member add 1=127.0.0.1:9201,http://127.0.0.1:9101"),
         (members_at(n1=9201, n2=9202), "start it, then: raftctl rejoin-node 1 --blank"),
     ],
 )
-def test_the_next_command_fits_the_cluster_to_join(config, directory, capsys, found, members, said):
+def test_the_next_command_fits_the_cluster_to_join(config, directory, capsys, found, members, expected):
     found["members"] = members
     assert main(["new-cluster", "--config", str(config), "--join", NEW_ID, *NAMED]) == 0
-    assert said in capsys.readouterr().err
+    assert expected in capsys.readouterr().err
 
 
 def test_a_cluster_that_speaks_tls_is_asked_with_the_certificates_of_node_toml(tmp_path, config, directory, monkeypatch):
@@ -360,8 +362,8 @@ def test_the_old_data_comes_back_until_something_was_written(tmp_path, config, d
     _store, data_dir = found_store(directory)
     write(data_dir.log, [make_entry(Term(901), NodeId(1), LogIndex(7002), EntryKind.NORMAL, b"written")])
     data_dir.close()
-    said = refused(tmp_path, capsys, ["restore", "--config", str(config), "--retired", retired], 5)
-    assert "entry T901-N1.7002 was written since" in said
+    message = refused(tmp_path, capsys, ["restore", "--config", str(config), "--retired", retired], 5)
+    assert "entry T901-N1.7002 was written since" in message
 
 
 def test_only_the_last_replacement_is_taken_back(tmp_path, config, directory, capsys):
@@ -370,5 +372,5 @@ def test_only_the_last_replacement_is_taken_back(tmp_path, config, directory, ca
         assert main(["new-cluster", "--config", str(config), "--join", secrets.token_hex(16), *NAMED]) == 0
         retired.append(Path(capsys.readouterr().out.strip() or "-").name)
     found_store(directory)[1].close()
-    said = refused(tmp_path, capsys, ["restore", "--config", str(config), "--retired", retired[0]], 5)
-    assert retired[1] in said
+    message = refused(tmp_path, capsys, ["restore", "--config", str(config), "--retired", retired[0]], 5)
+    assert retired[1] in message

@@ -31,9 +31,9 @@ def test_a_node_says_that_it_is_ready_alive_and_ends(tmp_path, manager):
         assert manager.recv(4096).decode() == "READY=1\nSTATUS=node 1 of cluster demo"
         assert [manager.recv(4096) for _ in range(3)] == [b"WATCHDOG=1"] * 3
         node.send_signal(signal.SIGTERM)
-        while (said := manager.recv(4096)) == b"WATCHDOG=1":
+        while (message := manager.recv(4096)) == b"WATCHDOG=1":
             pass
-        assert said == b"STOPPING=1"
+        assert message == b"STOPPING=1"
         assert node.wait(60) == 0
 
 
@@ -53,5 +53,5 @@ def test_without_a_manager_nothing_happens(address):
         ({}, None),
     ],
 )
-def test_how_often_the_manager_expects_a_sign_of_life(environment, expected):
+def test_how_often_the_manager_expects_a_watchdog_ping(environment, expected):
     assert watchdog_s(environment, 7) == expected

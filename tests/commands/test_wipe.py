@@ -27,7 +27,7 @@ NAMED = ["--confirm", "demo"]
 
 
 def answer(monkeypatch, text: str) -> None:
-    """Whoever sits at the terminal types this."""
+    """The operator at the terminal types this."""
 
     class Terminal:
         def isatty(self) -> bool:
@@ -40,7 +40,7 @@ def answer(monkeypatch, text: str) -> None:
 
 
 def untouched(directory: Path, capsys, *arguments: str, code: int) -> str:
-    """Run a command that must refuse with `code` and change nothing; return what it said."""
+    """Run a command that must refuse with `code` and change nothing; return its output."""
     before = contents(directory)
     assert main([*arguments]) == code
     after = contents(directory)
@@ -123,22 +123,22 @@ def test_an_interrupted_wipe_is_finished_by_repeating_it(directory, capsys):
 
 
 def test_without_a_barrier_it_says_what_one_is_and_how_to_get_it(directory, capsys):
-    said = untouched(directory, capsys, "wipe", str(directory), *NAMED, code=5)
-    assert 'POST /v1/barrier {"exclude": [1]}' in said
-    assert "raftctl rejoin-node" in said
+    message = untouched(directory, capsys, "wipe", str(directory), *NAMED, code=5)
+    assert 'POST /v1/barrier {"exclude": [1]}' in message
+    assert "raftctl rejoin-node" in message
 
 
 @pytest.mark.parametrize("barrier", ["T1-N1.9", "T1-N1.8", "T0-N1.100"])
 def test_a_barrier_from_before_the_stop_is_refused(barrier, directory, capsys):
-    said = untouched(directory, capsys, "wipe", str(directory), "--recover-until", barrier, *NAMED, code=5)
-    assert "this node's log holds T1-N1.9" in said
+    message = untouched(directory, capsys, "wipe", str(directory), "--recover-until", barrier, *NAMED, code=5)
+    assert "this node's log holds T1-N1.9" in message
 
 
 def test_an_old_barrier_is_found_from_the_snapshot_alone_too(directory, capsys):
     damage(directory / "log" / "marks", 8)
     damage(directory / "log" / "marks", 4104)
-    said = untouched(directory, capsys, "wipe", str(directory), "--recover-until", "T1-N1.5", *NAMED, code=5)
-    assert "holds T1-N1.5" in said
+    message = untouched(directory, capsys, "wipe", str(directory), "--recover-until", "T1-N1.5", *NAMED, code=5)
+    assert "holds T1-N1.5" in message
 
 
 def test_the_entry_just_after_the_log_will_do(directory):
@@ -149,30 +149,30 @@ def test_the_entry_just_after_the_log_will_do(directory):
 def test_a_directory_that_is_open_is_left_alone(rehearsal, directory, capsys):
     holder = DataDir(directory, "demo", NodeId(1), open_stores=False)
     try:
-        said = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, *rehearsal, code=6)
+        message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, *rehearsal, code=6)
     finally:
         holder.close()
-    assert f"process {os.getpid()} has this data directory open" in said
+    assert f"process {os.getpid()} has this data directory open" in message
 
 
 def test_a_node_that_ran_since_is_left_alone(directory, capsys):
-    said = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, "--expect-boot", "7", code=6)
-    assert "the boot counter is 1, not 7" in said
+    message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, "--expect-boot", "7", code=6)
+    assert "the boot counter is 1, not 7" in message
 
 
 def test_a_node_whose_vote_is_lost_cannot_be_wiped(directory, capsys):
     remove(directory, "hard_state")
-    said = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, code=14)
-    assert "this node's vote is lost" in said
-    assert "raftctl rejoin-node with --blank" in said
+    message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, code=14)
+    assert "this node's vote is lost" in message
+    assert "raftctl rejoin-node with --blank" in message
 
 
 def test_a_node_whose_vote_is_damaged_cannot_be_wiped(directory, capsys):
     damage(directory / "hard_state", 20)
     damage(directory / "hard_state", 4116)
-    said = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, code=14)
-    assert "both copies are damaged: the vote or acknowledged entries of this node are lost" in said
-    assert "raftctl rejoin-node with --blank" in said
+    message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, code=14)
+    assert "both copies are damaged: the vote or acknowledged entries of this node are lost" in message
+    assert "raftctl rejoin-node with --blank" in message
 
 
 def test_nothing_and_something_else_are_13(tmp_path, capsys):
@@ -185,14 +185,14 @@ def test_nothing_and_something_else_are_13(tmp_path, capsys):
 @pytest.mark.parametrize("named", [[], ["--confirm", "prod"]])
 def test_in_a_script_the_cluster_has_to_be_named(named, directory, capsys, monkeypatch):
     monkeypatch.setattr(sys, "stdin", io.StringIO())
-    said = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *named, code=2)
-    assert "--confirm must be the name of the directory's cluster" in said
+    message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *named, code=2)
+    assert "--confirm must be the name of the directory's cluster" in message
 
 
 def test_at_a_terminal_the_cluster_is_asked_for(directory, capsys, monkeypatch):
     answer(monkeypatch, "demon")
-    said = untouched(directory, capsys, "wipe", str(directory), *UNTIL, code=20)
-    assert "type the cluster's name (demo) to continue" in said
+    message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, code=20)
+    assert "type the cluster's name (demo) to continue" in message
     answer(monkeypatch, "demo")
     assert main(["wipe", str(directory), *UNTIL]) == 0
 
@@ -233,8 +233,8 @@ def test_a_rehearsal_says_what_would_be_done_and_touches_nothing(directory, caps
 
 
 def test_a_rehearsal_refuses_what_the_wipe_would(directory, capsys):
-    said = untouched(directory, capsys, "wipe", str(directory), "--recover-until", "T1-N1.9", "--dry-run", code=5)
-    assert "before the node stopped" in said
+    message = untouched(directory, capsys, "wipe", str(directory), "--recover-until", "T1-N1.9", "--dry-run", code=5)
+    assert "before the node stopped" in message
     untouched(directory, capsys, "wipe", str(directory), "--dry-run", code=5)
     untouched(directory, capsys, "wipe", str(directory), *UNTIL, "--dry-run", "--expect-boot", "2", code=6)
 
@@ -262,8 +262,10 @@ def test_a_wipe_is_not_taken_back_unasked(directory, capsys, monkeypatch):
 
 
 def test_what_is_no_retired_data_is_refused(directory, capsys):
-    said = untouched(directory, capsys, "restore", str(directory), "--retired", "retired-20200101T000000Z", *NAMED, code=4)
-    assert "is not a directory with retired data" in said
+    message = untouched(
+        directory, capsys, "restore", str(directory), "--retired", "retired-20200101T000000Z", *NAMED, code=4
+    )
+    assert "is not a directory with retired data" in message
 
 
 def test_a_wipe_and_its_undo_are_in_the_audit_log(directory, capsys, monkeypatch):
@@ -272,6 +274,6 @@ def test_a_wipe_and_its_undo_are_in_the_audit_log(directory, capsys, monkeypatch
     retired = Path(capsys.readouterr().out.strip()).name
     assert 0 == main(["restore", str(directory), "--retired", retired, *NAMED])
     wiped, restored = map(json.loads, (directory / "audit.jsonl").read_text().splitlines())
-    told = ("event", "node", "who", "command", "reason", "recover_until", "retired")
-    assert ["command", 1, "ann", "wipe", "a bad disk", BARRIER, retired] == [wiped[name] for name in told]
+    fields = ("event", "node", "who", "command", "reason", "recover_until", "retired")
+    assert ["command", 1, "ann", "wipe", "a bad disk", BARRIER, retired] == [wiped[name] for name in fields]
     assert ("restore", retired) == (restored["command"], restored["restored"])

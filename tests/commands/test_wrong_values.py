@@ -61,11 +61,11 @@ def test_a_wrong_value_is_an_error_in_words(tmp_path, monkeypatch, capfd, comman
             code = main(line)
         except SystemExit as exit_:
             code = exit_.code
-        told = capfd.readouterr().err
-        assert code in CODES, (line, told)
-        assert code == 0 or told, line
-        assert "Traceback" not in told
-        assert "Error(" not in told, (line, told)
+        stderr = capfd.readouterr().err
+        assert code in CODES, (line, stderr)
+        assert code == 0 or stderr, line
+        assert "Traceback" not in stderr
+        assert "Error(" not in stderr, (line, stderr)
     assert before == data(tmp_path)
 
 

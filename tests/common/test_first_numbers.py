@@ -27,11 +27,11 @@ def test_an_ordinary_cluster_is_far_behind_the_clock():
         max_size=9,
     ),
 )
-def test_clusters_out_of_one_backup_never_give_the_same_numbers(term, index, lives):
-    """Each lives for some seconds at some rate, and then the same backup is restored again."""
+def test_clusters_out_of_one_backup_never_give_the_same_numbers(term, index, runs):
+    """Each runs for some seconds at some rate, and then the same backup is restored again."""
     reached = (term, index)
     now = NOW
-    for seconds, terms_per_second, indexes_per_second in lives:
+    for seconds, terms_per_second, indexes_per_second in runs:
         begun = first_numbers(term, index, now)
         assert begun[0] > reached[0]
         assert begun[1] > reached[1]

@@ -68,7 +68,7 @@ def test_interchanged_files_are_noticed(authority):
         read_credentials(key, cert, None)
 
 
-def test_an_encrypted_key_asks_nobody(authority):
+def test_an_encrypted_key_does_not_prompt(authority):
     cert, key = authority.node(2, password=b"secret")
     with pytest.raises(TlsFileError, match="is encrypted") as raised:
         read_credentials(cert, key, None)
@@ -111,10 +111,10 @@ def test_a_domain_is_the_name_of_the_cluster_if_that_can_be_one(cluster, domain)
     assert tls.default_domain(cluster) == domain
 
 
-# --- errors: what each side is told ---
+# --- errors: what each side reports ---
 
 
-def told(authority, *, server=None, client=None, host="localhost", clients=ssl.CERT_OPTIONAL, trusts=None):
+def explanations(authority, *, server=None, client=None, host="localhost", clients=ssl.CERT_OPTIONAL, trusts=None):
     """Return the explanations at client and server."""
     own = read_credentials(*(server or authority.node(1)), authority.file)
     mine = read_credentials(*(client or (None, None)), trusts or authority.file)
@@ -128,57 +128,57 @@ def told(authority, *, server=None, client=None, host="localhost", clients=ssl.C
 
 
 def test_a_good_certificate_is_accepted(authority):
-    assert told(authority, client=authority.client("alice"), clients=ssl.CERT_REQUIRED) == (None, None)
+    assert explanations(authority, client=authority.client("alice"), clients=ssl.CERT_REQUIRED) == (None, None)
 
 
-def test_an_expired_certificate_is_told_with_its_date_and_this_clock(authority):
-    here, there = told(authority, server=authority.node(1, begins=-9 * DAY, ends=-DAY))
+def test_an_expired_certificate_is_reported_with_its_date_and_this_clock(authority):
+    here, there = explanations(authority, server=authority.node(1, begins=-9 * DAY, ends=-DAY))
     assert here.reason == "expired"
     assert "of node 1 expired on 20" in here.detail
     assert here.detail.endswith("this machine's clock says 2027-01-15T08:00:00Z")
     assert (there.reason, there.is_refusal) == ("expired", True)
-    here, there = told(authority, client=authority.client("bob", begins=-9 * DAY, ends=-DAY))
+    here, there = explanations(authority, client=authority.client("bob", begins=-9 * DAY, ends=-DAY))
     assert (here.reason, here.is_refusal) == ("expired", True)
     assert "client-bob.crt as expired, valid until 20" in here.detail
     assert (there.reason, there.is_refusal) == ("expired", False)
 
 
-def test_a_certificate_of_tomorrow_is_told_with_both_clocks(authority):
-    here, there = told(authority, server=authority.node(1, begins=DAY))
+def test_a_certificate_of_tomorrow_is_reported_with_both_clocks(authority):
+    here, there = explanations(authority, server=authority.node(1, begins=DAY))
     assert (here.reason, there.reason) == ("not_yet_valid", "not_yet_valid")
     assert "is not valid before 20" in here.detail
 
 
-def test_a_wrong_host_is_told_with_the_names_that_exist(authority):
-    here, _ = told(authority, host="node-2.demo")
+def test_a_wrong_host_is_reported_with_the_names_that_exist(authority):
+    here, _ = explanations(authority, host="node-2.demo")
     assert here.reason == "wrong_name"
     assert "does not name node-2.demo, only node-1.demo, localhost, 127.0.0.1" in here.detail
 
 
-def test_an_unknown_authority_is_told_with_the_known_ones(authority, tmp_path):
+def test_an_unknown_authority_is_reported_with_the_known_ones(authority, tmp_path):
     other = Authority(tmp_path, "other authority")
-    here, there = told(authority, trusts=other.file)
+    here, there = explanations(authority, trusts=other.file)
     assert (here.reason, there.reason) == ("unknown_authority", "unknown_authority")
     assert "is from CN=test authority, which is not known here" in here.detail
     assert "has CN=other authority" in here.detail
 
 
-def test_a_wrong_purpose_is_told(authority):
-    here, _ = told(authority, server=authority.node(1, purposes=CLIENT))
+def test_a_wrong_purpose_is_reported(authority):
+    here, _ = explanations(authority, server=authority.node(1, purposes=CLIENT))
     assert here.reason == "wrong_purpose"
     assert "it has clientAuth" in here.detail
-    _, there = told(authority, client=authority.issue("server", "x.demo", purposes=SERVER))
+    _, there = explanations(authority, client=authority.issue("server", "x.demo", purposes=SERVER))
     assert there.reason == "wrong_purpose"
 
 
-def test_a_missing_certificate_is_told_to_both(authority):
-    here, there = told(authority, clients=ssl.CERT_REQUIRED)
+def test_a_missing_certificate_is_reported_to_both(authority):
+    here, there = explanations(authority, clients=ssl.CERT_REQUIRED)
     assert (here.reason, here.is_refusal) == ("no_certificate", True)
     assert "--cert" in here.hint
     assert there.reason == "no_certificate"
 
 
-def test_plaintext_is_told_from_tls(authority):
+def test_plaintext_is_distinguished_from_tls(authority):
     client = client_context(read_credentials(None, None, authority.file))
     arrived, sent = ssl.MemoryBIO(), ssl.MemoryBIO()
     side = client.wrap_bio(arrived, sent, server_hostname="localhost")
@@ -202,8 +202,8 @@ def test_an_old_version_of_tls_is_not_plaintext(authority):
     arrived.write(sent.read())
     with pytest.raises(ssl.SSLError) as raised:
         server.wrap_bio(arrived, ssl.MemoryBIO(), server_side=True).do_handshake()
-    told = explain(raised.value, "a client")
-    assert ("other", "a client speaks only versions of TLS that are too old") == (told.reason, told.detail)
+    explanation = explain(raised.value, "a client")
+    assert ("other", "a client speaks only versions of TLS that are too old") == (explanation.reason, explanation.detail)
 
 
 def test_dates_can_be_left_out_but_not_the_authority(authority, tmp_path):

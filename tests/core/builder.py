@@ -1,6 +1,6 @@
 """An engine in any state, in a line or two: what the unit tests of the core share.
 
-Node 1 is the one under test unless said otherwise. Index 1 of every log is the configuration;
+Node 1 is the one under test unless stated otherwise. Index 1 of every log is the configuration;
 chance is always the shortest election timeout (150 ms).
 """
 
@@ -200,7 +200,7 @@ class Node:
     # -- as a leader -------------------------------------------------------------------------------
 
     def accept(self, target: int, index: int, *, session: int | None = None, round_: int | None = None) -> list[Command]:
-        """`target` holds everything up to `index`; it answers the newest round unless said
+        """`target` holds everything up to `index`; it answers the newest round unless stated
         otherwise.
         """
         leader = self.state.leader

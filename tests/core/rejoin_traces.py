@@ -1,13 +1,13 @@
 """Stories in which a voter loses what it stored, and that go wrong without one of the rules that
 make its return safe.
 
-Each story drives real engines by hand and is told twice: with every rule, when nothing may be lost,
+Each story drives real engines by hand and is run twice: with every rule, when nothing may be lost,
 and without one, when the judge must see the loss. Rules of the operator and the identity of a node
 are left out by `without`; rules of the core by the known bugs in tests/simulation/mutants.py. Who
 finds what stands in test_rejoin_traces.py.
 
 Nodes: x = 1 leads first, p = 2 is its rival, w = 3 is wiped, a = 4, b = 5. No clock runs by itself,
-so nobody campaigns unasked. T1 to T10 number the losses. Source: docs/rejoin.md; TLC's traces of
+so no node campaigns unasked. T1 to T10 number the losses. Source: docs/rejoin.md; TLC's traces of
 spec/ where a guard is taken out.
 """
 
@@ -40,9 +40,9 @@ class Story(Cluster):
     """A hand-driven cluster with a judge, and an operator who may forget rules.
 
     `without`: "barrier" (wipes as soon as the node has stopped; it recovers until the first entry),
-    "holders" (it recovers until what the leader has committed, whoever else holds that), "stop
-    first" (asks for the barrier while the node runs), "kept vote", "recovery marker", "identity"
-    (whoever has the node's id is the node, as where ids are all there is).
+    "holders" (it recovers until what the leader has committed, whichever other nodes hold that),
+    "stop first" (asks for the barrier while the node runs), "kept vote", "recovery marker",
+    "identity" (any process with the node's id is the node, as where ids are all there is).
     """
 
     def __init__(self, voters: int, *without: str, blank: int = 0, **settings: object) -> None:
@@ -58,7 +58,7 @@ class Story(Cluster):
     # -- hands -------------------------------------------------------------------------------------
 
     def do(self, *lines: str) -> list[str]:
-        return [said for line in lines for said in perform(self, line)]
+        return [output for line in lines for output in perform(self, line)]
 
     def new_incarnation(self, number: int) -> PeerId:
         if "identity" in self.without and number in self.actors:
@@ -93,8 +93,8 @@ class Story(Cluster):
         return held
 
     def give(self, held: list[Flight]) -> None:
-        """What was held back arrives at last, whoever is there by now and whatever has been cut
-        since it was sent.
+        """What was held back arrives at last, whichever node is there by now and whatever has been
+        cut since it was sent.
         """
         cut = self.cut
         self.cut = set()
@@ -188,7 +188,7 @@ class Story(Cluster):
         fresh.durable.hard_state = HardState(NO_VOTE if "kept vote" in self.without else kept, marker)
 
     def blank(self, target: int) -> None:
-        """Somebody removes the directory."""
+        """The directory is removed by hand."""
         if self.actors[target].engine is not None:
             self.do(f"crash {target}")
         self.do(f"wipe {target} blank", f"restart {target}")
@@ -253,7 +253,7 @@ def t1_planned(*without: str) -> None:
 
 
 def t1_blank(*without: str) -> None:
-    """The same, but that somebody removes w's directory and asks nobody."""
+    """The same, but w's directory is removed by hand, without permission."""
     story = Story(3, *without)
     story.elect(X)
     story.unlink(X, P)
@@ -313,7 +313,7 @@ def t2_planned(*without: str) -> None:
 
 
 def t2_blank(*without: str) -> None:
-    """The same, but that somebody removes w's directory."""
+    """The same, but w's directory is removed by hand."""
     story = Story(3, *without)
     story.unlink(X, P)
     held = _two_candidates(story)
@@ -361,7 +361,7 @@ def t3_planned(*without: str) -> None:
 
 
 def t3_old_copy(*without: str) -> None:
-    """An old copy of w's directory is put back, from before it voted for p; nobody allowed that."""
+    """An old copy of w's directory is put back, from before it voted for p, without permission."""
     story = Story(3, *without)
     story.elect(X)
     story.write(X, "e1")
@@ -453,7 +453,7 @@ def t6_planned(*without: str) -> None:
 
 
 def t6_blank(*without: str) -> None:
-    """The same, but that somebody removes w's directory."""
+    """The same, but w's directory is removed by hand."""
     _t6(Story(5, *without), planned=False)
 
 
@@ -688,7 +688,7 @@ def expired(*without: str) -> None:
 
 
 def leader_changed_after_arming(*without: str) -> None:
-    """The permission lives in the memory of the leader that gave it."""
+    """The permission is kept in the memory of the leader that gave it."""
     story = Story(3, *without)
     story.elect(P)
     story.do(f"arm {P} {W}", "settle")
@@ -742,7 +742,7 @@ def armed_after_the_loss_was_seen(*without: str) -> None:
 
 def killed_at_every_step(*without: str) -> None:
     """w is killed and started after every single message of its return; at the end x dies, and
-    whoever wins has everything.
+    the new leader has everything.
     """
     for moment in range(60):
         story = Story(3, *without, max_payload_entries=1)

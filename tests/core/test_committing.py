@@ -103,14 +103,14 @@ def test_a_write_survives_the_loss_of_leadership_and_is_answered_when_a_later_le
 # -- who wants to hear of the commit ---------------------------------------------------------------
 
 
-def told_twice(node: Node, **expect) -> list:
+def write_with_two_tickets(node: Node, **expect) -> list:
     """A write whose caller hears of the commit as ticket 98 and of the result as ticket 99."""
     return node.do(WriteRequested(Ticket(99), b"a", Expectation(**expect), Ticket(98)))
 
 
 def test_the_commit_is_reported_before_the_result_on_request():
     node = leader()
-    told_twice(node)
+    write_with_two_tickets(node)
     node.flush()
     assert [Respond(Ticket(98), CommitOutcome(mine(3)))] == [c for c in node.accept(2, 3) if isinstance(c, Respond)]
     assert [RespondWrites([(99, mine(3), "A")])] == node.do(Applied(mine(3), ["A"]))
@@ -118,7 +118,7 @@ def test_the_commit_is_reported_before_the_result_on_request():
 
 def test_a_commit_is_reported_when_a_later_leader_commits_it():
     node = leader()
-    told_twice(node)
+    write_with_two_tickets(node)
     node.flush()
     commands = node.hear(2, append(leads(2), mine(3), entry(2, 4), committed=3))
     assert Respond(Ticket(98), CommitOutcome(mine(3))) in commands
@@ -126,25 +126,25 @@ def test_a_commit_is_reported_when_a_later_leader_commits_it():
 
 def test_neither_commit_nor_result_of_an_overtaken_write_is_known():
     node = leader()
-    told_twice(node)
+    write_with_two_tickets(node)
     commands = node.hear(2, append(leads(2), at(0, 1), entry(1, 2, node=1), entry(2, 3)))
-    assert [(99, RefusalCode.OUTCOME_UNKNOWN), (98, RefusalCode.OUTCOME_UNKNOWN)] == told(commands)
+    assert [(99, RefusalCode.OUTCOME_UNKNOWN), (98, RefusalCode.OUTCOME_UNKNOWN)] == refusals(commands)
 
 
 def test_neither_is_known_when_a_snapshot_passes_the_write():
     node = leader()
-    told_twice(node)
+    write_with_two_tickets(node)
     node.hear(2, SnapshotChunk(leads(2), 7, 3, meta(2, 5), 0, b"", done=True))
     node.flush()
     node.do(SnapshotChunkStored(peer(2), 7, 3, meta(2, 5), 100, complete=True))
     node.flush()
     commands = node.do(SnapshotInstalled(meta(2, 5)))
-    assert {(99, RefusalCode.OUTCOME_UNKNOWN), (98, RefusalCode.OUTCOME_UNKNOWN)} == set(told(commands))
+    assert {(99, RefusalCode.OUTCOME_UNKNOWN), (98, RefusalCode.OUTCOME_UNKNOWN)} == set(refusals(commands))
 
 
 def test_a_deposed_leaders_write_is_answered_when_a_snapshot_covers_it_in_a_log_that_holds_it():
     node = leader()
-    told_twice(node)
+    write_with_two_tickets(node)
     node.flush()
     snapshot = meta(1, 3, node=1)
     node.hear(2, append(leads(2), mine(2)))
@@ -153,23 +153,23 @@ def test_a_deposed_leaders_write_is_answered_when_a_snapshot_covers_it_in_a_log_
     node.do(SnapshotChunkStored(peer(2), 7, 3, snapshot, 100, complete=True))
     node.flush()
     commands = node.do(SnapshotInstalled(snapshot))
-    assert [(99, RefusalCode.OUTCOME_UNKNOWN), (98, RefusalCode.OUTCOME_UNKNOWN)] == told(commands)
+    assert [(99, RefusalCode.OUTCOME_UNKNOWN), (98, RefusalCode.OUTCOME_UNKNOWN)] == refusals(commands)
     assert mine(3) == node.state.log.last
 
 
 def test_neither_is_known_when_the_node_ends():
     node = leader()
-    told_twice(node)
+    write_with_two_tickets(node)
     unknown = RefusalCode.OUTCOME_UNKNOWN
-    assert [unknown, unknown] == [code for _, code in told(node.do(ShutdownRequested("the node was shut down")))]
+    assert [unknown, unknown] == [code for _, code in refusals(node.do(ShutdownRequested("the node was shut down")))]
 
 
 def test_both_hear_of_a_condition_that_does_not_hold():
-    commands = told_twice(leader(), term=7)
-    assert [(98, RefusalCode.PRECONDITION_FAILED), (99, RefusalCode.PRECONDITION_FAILED)] == told(commands)
+    commands = write_with_two_tickets(leader(), term=7)
+    assert [(98, RefusalCode.PRECONDITION_FAILED), (99, RefusalCode.PRECONDITION_FAILED)] == refusals(commands)
 
 
-def told(commands) -> list[tuple[int, RefusalCode]]:
+def refusals(commands) -> list[tuple[int, RefusalCode]]:
     return [(command.ticket, command.outcome.code) for command in commands if isinstance(command, Respond)]
 
 

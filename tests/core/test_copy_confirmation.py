@@ -23,7 +23,7 @@ LATER = members(1, 2, 4)
 STARTS = (Boot(7, "g"), Boot(6, "f"))
 
 
-def told(term: int, last: tuple[int, int], node: int = 2, **changes) -> Recollection:
+def recalled(term: int, last: tuple[int, int], node: int = 2, **changes) -> Recollection:
     return msgspec.structs.replace(Recollection(leads(term, node), at(*last), *stored(TRIO), Boot(7, "g")), **changes)
 
 
@@ -43,32 +43,32 @@ def verdict(answers, *, was_running=True, hard=None, last=(1, 4), known=TRIO):
 
 
 def test_it_takes_over_the_latest_term_with_its_vote_used_up_and_recovers_up_to_the_latest_end():
-    found = verdict({P: told(5, (3, 9)), X: told(5, (4, 7))})
+    found = verdict({P: recalled(5, (3, 9)), X: recalled(5, (4, 7))})
     assert found.hard_state == HardState(vote(5, 1), Recovery(at(4, 7), RECOVERS))
 
 
 def test_a_vote_that_the_copy_remembers_stays():
     mine = HardState(vote(5, 2))
-    assert vote(5, 2) == verdict({P: told(5, (1, 4)), X: told(5, (1, 4))}, hard=mine).hard_state.vote
+    assert vote(5, 2) == verdict({P: recalled(5, (1, 4)), X: recalled(5, (1, 4))}, hard=mine).hard_state.vote
 
 
 def test_a_copy_that_holds_everything_has_nothing_to_recover():
-    assert verdict({P: told(1, (1, 4)), X: told(1, (1, 3))}).hard_state.recovery is None
+    assert verdict({P: recalled(1, (1, 4)), X: recalled(1, (1, 3))}).hard_state.recovery is None
 
 
 @pytest.mark.parametrize(
     ("answers", "waits_for"),
     [
-        ({P: told(1, (1, 4))}, "an answer of node 3"),
+        ({P: recalled(1, (1, 4))}, "an answer of node 3"),
         ({}, "an answer of nodes 2, 3"),
-        ({P: told(1, (1, 4)), X: told(1, (1, 4), copied="running")}, "node 3, on a copy of its directory as well"),
-        ({P: told(1, (1, 4)), X: told(1, (1, 4), copied="moved")}, "node 3, on a copy of its directory as well"),
-        ({P: told(2, (1, 4)), X: told(1, (1, 4))}, "the other voters to agree on a term"),
-        ({P: told(1, (1, 4), known=Boot(6, "f")), X: told(1, (1, 4))}, "node 2 to find it at its address"),
-        ({P: told(1, (1, 4)), X: told(1, (1, 4), known=None)}, "node 3 to find it at its address"),
-        ({P: told(1, (1, 4), node=4), X: told(1, (1, 4))}, "node 4, which the others follow, to stop leading"),
+        ({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), copied="running")}, "node 3, on a copy of its directory as well"),
+        ({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), copied="moved")}, "node 3, on a copy of its directory as well"),
+        ({P: recalled(2, (1, 4)), X: recalled(1, (1, 4))}, "the other voters to agree on a term"),
+        ({P: recalled(1, (1, 4), known=Boot(6, "f")), X: recalled(1, (1, 4))}, "node 2 to find it at its address"),
+        ({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), known=None)}, "node 3 to find it at its address"),
+        ({P: recalled(1, (1, 4), node=4), X: recalled(1, (1, 4))}, "node 4, which the others follow, to stop leading"),
         (
-            {P: told(1, (1, 4), **knowing(TRIO, members(1, 2, 3, 4, 5))), X: told(1, (1, 4))},
+            {P: recalled(1, (1, 4), **knowing(TRIO, members(1, 2, 3, 4, 5))), X: recalled(1, (1, 4))},
             "an answer of nodes 4, 5",
         ),
     ],
@@ -90,36 +90,36 @@ def test_it_waits(answers, waits_for):
 
 
 def test_a_directory_that_was_moved_after_an_orderly_end_trusts_others_that_were_moved():
-    answers = {P: told(2, (1, 4), copied="moved"), X: told(1, (1, 4), copied="moved")}
+    answers = {P: recalled(2, (1, 4), copied="moved"), X: recalled(1, (1, 4), copied="moved")}
     assert verdict(answers, was_running=False).hard_state is not None
-    assert verdict(answers | {X: told(1, (1, 4), copied="running")}, was_running=False).hard_state is None
+    assert verdict(answers | {X: recalled(1, (1, 4), copied="running")}, was_running=False).hard_state is None
 
 
 def test_it_never_goes_on_when_a_later_start_is_known():
-    found = verdict({P: told(1, (1, 4)), X: told(1, (1, 4), known=Boot(7, "another"))}, was_running=False)
+    found = verdict({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), known=Boot(7, "another"))}, was_running=False)
     assert "node 3 reports: its start 7 is not the one that is known" in found.outdated
 
 
 def test_another_copy_that_has_not_taken_part_does_not_outdate_it():
-    seen = told(1, (1, 4), known=Boot(7, "another copy"), took_part=Boot(6, "f"))
-    found = verdict({P: told(1, (1, 4)), X: seen})
+    seen = recalled(1, (1, 4), known=Boot(7, "another copy"), took_part=Boot(6, "f"))
+    found = verdict({P: recalled(1, (1, 4)), X: seen})
     assert ("", "node 3 to find it at its address") == (found.outdated, found.waits_for)
-    assert verdict({P: told(1, (1, 4)), X: told(1, (1, 4), took_part=Boot(6, "another"))}).outdated
+    assert verdict({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), took_part=Boot(6, "another"))}).outdated
 
 
-def test_learners_are_told_which_start_takes_part():
+def test_learners_are_informed_which_start_takes_part():
     grown = msgspec.structs.replace(TRIO, learners={4: peer(4).incarnation, 1: "0" * 32})
     assert {peer(4)} == others_to_tell(ME, stored(TRIO, grown))
 
 
 def test_a_node_that_takes_no_part_itself_cannot_say_that_a_copy_is_outdated():
-    found = verdict({P: told(1, (1, 4)), X: told(1, (1, 4), known=Boot(7, "another"), copied="fenced")})
+    found = verdict({P: recalled(1, (1, 4)), X: recalled(1, (1, 4), known=Boot(7, "another"), copied="fenced")})
     assert ("", "node 3, on a copy of its directory as well") == (found.outdated, found.waits_for)
 
 
 def test_it_never_goes_on_when_another_incarnation_took_its_place():
     other = msgspec.structs.replace(TRIO, configs=({1: "f" * 32, 2: P.incarnation, 3: X.incarnation},))
-    found = verdict({P: told(1, (1, 4), **knowing(other, since=2)), X: told(1, (1, 4))})
+    found = verdict({P: recalled(1, (1, 4), **knowing(other, since=2)), X: recalled(1, (1, 4))})
     assert found.outdated == "the cluster has another incarnation of node 1"
 
 
@@ -130,14 +130,14 @@ LEARNS = msgspec.structs.replace(TRIO, configs=(OLDER_ME,), learners={1: ME.inca
 
 @pytest.mark.parametrize("under_way", [REPLACED, LEARNS], ids=["joint", "learner"])
 def test_it_goes_on_while_it_replaces_an_earlier_incarnation_of_its_own(under_way):
-    answers = {peer: told(1, (1, 4), **knowing(under_way, since=2)) for peer in (P, X)}
+    answers = {peer: recalled(1, (1, 4), **knowing(under_way, since=2)) for peer in (P, X)}
     found = verdict(answers, known=under_way)
     assert ("", "", True) == (found.outdated, found.waits_for, found.hard_state is not None)
 
 
 def test_a_replacement_that_is_not_committed_does_not_end_it():
     other = msgspec.structs.replace(TRIO, configs=(OLDER_ME,))
-    found = verdict({P: told(1, (1, 4), **knowing(TRIO, other)), X: told(1, (1, 4))})
+    found = verdict({P: recalled(1, (1, 4), **knowing(TRIO, other)), X: recalled(1, (1, 4))})
     assert "" == found.outdated
 
 
@@ -149,20 +149,24 @@ def test_a_node_that_was_the_only_voter_asks_no_other_node():
 
 def test_a_voter_that_was_removed_or_replaced_since_is_not_waited_for():
     changed = knowing(LATER, since=3)
-    answers = {P: told(5, (1, 4), **changed), peer(4): told(5, (1, 4), **changed)}
+    answers = {P: recalled(5, (1, 4), **changed), peer(4): recalled(5, (1, 4), **changed)}
     assert {P, peer(4)} == voters_to_ask(ME, stored(TRIO), answers)
     assert verdict(answers).hard_state is not None
 
 
 def test_the_term_of_a_removed_voter_that_still_answers_is_no_reason_to_wait():
     changed = knowing(LATER, since=3)
-    answers = {P: told(5, (1, 4), **changed), peer(4): told(5, (1, 4), **changed), X: told(4, (1, 4), copied="running")}
+    answers = {
+        P: recalled(5, (1, 4), **changed),
+        peer(4): recalled(5, (1, 4), **changed),
+        X: recalled(4, (1, 4), copied="running"),
+    }
     assert verdict(answers).hard_state is not None
 
 
 def test_a_removed_voter_that_the_others_follow_is_asked_too():
     changed = knowing(LATER, since=3)
-    answers = {P: told(5, (1, 4), 3, **changed), peer(4): told(5, (1, 4), 3, **changed), X: told(4, (1, 4), 3)}
+    answers = {P: recalled(5, (1, 4), 3, **changed), peer(4): recalled(5, (1, 4), 3, **changed), X: recalled(4, (1, 4), 3)}
     assert "the other voters to agree on a term" == verdict(answers).waits_for
 
 
@@ -201,6 +205,6 @@ def test_a_confirmed_copy_takes_part_when_its_hard_state_is_durable():
 def test_a_configuration_of_before_its_admission_does_not_end_it():
     """After a restart of all nodes, only an older configuration is known to be committed."""
     before = msgspec.structs.replace(TRIO, configs=(OLDER_ME,))
-    answers = {peer: told(1, (1, 4), **knowing(before, TRIO)) for peer in (P, X)}
+    answers = {peer: recalled(1, (1, 4), **knowing(before, TRIO)) for peer in (P, X)}
     found = verdict(answers, known=before)
     assert ("", True) == (found.outdated, found.hard_state is not None)

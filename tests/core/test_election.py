@@ -169,7 +169,7 @@ def sent_vote(to: int) -> SendMessage:
 
 
 def test_a_pre_vote_is_not_asked_for_again_when_the_lease_was_not_given_by_the_same_leader():
-    """It lasts beyond one heartbeat interval: somebody is heard there that is not heard here."""
+    """It lasts beyond one heartbeat interval: a node is heard there that is not heard here."""
     node = Node()
     node.tick(150)
     for _ in range(4):

@@ -119,7 +119,7 @@ def test_the_commit_index_follows_the_leader():
 
 
 def test_the_commit_index_stops_at_what_the_request_has_confirmed():
-    """The follower has more, but nobody has said that it is the leader's."""
+    """The follower has more, but no request has confirmed that it is the leader's."""
     node = follower(1, 2, 2)
     node.hear(2, append(leads(3), at(1, 2), committed=9))
     assert 2 == node.state.committed

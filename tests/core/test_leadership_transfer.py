@@ -363,7 +363,7 @@ def test_the_refusal_of_another_node_is_ignored():
     assert None is not node.state.leader.transfer
 
 
-# -- what the caller is told -----------------------------------------------------------------------
+# -- the reply to the caller -----------------------------------------------------------------------
 
 
 def test_the_caller_hears_when_the_target_leads():

@@ -128,7 +128,7 @@ def test_a_stranger_cannot_become_a_voter():
 
 
 def test_a_learner_that_has_nothing_yet_cannot_become_a_voter():
-    """It is blank and grants nobody: with the leader gone no quorum of the new set could elect
+    """It is blank and grants no vote: with the leader gone no quorum of the new set could elect
     (seed 2023).
     """
     node = leader()

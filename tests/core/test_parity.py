@@ -53,7 +53,7 @@ def settle(node: Node) -> None:
             return
 
 
-def told(*lines: str) -> Cluster:
+def cluster_after(*lines: str) -> Cluster:
     """A cluster after these lines of the scenario language."""
     cluster = new_cluster()
     for line in lines:
@@ -98,7 +98,7 @@ def test_every_point_at_which_a_request_may_follow(prev, entries, accepted, matc
 
 def test_a_hundred_entries_of_a_dead_leader_are_replaced_in_a_few_messages():
     mine = ",".join(["1"] * 100)
-    cluster = told(
+    cluster = cluster_after(
         "nodes 3 stopped",
         f"given 1 log={mine} term=1",
         "given 2 log=2 term=2",
@@ -232,7 +232,9 @@ CHANGES = {
 @pytest.mark.parametrize(("before", "after"), CHANGES.values(), ids=CHANGES)
 def test_any_set_of_voters_becomes_any_other(before: set[int], after: set[int]):
     new = sorted(after - before)
-    cluster = told(f"nodes {len(before)} blank={len(new)}" if new else f"nodes {len(before)}", "campaign 1", "settle")
+    cluster = cluster_after(
+        f"nodes {len(before)} blank={len(new)}" if new else f"nodes {len(before)}", "campaign 1", "settle"
+    )
     numbers = dict(zip(sorted(after), sorted(after & before) + list(cluster.actors)[len(before) :], strict=False))
     wanted = [numbers[number] for number in sorted(after)]
     for line in [f"learner 1 {' '.join(map(str, wanted))}"] * bool(new) + [
@@ -268,8 +270,8 @@ def test_the_transport_lets_go_of_a_follower_that_was_removed_and_cannot_be_reac
     change(node, {1, 2})
     node.flush()
     commands = node.accept(2, node.state.log.last.index)
-    (told,) = [command for command in commands if isinstance(command, SetPeers)]
-    assert [2] == [target.node_id for target in told.peers]
+    (set_peers,) = [command for command in commands if isinstance(command, SetPeers)]
+    assert [2] == [target.node_id for target in set_peers.peers]
     assert peer(3) not in node.state.leader.progress
 
 
@@ -326,7 +328,9 @@ def test_a_change_at_the_expected_end_of_the_log_is_done():
 
 
 def test_no_caller_is_sent_to_a_leader_that_the_configuration_has_removed():
-    cluster = told("nodes 3", "campaign 1", "settle", "switch elect off 3", "voters 1 3", "deliver 1->3", "deliver 3->1")
+    cluster = cluster_after(
+        "nodes 3", "campaign 1", "settle", "switch elect off 3", "voters 1 3", "deliver 1->3", "deliver 3->1"
+    )
     for line in ("deliver 1->3", "deliver 3->1", "drop", "propose 3 a"):
         perform(cluster, line)
     assert ["  3 answers write a: refused (no_leader): node 3 knows no leader in term 1"] == cluster.lines

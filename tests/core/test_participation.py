@@ -59,7 +59,7 @@ def test_an_excluded_peers_copy_commits_nothing():
 
 @pytest.fixture
 def excluded() -> Node:
-    """Node 1 was told that it must take no part."""
+    """Node 1 was informed that it must take no part."""
     node = Node()
     stored = StoredMembership(at(0, 1), members(1, 2, 3))
     hard = HardState(vote(3, 2))

@@ -30,5 +30,5 @@ def test_without_the_rule_the_loss_is_seen(guard):
 
 
 def test_every_story_can_end_badly():
-    told = {guard.by.removeprefix("trace ").partition(" without ")[0] for guard in STORIES_OF_LOSS}
-    assert set(TRACES) - told == MANY_IN_ONE
+    covered = {guard.by.removeprefix("trace ").partition(" without ")[0] for guard in STORIES_OF_LOSS}
+    assert set(TRACES) - covered == MANY_IN_ONE

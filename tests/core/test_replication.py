@@ -394,7 +394,7 @@ def test_a_conditional_write_at_a_follower_is_refused():
     assert RefusalCode.NO_LEADER is refusal.code
 
 
-# -- a revert that nobody allowed, for those who want openraft's answer ----------------------------
+# -- a revert that was not allowed, for those who want openraft's answer ---------------------------
 
 
 def test_a_leader_panics_on_a_revert_without_permission_where_configured():

@@ -1,5 +1,5 @@
-"""The store on disk: what survives, what a crash leaves, and what is said when the disk or the file
-is bad.
+"""The store on disk: what survives, what a crash leaves, and what is reported when the disk or the
+file is bad.
 """
 
 from __future__ import annotations
@@ -341,11 +341,11 @@ def test_a_full_disk_ends_it_and_what_was_written_before_is_there(open_store):
 
 def test_a_failed_write_is_reported_at_once_although_nothing_more_is_applied(open_store):
     store = open_store()
-    told: Queue[Exception] = Queue()
-    store.watch_failure(told.put)
+    reported: Queue[Exception] = Queue()
+    store.watch_failure(reported.put)
     store._now.database._writer.execute("PRAGMA max_page_count = 1")
     store.apply([entry(1, encode_put(b"big", bytes(100_000)))])
-    assert isinstance(told.get(), StorageFailed)
+    assert isinstance(reported.get(), StorageFailed)
 
 
 def test_a_caller_that_comes_after_a_failure_gets_the_error_as_well(open_store):
@@ -354,9 +354,9 @@ def test_a_caller_that_comes_after_a_failure_gets_the_error_as_well(open_store):
     store.apply([entry(1, encode_put(b"big", bytes(100_000)))])
     with pytest.raises(StorageFailed):
         store.flush()
-    told: list[Exception] = []
-    store.watch_failure(told.append)
-    assert [type(error) for error in told] == [StorageFailed]
+    reported: list[Exception] = []
+    store.watch_failure(reported.append)
+    assert [type(error) for error in reported] == [StorageFailed]
 
 
 def test_a_snapshot_that_waits_for_a_failed_write_fails_too(open_store):
@@ -419,7 +419,7 @@ def test_a_later_format_is_refused(open_store, tmp_path, monkeypatch):
         open_store()
 
 
-# --- nobody waits for a list, a slow disk or a busy thread ----------------------------------------
+# --- no caller waits for a list, a slow disk or a busy thread -------------------------------------
 
 
 def test_entries_are_applied_and_keys_read_while_a_list_is_made(open_store, monkeypatch):

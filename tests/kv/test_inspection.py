@@ -103,6 +103,6 @@ def test_a_directory_with_nothing_in_it_holds_no_state(tmp_path):
 
 
 def test_progress_is_reported_to_its_end(log, tmp_path):
-    told = []
-    describe_state_machine(tmp_path / "sm", lambda done, total: told.append((done, total)))
-    assert (2, 2) == told[-1]
+    reported = []
+    describe_state_machine(tmp_path / "sm", lambda done, total: reported.append((done, total)))
+    assert (2, 2) == reported[-1]

@@ -1,4 +1,4 @@
-"""Items that were read lately: what stays, what goes, and that nobody is told what was."""
+"""Items that were read lately: what stays, what goes, and that no stale item is returned."""
 
 from __future__ import annotations
 

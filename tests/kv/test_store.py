@@ -320,8 +320,8 @@ def test_a_list_in_another_thread_never_shows_half_an_entry(eager_threads):
 
 @pytest.mark.exhaustive
 def test_what_one_entry_wrote_is_there_for_other_threads_all_at_once(eager_threads):
-    """Every entry writes both keys, so whoever has seen one new value must find the other at least
-    as new.
+    """Every entry writes both keys, so a reader that has seen one new value must find the other at
+    least as new.
     """
     store = new_store()
     store.apply([entry(1, encode_operations([Put(b"a", b""), Put(b"b", b"")]))])

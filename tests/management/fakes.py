@@ -46,7 +46,7 @@ def log_id(index: int, term: int = 7, node: int = 1) -> LogId:
 
 
 def address(n: int) -> NodeAddress:
-    """Ports 1 to 3: nobody listens there, whatever else runs on the machine."""
+    """Ports 1 to 3: nothing listens there, whatever else runs on the machine."""
     return NodeAddress(raft=f"127.0.0.1:{9200 + n}", management=f"http://127.0.0.1:{n}")
 
 

@@ -103,8 +103,8 @@ async def test_an_unknown_client_learns_nothing_about_the_node(node, client, pat
     reply = await client.get(path, headers=headers)
     assert "x-raft-term" in known.headers
     assert [] == [name for name in reply.headers if name.startswith("x-raft")]
-    told = reply.json()
-    assert (None, None) == (told.get("leader"), told.get("term"))
+    body = reply.json()
+    assert (None, None) == (body.get("leader"), body.get("term"))
     assert not any(secret in reply.text for secret in ("/var/lib", node.cluster_id, "demo"))
 
 

@@ -33,7 +33,7 @@ async def test_a_change_has_a_line_before_and_one_after_it(node, client):
     await client.post("/v1/trigger/purge-log", json={"upto": 9, "expect": {"term": 7}}, headers=headers)
     [begun, ended] = node.audited
     assert [1] == before
-    told = {"node", "event", "who", "by", "from", "method", "path", "asked", "reason", "run"}
+    fields = {"node", "event", "who", "by", "from", "method", "path", "asked", "reason", "run"}
     assert {
         "node": 1,
         "event": "begin",
@@ -45,7 +45,7 @@ async def test_a_change_has_a_line_before_and_one_after_it(node, client):
         "asked": {"expect": {"term": 7}, "upto": 9, "strict": False},
         "reason": "disk full 🔥",
         "run": "20260101T000000Z-x",
-    } == {name: begun[name] for name in told}
+    } == {name: begun[name] for name in fields}
     assert (begun["id"], "end", 200, {}) == (ended["id"], ended["event"], ended["status"], ended["effective"])
     assert begun["at"] <= ended["at"]
 

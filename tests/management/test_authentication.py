@@ -21,7 +21,7 @@ from tests.management.test_access import TOKENS, secured
 GOOD = TOKENS[Role.READ]
 
 
-class Door:
+class Authenticator:
     """An endpoint's authentication with a clock of its own."""
 
     def __init__(self) -> None:
@@ -42,69 +42,69 @@ class Door:
 
 
 @pytest.fixture
-def door():
-    return Door()
+def auth():
+    return Authenticator()
 
 
-def test_ten_wrong_tokens_are_free_and_further_ones_are_not_looked_at(door):
-    assert ["unauthorized"] * FREE_GUESSES + ["too_many_attempts"] * 3 == door.guess(FREE_GUESSES + 3)
-    assert "too_many_attempts" == door.ask(GOOD)
+def test_ten_wrong_tokens_are_free_and_further_ones_are_not_looked_at(auth):
+    assert ["unauthorized"] * FREE_GUESSES + ["too_many_attempts"] * 3 == auth.guess(FREE_GUESSES + 3)
+    assert "too_many_attempts" == auth.ask(GOOD)
 
 
-def test_one_more_is_looked_at_every_two_seconds(door):
-    door.guess(FREE_GUESSES)
+def test_one_more_is_looked_at_every_two_seconds(auth):
+    auth.guess(FREE_GUESSES)
     for _ in range(3):
-        door.now_s += 2
-        assert ["unauthorized", "too_many_attempts"] == door.guess(2)
-    door.now_s += 2
-    assert "" == door.ask(GOOD)
+        auth.now_s += 2
+        assert ["unauthorized", "too_many_attempts"] == auth.guess(2)
+    auth.now_s += 2
+    assert "" == auth.ask(GOOD)
 
 
-def test_all_is_forgiven_in_the_end(door):
-    door.guess(FREE_GUESSES)
-    door.now_s += 2 * FREE_GUESSES
-    assert ["unauthorized"] * FREE_GUESSES == door.guess(FREE_GUESSES)
+def test_all_is_forgiven_in_the_end(auth):
+    auth.guess(FREE_GUESSES)
+    auth.now_s += 2 * FREE_GUESSES
+    assert ["unauthorized"] * FREE_GUESSES == auth.guess(FREE_GUESSES)
 
 
-def test_a_token_that_succeeded_from_there_still_does(door):
-    assert "" == door.ask(GOOD)
-    door.guess(FREE_GUESSES)
-    assert "" == door.ask(GOOD)
-    assert "too_many_attempts" == door.ask(TOKENS[Role.ADMIN])
-    door.now_s += 3601
-    door.guess(FREE_GUESSES)
-    assert "too_many_attempts" == door.ask(GOOD)
+def test_a_token_that_succeeded_from_there_still_does(auth):
+    assert "" == auth.ask(GOOD)
+    auth.guess(FREE_GUESSES)
+    assert "" == auth.ask(GOOD)
+    assert "too_many_attempts" == auth.ask(TOKENS[Role.ADMIN])
+    auth.now_s += 3601
+    auth.guess(FREE_GUESSES)
+    assert "too_many_attempts" == auth.ask(GOOD)
 
 
-def test_a_program_with_an_outdated_token_makes_one_guess_however_often_it_asks(door):
-    assert {"unauthorized"} == {door.ask("outdated") for _ in range(100)}
-    assert "" == door.ask(GOOD)
+def test_a_program_with_an_outdated_token_makes_one_guess_however_often_it_asks(auth):
+    assert {"unauthorized"} == {auth.ask("outdated") for _ in range(100)}
+    assert "" == auth.ask(GOOD)
 
 
-def test_a_token_that_was_taken_out_is_unknown_at_once(door):
-    assert "" == door.ask(GOOD)
-    door.security = Security(frozenset(), tuple(token for token in door.security.tokens if token.role is not Role.READ))
-    assert "unauthorized" == door.ask(GOOD)
+def test_a_token_that_was_taken_out_is_unknown_at_once(auth):
+    assert "" == auth.ask(GOOD)
+    auth.security = Security(frozenset(), tuple(token for token in auth.security.tokens if token.role is not Role.READ))
+    assert "unauthorized" == auth.ask(GOOD)
 
 
-def test_other_addresses_are_not_slowed_down(door):
-    door.guess(FREE_GUESSES)
-    assert "" == door.ask(GOOD, "192.0.2.2")
+def test_other_addresses_are_not_slowed_down(auth):
+    auth.guess(FREE_GUESSES)
+    assert "" == auth.ask(GOOD, "192.0.2.2")
 
 
-def test_one_client_has_a_whole_network_of_ipv6(door):
+def test_one_client_has_a_whole_network_of_ipv6(auth):
     for number in range(FREE_GUESSES):
-        door.guess(1, f"2001:db8::{number + 1}")
-        door.now_s += 0.01
-    assert "too_many_attempts" == door.ask(GOOD, "2001:db8::ffff")
-    assert "" == door.ask(GOOD, "2001:db8:0:1::1")
+        auth.guess(1, f"2001:db8::{number + 1}")
+        auth.now_s += 0.01
+    assert "too_many_attempts" == auth.ask(GOOD, "2001:db8::ffff")
+    assert "" == auth.ask(GOOD, "2001:db8:0:1::1")
 
 
-def test_memory_is_limited(door):
+def test_memory_is_limited(auth):
     for number in range(10_000):
-        door.ask("wrong", f"10.0.{number // 256}.{number % 256}")
-    assert len(door.authentication._guessing) <= 1024
-    assert len(door.authentication._tried) <= 8192
+        auth.ask("wrong", f"10.0.{number // 256}.{number % 256}")
+    assert len(auth.authentication._guessing) <= 1024
+    assert len(auth.authentication._tried) <= 8192
 
 
 @pytest.mark.parametrize(
@@ -150,20 +150,20 @@ async def test_a_right_guess_shows_nothing_on_the_fast_path_either():
 
 
 @pytest.mark.parametrize(
-    ("how", "refused", "told"),
+    ("how", "refused", "expected"),
     [
         ({}, False, "no line of the tokens file names the certificate of client-bob.demo"),
         ({}, True, "is not accepted: it is listed in tls.refuse"),
         ({"begins": -9 * DAY, "ends": -DAY}, False, "is not accepted: it expired on 20"),
     ],
 )
-def test_a_certificate_that_does_not_count_is_told_apart_from_an_unknown_one(tmp_path, how, refused, told):
+def test_a_certificate_that_does_not_count_is_distinguished_from_an_unknown_one(tmp_path, how, refused, expected):
     authority = Authority(tmp_path)
     cert, key = authority.issue("client-bob", "client-bob.demo", **how)
     (certificate,) = read_certificates(cert.read_bytes())
     refuse = frozenset({certificate.fingerprint} if refused else ())
     tls = TlsSettings(cert=cert, key=key, ca=authority.file, domain="demo", refuse=refuse)
     security = Security(frozenset(), secured().tokens, tls)
-    with pytest.raises(ProblemError, match=told) as caught:
+    with pytest.raises(ProblemError, match=expected) as caught:
         Authentication().admit(security, None, "192.0.2.1", Role.READ, certificate)
     assert "unauthorized" == caught.value.code

@@ -1,4 +1,4 @@
-"""Backups over HTTP: one at a time, fetched whole or in parts, let go of when nobody wants them."""
+"""Backups over HTTP: one at a time, fetched whole or in parts, released when no longer wanted."""
 
 from __future__ import annotations
 
@@ -166,8 +166,8 @@ async def test_the_reason_of_a_failed_backup_is_in_the_reply(http, endpoint):
     made = await http.post("/v1/backup?wait=0")
     assert made.status_code == 202, "the one before has failed, so it is in nobody's way"
     endpoint.node.raft.trigger.gate.set()
-    told = await http.get(f"/v1/backup/{made.json()['id']}")
-    assert (told.status_code, told.json()["code"]) == (503, "no_quorum")
+    reply = await http.get(f"/v1/backup/{made.json()['id']}")
+    assert (reply.status_code, reply.json()["code"]) == (503, "no_quorum")
 
 
 async def test_the_next_one_waits_until_the_last_is_read(http, monkeypatch):

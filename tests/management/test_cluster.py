@@ -21,7 +21,7 @@ from tests.management.fakes import MEMBERSHIP, PEERS, FakeNode, address, log_id
 from tests.management.test_access import TOKENS, secured
 
 
-def told(*running: int, **states):
+def statuses(*running: int, **states):
     return {NodeId(n): {"incarnation": PEERS[NodeId(n)], "state": states.get(f"n{n}", "follower")} for n in running}
 
 
@@ -29,15 +29,15 @@ def told(*running: int, **states):
     ("running", "quorum"), [((1, 2, 3), Quorum(3, 2, 3)), ((1, 2), Quorum(3, 2, 2)), ((), Quorum(3, 2, 0))]
 )
 def test_a_voter_counts_when_it_answers(running, quorum):
-    assert worst_quorum(MEMBERSHIP.membership, told(*running)) == quorum
+    assert worst_quorum(MEMBERSHIP.membership, statuses(*running)) == quorum
 
 
 def test_a_voter_whose_engine_is_stopped_does_not_count():
-    assert worst_quorum(MEMBERSHIP.membership, told(1, 2, 3, n2="shutdown")) == Quorum(3, 2, 2)
+    assert worst_quorum(MEMBERSHIP.membership, statuses(1, 2, 3, n2="shutdown")) == Quorum(3, 2, 2)
 
 
 def test_another_incarnation_of_a_voter_does_not_count():
-    answers = told(1, 2, 3) | {NodeId(3): {"incarnation": "f" * 32, "state": "learner"}}
+    answers = statuses(1, 2, 3) | {NodeId(3): {"incarnation": "f" * 32, "state": "learner"}}
     assert worst_quorum(MEMBERSHIP.membership, answers) == Quorum(3, 2, 2)
 
 
@@ -52,14 +52,14 @@ def test_another_incarnation_of_a_voter_does_not_count():
     ids=["recovering", "an older copy", "fenced by the leader", "not reached by its leader"],
 )
 def test_a_voter_that_acknowledges_nothing_does_not_count(changes):
-    answers = {node_id: answer | changes.get(node_id, {}) for node_id, answer in told(1, 2, 3).items()}
+    answers = {node_id: answer | changes.get(node_id, {}) for node_id, answer in statuses(1, 2, 3).items()}
     assert worst_quorum(MEMBERSHIP.membership, answers) == Quorum(3, 2, 2)
 
 
 def test_whom_a_former_leader_does_not_reach_counts():
     former = {"state": "leader", "term": 2, "replication": {"2": {"state": "unreachable"}, "3": {"state": "unreachable"}}}
     present = {"state": "leader", "term": 3, "replication": {"1": {"state": "unreachable"}, "3": {"state": "replicate"}}}
-    answers = told(1, 2, 3)
+    answers = statuses(1, 2, 3)
     answers[NodeId(1)] |= former
     answers[NodeId(2)] |= present
     assert worst_quorum(MEMBERSHIP.membership, answers) == Quorum(3, 2, 2)
@@ -67,13 +67,13 @@ def test_whom_a_former_leader_does_not_reach_counts():
 
 @pytest.mark.parametrize("answer", [{}, {"incarnation": ["x"]}, {"state": 3}, MemberError("timed_out", "")])
 def test_nonsense_from_a_voter_does_not_count(answer):
-    assert worst_quorum(MEMBERSHIP.membership, told(1, 2) | {NodeId(3): answer}) == Quorum(3, 2, 2)
+    assert worst_quorum(MEMBERSHIP.membership, statuses(1, 2) | {NodeId(3): answer}) == Quorum(3, 2, 2)
 
 
 def test_of_two_voter_sets_the_worse_one_counts():
     old = {NodeId(n): PEERS[NodeId(n)] for n in (1, 2, 3)}
     new = {NodeId(1): PEERS[NodeId(1)], NodeId(4): Incarnation("4" * 32)}
-    assert worst_quorum(Membership((old, new)), told(1, 2, 3)) == Quorum(2, 2, 1)
+    assert worst_quorum(Membership((old, new)), statuses(1, 2, 3)) == Quorum(2, 2, 1)
 
 
 def test_without_voters_there_is_no_quorum():

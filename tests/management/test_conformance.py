@@ -104,8 +104,8 @@ async def test_a_client_that_expects_100_continue_gets_it(endpoint):
 
 
 async def test_a_client_that_waits_in_vain_is_not_misread(endpoint):
-    """It may send the body or not, so nothing that follows on this connection can be told from
-    it.
+    """It may send the body or not, so nothing that follows on this connection can be distinguished
+    from it.
     """
     endpoint.node.security = Security(frozenset({"localhost"}), (Token(Role.ADMIN, "a", hashlib.sha256(b"x").digest()),))
     head = b"PUT /v1/kv/k HTTP/1.1\r\n" + HOST + b"Expect: 100-continue\r\nContent-Length: 500\r\n\r\n"

@@ -47,7 +47,7 @@ async def test_a_listener_first_gets_the_status(log):
 
 
 @pytest.mark.parametrize(
-    ("change", "kind", "told"),
+    ("change", "kind", "expected"),
     [
         ({"leader": None, "state": ServerState.FOLLOWER}, "leader", {"leader": None, "term": 7, "state": "follower"}),
         ({"term": 8}, "term", {"term": 8}),
@@ -57,7 +57,7 @@ async def test_a_listener_first_gets_the_status(log):
         ({"alarms": (Alarm("node_reverted", "d", "h", NodeId(2)),)}, "alarm", {"raised": True, "code": "node_reverted"}),
     ],
 )
-async def test_events_are_reported(node, log, change, kind, told):
+async def test_events_are_reported(node, log, change, kind, expected):
     stream = log.listen(None)
     await first(stream)
     await node.raft.watched.wait()
@@ -65,7 +65,7 @@ async def test_events_are_reported(node, log, change, kind, told):
     (_, seen, data), *_ = await first(stream)
     assert kind == seen
     assert kind in KINDS
-    assert told.items() <= data.items()
+    assert expected.items() <= data.items()
 
 
 async def test_an_event_right_after_another_is_reported_at_once_too(node, log):
@@ -82,12 +82,12 @@ async def test_a_permission_and_its_end_are_reported(node, log):
     node.raft.change(replication=target(ReplicationState.REPLICATE))
     stream = log.listen(None)
     await first(stream)
-    for armed_ms, told in ((500.0, True), (None, False)):
+    for armed_ms, expected in ((500.0, True), (None, False)):
         await node.raft.watched.wait()
         node.raft.watched.clear()
         node.raft.change(replication=target(ReplicationState.REPLICATE, armed_ms))
         ((_, kind, data),) = await first(stream)
-        assert ("revert", {"node": 2, "armed": told}) == (kind, data)
+        assert ("revert", {"node": 2, "armed": expected}) == (kind, data)
 
 
 async def test_an_alarm_that_ended_is_reported(node, log):

@@ -1,6 +1,4 @@
-"""Requests that nobody meant: what the short way takes is what the parser of the long way reads,
-byte for byte.
-"""
+"""Fuzzed requests: what the fast path accepts is what the fallback parser reads, byte for byte."""
 
 from __future__ import annotations
 

@@ -139,7 +139,7 @@ def test_the_browser_may_run_only_the_script_of_the_page():
 
 
 @needs_browser
-def test_it_tells_what_is_wrong_and_what_to_do(browser, stub):
+def test_it_shows_what_is_wrong_and_what_to_do(browser, stub):
     alarm = {"code": "low_space", "detail": "2 MiB are free", "hint": "free some space", "node": None}
     stub.cluster = cluster(errors=(3,), n2={"alarms": [alarm]})
     browser.open(stub.url)
@@ -221,7 +221,7 @@ def test_a_token_is_kept_for_the_tab_alone(browser, stub):
 
 
 @needs_browser
-def test_a_node_that_ends_is_named_and_its_last_picture_stays(browser, stub):
+def test_a_node_that_ends_is_named_and_its_last_status_stays(browser, stub):
     browser.open(stub.url)
     browser.shows("3 of 3 voters up")
     stub.end()

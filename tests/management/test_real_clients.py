@@ -24,7 +24,7 @@ from tests.management.fakes import MEMBERSHIP, FakeNode, refused
 from tests.management.recorded import RECORDED
 
 HERE = Path(__file__).parent
-PATIENCE_S = 240
+TIMEOUT_S = 240
 """A JVM that starts on a busy machine."""
 NODE = """
 const key = process.argv[1] + "/v1/kv/node-";
@@ -45,7 +45,7 @@ async def run(*command: str, stdin: bytes = b"") -> str:
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, stderr=pipe)
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             out, err = await process.communicate(stdin)
     finally:
         if process.returncode is None:
@@ -114,7 +114,7 @@ async def test_httpx(endpoint):
         yield b"hel"
         yield b"lo"
 
-    async with httpx.AsyncClient(base_url=endpoint.url + "/v1/kv/", timeout=PATIENCE_S) as client:
+    async with httpx.AsyncClient(base_url=endpoint.url + "/v1/kv/", timeout=TIMEOUT_S) as client:
         for name, content in {"declared": b"hello", "chunked": stream(), "large": bytes(700_000), "empty": b""}.items():
             assert (await client.put(f"httpx-{name}", content=content)).status_code == 200
         assert (await client.get("httpx-declared")).text == "hello"
@@ -124,7 +124,7 @@ async def test_httpx(endpoint):
 
 async def test_the_standard_library_of_python(endpoint):
     def write() -> None:
-        connection = http.client.HTTPConnection("127.0.0.1", endpoint.port, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection("127.0.0.1", endpoint.port, timeout=TIMEOUT_S)
         for name, body in {
             "declared": b"hello",
             "chunked": iter([b"hel", b"lo"]),
@@ -134,7 +134,7 @@ async def test_the_standard_library_of_python(endpoint):
             connection.request("PUT", f"/v1/kv/python-{name}", body, encode_chunked=True)
             assert connection.getresponse().read()
         connection.close()
-        with urllib.request.urlopen(f"{endpoint.url}/v1/kv/python-declared", timeout=PATIENCE_S) as reply:
+        with urllib.request.urlopen(f"{endpoint.url}/v1/kv/python-declared", timeout=TIMEOUT_S) as reply:
             assert reply.read() == b"hello"
 
     await asyncio.to_thread(write)

@@ -122,8 +122,8 @@ async def test_a_node_that_cannot_serve_is_alive_but_not_ready_and_says_why(node
 async def test_status_reports_the_progress_of_installing_a_snapshot(node, client):
     node.raft.change(restoring=RestoringMetrics(log_id(11), 10, 40))
     body = (await client.get("/v1/status")).json()
-    told = {"snapshot": {"term": 7, "node_id": 1, "index": 11}, "restored_bytes": 10, "size_bytes": 40}
-    assert told == body["restoring"]
+    expected = {"snapshot": {"term": 7, "node_id": 1, "index": 11}, "restored_bytes": 10, "size_bytes": 40}
+    assert expected == body["restoring"]
 
 
 async def test_status_of_a_leader_has_every_field_of_the_contract(node, client):
@@ -218,7 +218,7 @@ async def test_a_recovering_node_says_until_when_and_why(node, client):
     assert expected == (await client.get("/v1/status")).json()["recovering"]
 
 
-async def test_a_stopped_node_shows_its_last_picture_as_shutdown_and_knows_no_leader(client):
+async def test_a_stopped_node_shows_its_last_metrics_as_shutdown_and_knows_no_leader(client):
     await client.post("/v1/node/stop-raft")
     body = (await client.get("/v1/status")).json()
     assert (body["state"], body["leader"], body["applied"], body["term"]) == ("shutdown", None, LOG_ID_12, 7)
@@ -559,7 +559,7 @@ async def test_a_digest_waits_for_its_mark(node, client):
 
 
 class StoreThatIsAsked:
-    """Notes the marks that somebody asks for."""
+    """Notes the marks that are requested."""
 
     def __init__(self, store):
         self._store = store

@@ -130,7 +130,7 @@ async def test_connections_are_freed_without_the_garbage_collector(endpoint, is_
             await ask(connection, GET)
             ended += map(weakref.ref, endpoint.server._server.server_state.connections)
             connection[1].transport.abort()
-            while endpoint.server._server.server_state.connections:  # noqa: ASYNC110 (nobody is told)
+            while endpoint.server._server.server_state.connections:  # noqa: ASYNC110 (no event to await)
                 await asyncio.sleep(0)
         assert [found() for found in ended[:-1]] == [None, None], "the event loop may still hold the last one"
     finally:

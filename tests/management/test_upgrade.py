@@ -75,7 +75,7 @@ async def test_a_trailer_is_no_header(endpoint):
     assert [(reply.status, reply.body) for reply in replies[1:]] == [(200, b"v")]
 
 
-# --- behind somebody else's server ----------------------------------------------------------------
+# --- behind a third-party server ------------------------------------------------------------------
 
 
 def receiving(body: bytes):

@@ -77,7 +77,7 @@ class Endpoint:
 async def until(holds: Callable[[], object]) -> None:
     """Return when the server, which runs on the same loop, has got so far."""
     async with asyncio.timeout(WAIT_S):
-        while not holds():  # noqa: ASYNC110 (nobody tells of what only tests want to know)
+        while not holds():  # noqa: ASYNC110 (no event for what only tests want to know)
             await asyncio.sleep(0)
 
 

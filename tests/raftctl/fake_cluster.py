@@ -132,7 +132,7 @@ class FakeCluster:
         }
 
     def lead(self, leader: int | None, term: int = 2) -> None:
-        """Make `leader` lead `term`; None: nobody does."""
+        """Make `leader` lead `term`; None: no node does."""
         for node, status in self.nodes.items():
             status |= {"state": "leader" if node == leader else "follower", "leader": leader, "term": term}
             status |= {"membership": self.membership(), "last_quorum_acked_ms_ago": 1.0 if node == leader else None}

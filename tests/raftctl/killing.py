@@ -23,7 +23,7 @@ class Killed(BaseException):
 
 
 class Clock:
-    """Time that goes by only when somebody sleeps; in place of the module `time`."""
+    """Time that goes by only in calls of `sleep`; in place of the module `time`."""
 
     def __init__(self) -> None:
         self.now = 1000.0

@@ -165,8 +165,8 @@ class Operator:
         return "then run " not in found.string
 
     def tell_all_nodes(self, _node: int, found: re.Match[str]) -> bool:
-        told = dict(re.findall(r"(\d)=(127.0.0.1:\d+),", found.string))
-        assert told == {str(node): status["advertised"]["raft"] for node, status in self.world.nodes.items()}
+        addresses = dict(re.findall(r"(\d)=(127.0.0.1:\d+),", found.string))
+        assert addresses == {str(node): status["advertised"]["raft"] for node, status in self.world.nodes.items()}
         for node, status in self.world.nodes.items():
             status["advertised"] = self.world.address(node)
         self.world.lead(1, 3)

@@ -25,8 +25,8 @@ def mocked(monkeypatch: pytest.MonkeyPatch) -> Iterator[OperationsCluster]:
 
 
 class OperationsCluster(FakeCluster):
-    """Nodes 1 to 3, of which node 1 leads term 2; node 4 runs and belongs to nobody yet. `sins`:
-    what must never be seen.
+    """Nodes 1 to 3, of which node 1 leads term 2; node 4 runs and belongs to no cluster yet.
+    `sins`: what must never be seen.
     """
 
     def __init__(self) -> None:

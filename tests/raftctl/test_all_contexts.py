@@ -12,7 +12,7 @@ REFUSED = httpx.ConnectError("refused")
 
 @pytest.fixture
 def contexts(raftctl):
-    """`demo`, `twin` with the same nodes, and `gone`, whose node nobody runs."""
+    """`demo`, `twin` with the same nodes, and `gone`, whose node is not running."""
     endpoints = ", ".join(f'"{url(node)}"' for node in (1, 2, 3))
     with raftctl.config.open("a") as file:
         file.write(f'[contexts.twin]\nendpoints = [{endpoints}]\n[contexts.gone]\nendpoints = ["{url(4)}"]\n')
@@ -38,8 +38,8 @@ def test_a_table_names_the_first_problem(contexts, cluster):
 
 def test_a_token_goes_to_no_other_cluster(contexts, cluster, monkeypatch):
     monkeypatch.setenv("RAFTCTL_TOKEN", "secret")
-    said = contexts("status --all-contexts", code=2).err
-    assert "secret" not in said
+    stderr = contexts("status --all-contexts", code=2).err
+    assert "secret" not in stderr
     assert cluster.requests == []
 
 

@@ -228,7 +228,7 @@ def test_a_node_on_the_same_disk_never_waits_for_much(tmp_path, monkeypatch):
     part.close()
 
 
-def test_the_space_of_a_deleted_backup_is_freed_in_steps_unless_somebody_needs_it(tmp_path, monkeypatch):
+def test_the_space_of_a_deleted_backup_is_freed_in_steps_unless_it_is_still_in_use(tmp_path, monkeypatch):
     pauses = []
     monkeypatch.setattr(backup_target.time, "sleep", pauses.append)
 

@@ -143,7 +143,7 @@ def test_the_last_day_of_a_certificate_is_one_day(raftctl, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("line", "code", "told"),
+    ("line", "code", "message"),
     [
         ("cert ca --domain", 2, "--domain"),
         ("cert ca", 2, "--domain is missing"),
@@ -162,22 +162,22 @@ def test_the_last_day_of_a_certificate_is_one_day(raftctl, tmp_path):
         ("cert show config.toml", 3, "holds no certificate"),
     ],
 )
-def test_what_is_wrong_is_said_before_anything_is_made(raftctl, tmp_path, monkeypatch, line, code, told):
+def test_what_is_wrong_is_reported_before_anything_is_made(raftctl, tmp_path, monkeypatch, line, code, message):
     monkeypatch.chdir(tmp_path)
-    assert told in raftctl(line, code=code).err
+    assert message in raftctl(line, code=code).err
     assert not (tmp_path / "certs").exists()
 
 
 @pytest.mark.parametrize(
-    ("line", "told"),
+    ("line", "message"),
     [("node 1", "node 1 has no host"), ("node 1=node-2.orders", "is the name of another certificate")],
 )
-def test_a_node_needs_a_host_that_is_no_other_name_of_the_domain(raftctl, folder, line, told):
-    assert told in raftctl(f"cert {line}", code=2).err
+def test_a_node_needs_a_host_that_is_no_other_name_of_the_domain(raftctl, folder, line, message):
+    assert message in raftctl(f"cert {line}", code=2).err
     assert ["ca.crt", "ca.key"] == sorted(path.name for path in folder.iterdir())
 
 
-def test_an_encrypted_key_of_the_authority_asks_nobody_and_names_the_command(raftctl, folder):
+def test_an_encrypted_key_of_the_authority_does_not_prompt_and_names_the_command(raftctl, folder):
     openssl("pkey", "-in", folder / "ca.key", "-aes256", "-passout", "pass:x", "-out", folder / "ca.locked")
     (folder / "ca.locked").replace(folder / "ca.key")
     error = raftctl("cert node 1=10.0.0.1 -o json", code=3).error
@@ -210,8 +210,8 @@ def test_a_dry_run_makes_nothing(raftctl, folder):
 def test_what_is_shown_is_what_openssl_reads(raftctl, folder):
     raftctl("cert node 1=10.0.0.1")
     (item,) = raftctl("cert show certs/node-1.crt -o json").data["items"]
-    told = openssl("x509", "-in", folder / "node-1.crt", "-noout", "-fingerprint", "-sha256")
-    assert item["fingerprint"] == "sha256:" + told.partition("=")[2].strip().replace(":", "").lower()
+    printed = openssl("x509", "-in", folder / "node-1.crt", "-noout", "-fingerprint", "-sha256")
+    assert item["fingerprint"] == "sha256:" + printed.partition("=")[2].strip().replace(":", "").lower()
     assert (["serverAuth", "clientAuth"], False) == (item["purposes"], item["expired"])
     assert "certs/node-1.crt" in raftctl("cert show").out
 

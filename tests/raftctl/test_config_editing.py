@@ -140,5 +140,5 @@ def test_only_a_change_of_the_file_loads_what_edits_it():
 
 
 def test_an_endpoint_beside_a_context_leaves_none_to_refresh(cluster, raftctl):
-    told = raftctl("-c demo context refresh -e http://127.0.0.1:9101", code=2).err
-    assert "--endpoint replaces the context" in told
+    stderr = raftctl("-c demo context refresh -e http://127.0.0.1:9101", code=2).err
+    assert "--endpoint replaces the context" in stderr

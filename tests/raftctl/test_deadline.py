@@ -35,7 +35,7 @@ def hanging():
 
 @pytest.fixture
 def cluster(clock, hanging, monkeypatch):
-    """Whoever waits for a node that hangs waits as long as it said it would; `never` is an answer
+    """A request to a node that hangs waits for its full timeout; `never` is an answer
     that does not come.
     """
 
@@ -266,9 +266,9 @@ def test_members_are_asked_as_soon_as_one_endpoint_names_them(cluster, raftctl, 
     usual, asked = socket_transport.ask, []
     monkeypatch.setattr(socket_transport, "ask", ask)
     hanging.add(8)
-    told = raftctl(f"status -e {url(8)} -e {url(1)} --timeout 2s").out
+    output = raftctl(f"status -e {url(8)} -e {url(1)} --timeout 2s").out
     assert [(f"{url(node)}/v1/status", BEGUN) for node in (8, 1, 2, 3)] == asked
-    assert "3 of 3 voters up, 2 needed; 1 more may fail" in told
+    assert "3 of 3 voters up, 2 needed; 1 more may fail" in output
 
 
 def test_a_member_that_answers_at_an_endpoint_of_another_name_is_not_waited_for_at_its_own(cluster, raftctl, clock, hanging):
@@ -381,7 +381,7 @@ def test_a_node_answers_while_there_is_time_to_hear_it(clock, left_s, waits_s):
 
 
 @pytest.mark.parametrize(
-    ("line", "told"),
+    ("line", "expected"),
     [
         ("kv put", "Give up after this time; default 10s"),
         ("verify digest", "Give up after this time; default 5m"),
@@ -391,8 +391,8 @@ def test_a_node_answers_while_there_is_time_to_hear_it(clock, left_s, waits_s):
         ("runbook run", "default 2m"),
     ],
 )
-def test_help_says_how_long_this_command_takes(raftctl, line, told):
-    assert told in " ".join(raftctl(f"{line} --help").out.split())
+def test_help_says_how_long_this_command_takes(raftctl, line, expected):
+    assert expected in " ".join(raftctl(f"{line} --help").out.split())
 
 
 def test_every_request_is_shown_whatever_came_of_it(cluster, raftctl, clock, hanging):
@@ -429,8 +429,8 @@ def test_the_leader_is_searched_again_while_the_others_elect_one(cluster, raftct
     hanging.add(1)
     before = {node: httpx.Response(200, json=cluster.nodes[node] | {}) for node in (2, 3)}
     cluster.lead(2, 3)
-    for node, told in before.items():
-        cluster.answers("/v1/status", told, told, method="GET", node=node)  # one look asks them twice
+    for node, reply in before.items():
+        cluster.answers("/v1/status", reply, reply, method="GET", node=node)  # one look asks them twice
     raftctl(f"{line} --timeout 20s", code=None)
     assert 2 == cluster.mutations[0][1]
 

@@ -1,4 +1,4 @@
-"""doctor: each rule finds what it is for, names what mends it, and is silent when all is well."""
+"""doctor: each rule finds what it is for, names what fixes it, and is silent when all is well."""
 
 from __future__ import annotations
 
@@ -487,7 +487,7 @@ def test_plain_http_to_another_machine_is_found():
 
 
 @pytest.mark.parametrize("command", ["doctor", "health"])
-def test_a_caller_without_a_token_is_not_told_that_the_nodes_are_silent(cluster, raftctl, command):
+def test_nodes_are_not_reported_as_silent_to_a_caller_without_a_token(cluster, raftctl, command):
     for node in (1, 2, 3):
         cluster.answers("/v1/status", *[problem(401, "unauthorized")] * 2, method="GET", node=node)
     assert "No node answers this client." in raftctl(command, code=None).out

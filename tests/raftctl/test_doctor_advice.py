@@ -1,4 +1,4 @@
-"""Does the advice of `doctor` mend what it is about? An operator who only does what it says ends
+"""Does the advice of `doctor` fix what it is about? An operator who only does what it says ends
 with nothing to be done.
 """
 

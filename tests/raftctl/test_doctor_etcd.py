@@ -1,4 +1,4 @@
-"""doctor on etcd: what it finds, and the command that mends it."""
+"""doctor on etcd: what it finds, and the command that fixes it."""
 
 from __future__ import annotations
 

@@ -47,9 +47,9 @@ def test_what_does_not_work_is_not_listed_and_says_what_helps(raftctl):
 
 
 def test_arguments_and_examples_are_those_of_etcd(raftctl):
-    told = raftctl("member add --engine etcd --help").out
-    assert "ID=RAFT,URL" not in told
-    assert "raftctl member add cp4=https://10.0.0.4:2380" in told
+    output = raftctl("member add --engine etcd --help").out
+    assert "ID=RAFT,URL" not in output
+    assert "raftctl member add cp4=https://10.0.0.4:2380" in output
     assert "--blank" not in raftctl("--engine etcd help rejoin-node").out
     assert "ID=RAFT,URL" in raftctl("member add --help").out
 

@@ -60,7 +60,7 @@ def test_a_member_joins_with_the_present_members_and_its_own_settings():
 
 
 @pytest.mark.parametrize(
-    ("url", "start", "told"),
+    ("url", "start", "message"),
     [
         ("http://192.0.2.1:2379", None, "does not run on this machine"),
         ("http://127.0.0.1:1", None, "its command line is unknown"),
@@ -68,8 +68,8 @@ def test_a_member_joins_with_the_present_members_and_its_own_settings():
         ("http://127.0.0.1:1", "etcd --name m1 --config-file etcd.yaml", "reads its options from a file"),
     ],
 )
-def test_what_is_no_process_of_ours_is_left_alone(url, start, told):
-    with pytest.raises(CtlError, match=told) as refused:
+def test_what_is_no_process_of_ours_is_left_alone(url, start, message):
+    with pytest.raises(CtlError, match=message) as refused:
         process_of("m1", url, start)
     assert refused.value.code == "refused"
     assert "--driver command" in refused.value.hint

@@ -46,14 +46,14 @@ def test_the_fields_of_a_status():
     assert (status.alarms, status.quota_bytes, status.is_learner) == (((7, "NOSPACE"),), 8192, False)
 
 
-def test_alarms_of_silent_and_removed_members_are_told_by_one():
+def test_alarms_of_silent_and_removed_members_are_reported_by_one():
     alarms = "memberID:7 alarm:NOSPACE  memberID:8  alarm:CORRUPT memberID:9 alarm:CORRUPT  alarm:CORRUPT "
-    said = status_of(encode({1: encode({2: 7}), 8: alarms}))
+    status = status_of(encode({1: encode({2: 7}), 8: alarms}))
     numbers = {7: 1, 8: 2}
-    found = [(alarm.node, alarm.code) for alarm in alarms_of(said, numbers, {7}, include_absent=True)]
+    found = [(alarm.node, alarm.code) for alarm in alarms_of(status, numbers, {7}, include_absent=True)]
     assert found == [(1, "nospace"), (2, "corrupt"), (None, "leftover"), (None, "corrupt")]
-    assert [alarm.node for alarm in alarms_of(said, numbers, {7}, include_absent=False)] == [1]
-    assert [code_of(member, name.lower(), numbers) for member, name in said.alarms] == found
+    assert [alarm.node for alarm in alarms_of(status, numbers, {7}, include_absent=False)] == [1]
+    assert [code_of(member, name.lower(), numbers) for member, name in status.alarms] == found
 
 
 def test_a_number_stays_with_its_name():

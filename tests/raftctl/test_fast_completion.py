@@ -38,10 +38,10 @@ def environment(shell, words, incomplete):
     }
 
 
-def by_typer(shell, told, monkeypatch, capsys):
+def by_typer(shell, variables, monkeypatch, capsys):
     capsys.readouterr()
     with monkeypatch.context() as patch:
-        for name, value in told.items():
+        for name, value in variables.items():
             patch.setenv(name, value)
         shell_complete(ROOT, {}, "raftctl", "_RAFTCTL_COMPLETE", f"complete_{shell}")
     return capsys.readouterr().out.removesuffix("\n")
@@ -54,10 +54,10 @@ def alike(text):
 
 def check(shell, words, incomplete, monkeypatch, capsys):
     """Return whether the short way answered; if so, it must be Typer's answer."""
-    told = environment(shell, words, incomplete)
-    short = fast_completion.answer(f"complete_{shell}", told)
+    variables = environment(shell, words, incomplete)
+    short = fast_completion.answer(f"complete_{shell}", variables)
     if short is not None:
-        assert alike(by_typer(shell, told, monkeypatch, capsys)) == alike(short), (shell, words, incomplete)
+        assert alike(by_typer(shell, variables, monkeypatch, capsys)) == alike(short), (shell, words, incomplete)
     return short is not None
 
 
@@ -98,7 +98,7 @@ def test_whatever_the_short_way_answers_typer_answers_alike(cluster, raftctl, mo
 
 
 @pytest.mark.parametrize(
-    ("line", "told"),
+    ("line", "expected"),
     [
         ("stat", ["status"]),
         ("elect --node ", ["1", "2", "3"]),
@@ -112,16 +112,16 @@ def test_whatever_the_short_way_answers_typer_answers_alike(cluster, raftctl, mo
         ("-e http://127.0.0.1:9102 elect --node 3", ["3"]),
     ],
 )
-def test_the_tab_key_offers(cluster, raftctl, monkeypatch, line, told):
+def test_the_tab_key_offers(cluster, raftctl, monkeypatch, line, expected):
     words = line.split(" ")
     monkeypatch.setenv("_RAFTCTL_COMPLETE", "complete_bash")
     monkeypatch.setenv("COMP_WORDS", f"raftctl {line}")
     monkeypatch.setenv("COMP_CWORD", str(len(words)))
-    assert told == raftctl("").out.split()
+    assert expected == raftctl("").out.split()
 
 
 @pytest.mark.parametrize(
-    ("typed", "told"),
+    ("typed", "expected"),
     [
         ("-e http : //127.0.0.1 : 9102 hea", ["health", "heartbeat"]),
         ("-e http : //127.0.0.1 : 9102 elect --node ", ["1", "2", "3"]),
@@ -132,13 +132,13 @@ def test_the_tab_key_offers(cluster, raftctl, monkeypatch, line, told):
         ("no such", []),
     ],
 )
-def test_bash_splits_words_at_colons_and_keeps_quotes(cluster, raftctl, monkeypatch, typed, told):
+def test_bash_splits_words_at_colons_and_keeps_quotes(cluster, raftctl, monkeypatch, typed, expected):
     parts = ["raftctl", *(shlex.split(typed) + [""] * typed.endswith(" "))]
     monkeypatch.setenv("_RAFTCTL_COMPLETE", "complete_bash")
     monkeypatch.setenv("COMP_WORDS", f"raftctl {typed}")
     monkeypatch.setenv("COMP_CWORD", str(len(parts) - 1))
     answer = raftctl("", code=None)
-    assert (told, "") == (answer.out.split(), answer.err)
+    assert (expected, "") == (answer.out.split(), answer.err)
 
 
 @pytest.mark.skipif(shutil.which("zsh") is None, reason="needs zsh")

@@ -1,4 +1,4 @@
-"""Do both doors into the program mean the same by the same command line?"""
+"""Do the fast parser and the fallback read a command line in the same way?"""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def calls(monkeypatch):
     return seen
 
 
-def by_door(line, calls):
+def by_fast_parser(line, calls):
     calls.clear()
     call = fast_parser.read(line)
     if call is None:
@@ -95,7 +95,7 @@ def test_the_fast_parser_takes_each_command_with_each_of_its_options(path, calls
             if parameter in COMMON:
                 lines.append([name, *value, *least])
     for line in lines:
-        seen = by_door(line, calls)
+        seen = by_fast_parser(line, calls)
         assert seen is not None, line
         assert seen == by_typer(line, calls), line
 
@@ -112,7 +112,7 @@ def test_typer_accepts_whatever_the_fast_parser_accepts(calls):
         for _ in range(dice.randint(0, 4)):
             word = dice.choice([*own, *dice.sample(options, 3), *VALUES.values(), *dice.sample(JUNK, 4)])
             line.insert(dice.randint(0, len(line)), word)
-        seen = by_door(line, calls)
+        seen = by_fast_parser(line, calls)
         if seen is not None:
             taken += 1
             assert seen == by_typer(line, calls), line
@@ -129,7 +129,7 @@ def test_a_command_line_that_only_typer_understands_is_understood(cluster, raftc
 
 
 @pytest.mark.parametrize(
-    ("typed", "told"),
+    ("typed", "expected"),
     [
         ("1.000", "'1.000' may mean two numbers; write 1000 if that is meant"),
         ("10,000", "'10,000' may mean two numbers; write 10000 if that is meant"),
@@ -138,8 +138,8 @@ def test_a_command_line_that_only_typer_understands_is_understood(cluster, raftc
     ],
 )
 @pytest.mark.parametrize("line", ["purge-log --yes --upto", "runtime-config get --node", "kv list --limit", "drain --yes"])
-def test_a_number_is_whole_or_refused(cluster, raftctl, line, typed, told):
-    assert told in raftctl(line, typed, code=2).err
+def test_a_number_is_whole_or_refused(cluster, raftctl, line, typed, expected):
+    assert expected in raftctl(line, typed, code=2).err
     assert [] == cluster.requests
 
 

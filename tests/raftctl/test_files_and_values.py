@@ -72,9 +72,9 @@ def test_a_token_is_read_however_it_was_saved(cluster, raftctl, tmp_path, way):
 
 def test_text_in_an_old_code_page_is_named_with_line_and_remedy(raftctl, tmp_path):
     raftctl.config.write_bytes(CONTEXT.encode("latin-1"))
-    told = raftctl("context list", code=3).err
-    assert f"{raftctl.config}, line 2, character 24: byte 0xf6 is not UTF-8" in told
-    assert "hint: save the file as UTF-8" in told
+    stderr = raftctl("context list", code=3).err
+    assert f"{raftctl.config}, line 2, character 24: byte 0xf6 is not UTF-8" in stderr
+    assert "hint: save the file as UTF-8" in stderr
     (tmp_path / "night.toml").write_bytes(RUNBOOK.encode("latin-1"))
     assert "line 2, character 11" in raftctl("runbook validate", str(tmp_path / "night.toml"), code=3).err
 
@@ -113,12 +113,12 @@ def test_the_paths_of_raftctl_itself_may_begin_at_home(raftctl, monkeypatch, tmp
 
 
 def test_without_a_home_nothing_is_read_and_the_error_names_the_unwritable_path(cluster, raftctl, monkeypatch, tmp_path):
-    def nobody(_):
+    def unknown_user(_):
         raise KeyError("uid not found")
 
     for name in ("HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "RAFTCTL_CONFIG", "RAFTCTL_STATE", "RAFTCTL_DEV_DIR"):
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setattr("pwd.getpwuid", nobody)
+    monkeypatch.setattr("pwd.getpwuid", unknown_user)
     monkeypatch.chdir(tmp_path)
     for line in ("version", "context list", "runs list", "runbook list", "-e http://127.0.0.1:9101 status"):
         raftctl(line)
@@ -170,7 +170,7 @@ def test_several_endpoints_may_stand_in_one_text(cluster, raftctl, monkeypatch, 
 
 
 @pytest.mark.parametrize(
-    ("line", "told"),
+    ("line", "message"),
     [
         ("timeout = true", "contexts.demo.timeout: expected `str | null`, got `bool`"),
         ('output = "yaml"', "contexts.demo.output: 'yaml' is none of table, wide, json, jsonl, name"),
@@ -183,10 +183,10 @@ def test_several_endpoints_may_stand_in_one_text(cluster, raftctl, monkeypatch, 
         ('token-file = "$NO_SUCH_PLACE/t"', "contexts.demo.token-file: "),
     ],
 )
-def test_a_wrong_value_of_a_context_is_named_before_anything_is_sent(cluster, raftctl, line, told):
+def test_a_wrong_value_of_a_context_is_named_before_anything_is_sent(cluster, raftctl, line, message):
     raftctl.config.write_text(f"{raftctl.config.read_text('utf-8')}{line}\n", "utf-8")
     shown = raftctl("kv put key value", code=3).err
-    assert f"error: {raftctl.config}: {told}" in shown
+    assert f"error: {raftctl.config}: {message}" in shown
     assert [] == cluster.requests
 
 
@@ -254,8 +254,8 @@ def test_a_switch_among_the_variables_can_be_off(cluster, raftctl, monkeypatch, 
     monkeypatch.setenv("RAFTCTL_NO_INPUT", value)
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: True, readline=lambda: "n\n"))
     monkeypatch.setattr("sys.stderr.isatty", lambda: True, raising=False)
-    told = raftctl("transfer-leader --to 2", code=20 if asks else 2).err
-    assert ("nothing was done" in told) is asks
+    stderr = raftctl("transfer-leader --to 2", code=20 if asks else 2).err
+    assert ("nothing was done" in stderr) is asks
 
 
 # -- secrets ---------------------------------------------------------------------------------------

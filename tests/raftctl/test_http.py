@@ -100,10 +100,10 @@ def test_the_authorities_of_the_system_are_trusted_unless_others_are_named(autho
 @pytest.mark.parametrize("line", ["status", "kv put key value"])
 def test_certificates_are_checked_before_anything_is_sent(cluster, raftctl, tmp_path, option, line):
     (tmp_path / "empty.pem").touch()
-    told = raftctl(f"{line} {TLS} {option}", str(tmp_path / "empty.pem"), code=3).err
-    assert f"{tmp_path / 'empty.pem'} holds no certificate in PEM form" in told
-    told = raftctl(f"{line} {TLS} {option}", str(tmp_path / "none.pem"), code=3).err
-    assert f"{tmp_path / 'none.pem'} cannot be read: No such file or directory" in told
+    stderr = raftctl(f"{line} {TLS} {option}", str(tmp_path / "empty.pem"), code=3).err
+    assert f"{tmp_path / 'empty.pem'} holds no certificate in PEM form" in stderr
+    stderr = raftctl(f"{line} {TLS} {option}", str(tmp_path / "none.pem"), code=3).err
+    assert f"{tmp_path / 'none.pem'} cannot be read: No such file or directory" in stderr
     assert [] == cluster.requests
 
 

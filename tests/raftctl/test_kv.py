@@ -137,29 +137,29 @@ def test_a_leader_that_an_endpoint_names_is_followed_without_asking_all_and_reme
 
 
 def test_nodes_are_probed_for_a_second_and_in_parallel_when_one_is_silent(cluster, raftctl, monkeypatch):
-    knocked = []
+    probes = []
 
     def ask(where, headers, *, method, timeout_s, **more):
         if method == "GET":
-            knocked.append((where, timeout_s))
+            probes.append((where, timeout_s))
         return cluster.ask(where, headers, method=method, timeout_s=timeout_s, **more)
 
     monkeypatch.setattr(socket_transport, "ask", ask)
     cluster.lead(2)
     raftctl("kv get colour", code=13)  # from now on the cluster of the context is known
-    knocked.clear()
+    probes.clear()
     cluster.down[1] = httpx.ReadTimeout("paused")
     raftctl("kv put colour blue")
-    assert [(f"{url(node)}/livez", 1.0) for node in (1, 2, 3)] == sorted(knocked)
+    assert [(f"{url(node)}/livez", 1.0) for node in (1, 2, 3)] == sorted(probes)
 
 
 def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, monkeypatch):
     monkeypatch.setattr(kv, "_REPORT_AFTER_S", 0.0)
     monkeypatch.setattr(deadline, "time", Clock())
     cluster.down |= dict.fromkeys((1, 2, 3), httpx.ConnectError("[Errno 111] Connection refused"))
-    told = raftctl("kv get colour --timeout 5s", code=4).err
-    assert told.startswith(f"no node answers: {url(1)}/livez: connection refused; {url(2)}/livez: ")
-    assert 1 == told.count("connection refused; retrying for up to 5 s\n")
+    stderr = raftctl("kv get colour --timeout 5s", code=4).err
+    assert stderr.startswith(f"no node answers: {url(1)}/livez: connection refused; {url(2)}/livez: ")
+    assert 1 == stderr.count("connection refused; retrying for up to 5 s\n")
     assert "retrying" not in raftctl("kv get colour --timeout 5s -q", code=4).err
     assert "unreachable" == raftctl("kv get colour --timeout 5s -o json", code=4).error["code"]
 

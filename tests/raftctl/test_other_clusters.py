@@ -50,18 +50,18 @@ def test_a_node_of_another_cluster_gets_no_change(mixed, raftctl, line):
 
 
 def test_it_is_a_row_that_says_so_and_the_cluster_is_not_healthy(mixed, raftctl):
-    told = "answers as node 3 of cluster 'billing', not of 'demo'"
-    assert told in raftctl("status").out
+    message = "answers as node 3 of cluster 'billing', not of 'demo'"
+    assert message in raftctl("status").out
     raftctl("health", code=10)
-    assert told in raftctl("doctor", code=10).out
+    assert message in raftctl("doctor", code=10).out
 
 
 @pytest.mark.parametrize("line", CHANGES)
 def test_without_a_majority_nothing_says_which_cluster_is_meant(mixed, raftctl, line):
     endpoints(raftctl, 1, 3)
-    told = raftctl(line, code=None).err
+    stderr = raftctl(line, code=None).err
     assert [] == mixed.mutations
-    assert f"demo ({url(1)}) and billing ({url(3)}); nothing was sent" in told or "node 3" in told
+    assert f"demo ({url(1)}) and billing ({url(3)}); nothing was sent" in stderr or "node 3" in stderr
 
 
 def test_the_name_in_a_confirmation_says_which_is_meant(mixed, raftctl):
@@ -86,8 +86,8 @@ def test_the_first_command_of_a_context_says_which_cluster_it_is_for(cluster, ra
     """Where only an endpoint of another cluster answers, nothing but the reader can tell."""
     stray(cluster, 3)
     cluster.down |= dict.fromkeys((1, 2), httpx.ConnectError("[Errno 111] Connection refused"))
-    told = f"context demo is now pinned to cluster billing (id {'d' * 32})"
-    assert told in raftctl("status").err
+    message = f"context demo is now pinned to cluster billing (id {'d' * 32})"
+    assert message in raftctl("status").err
     assert "pinned" not in raftctl("status").err
     raftctl("context use demo")
     cluster.down.clear()

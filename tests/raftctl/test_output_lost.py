@@ -1,4 +1,4 @@
-"""Output that cannot be written: a run goes on as if nobody watched, a listing says so, and the
+"""Output that cannot be written: a run goes on regardless, a listing says so, and the
 exit code is true.
 """
 
@@ -106,8 +106,8 @@ def test_a_receipt_that_is_not_read_does_not_change_the_result(rejoined, raftctl
 
 def test_a_receipt_that_cannot_be_written_is_warned_of_and_the_run_is_done(rejoined, raftctl, monkeypatch):
     monkeypatch.setattr(sys, "stdout", Broken(errno.ENOSPC))
-    told = raftctl(LINE).err
-    assert "warning: standard output cannot be written: No space left on device; the exit code reports" in told
+    stderr = raftctl(LINE).err
+    assert "warning: standard output cannot be written: No space left on device; the exit code reports" in stderr
     assert ["done"] == outcomes()
 
 
@@ -117,9 +117,9 @@ def test_a_receipt_that_cannot_be_written_is_warned_of_and_the_run_is_done(rejoi
 @pytest.mark.parametrize("line", ["status", "status -o json", "kv list", "top --count 1", "--help", "kv --help"])
 def test_an_answer_that_cannot_be_written_is_one_line_and_1(cluster, raftctl, monkeypatch, line):
     monkeypatch.setattr(sys, "stdout", Broken(errno.ENOSPC))
-    told = raftctl(line, code=1).err
-    assert "standard output cannot be written: No space left on device" in told
-    assert "Traceback" not in told
+    stderr = raftctl(line, code=1).err
+    assert "standard output cannot be written: No space left on device" in stderr
+    assert "Traceback" not in stderr
 
 
 def test_a_change_that_was_observed_is_done_though_it_cannot_be_printed(cluster, raftctl, monkeypatch):
@@ -145,7 +145,7 @@ def test_what_has_no_end_ends_quietly_when_its_reader_leaves(cluster, raftctl, m
 
 
 @pytest.mark.parametrize(
-    ("closed", "code", "told"),
+    ("closed", "code", "expected"),
     [
         ("2>&-", 0, ""),
         ("<&-", 0, ""),
@@ -155,8 +155,8 @@ def test_what_has_no_end_ends_quietly_when_its_reader_leaves(cluster, raftctl, m
         (">/dev/full 2>/dev/full", 1, ""),
     ],
 )
-def test_a_program_without_one_of_its_streams_ends_as_it_should(closed, code, told):
+def test_a_program_without_one_of_its_streams_ends_as_it_should(closed, code, expected):
     program = "from raftctl.__main__ import main; main()"
     command = ["/bin/sh", "-c", f'"$0" -c "$1" version {closed}', sys.executable, program]
     ran = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (code, told) == (ran.returncode, ran.stderr)
+    assert (code, expected) == (ran.returncode, ran.stderr)

@@ -1,4 +1,4 @@
-"""Asking many at once: each answer at its place, whoever is slow."""
+"""Asking many at once: each answer at its place, whichever node is slow."""
 
 from __future__ import annotations
 

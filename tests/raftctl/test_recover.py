@@ -187,7 +187,7 @@ def test_without_a_reason_for_each_lost_node_nothing_is_written(raftctl, reporte
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         ("{0}/n1.json {0}/n1.json", "are both of node 1"),
         ("{0}/n1.json --lost 1=burnt", "node 1 is reported and --lost"),
@@ -196,9 +196,9 @@ def test_without_a_reason_for_each_lost_node_nothing_is_written(raftctl, reporte
         ("{0}/other", "is not a report"),
     ],
 )
-def test_wrong_usage_is_named(raftctl, reported, line, said):
+def test_wrong_usage_is_named(raftctl, reported, line, message):
     (reported / "other").write_text("{}")
-    assert said in raftctl(f"recover plan {line.format(reported)}", code=2).err
+    assert message in raftctl(f"recover plan {line.format(reported)}", code=2).err
 
 
 def test_files_are_found_below_home_and_missing_ones_are_13(raftctl, reported, monkeypatch):
@@ -223,14 +223,14 @@ def test_the_latest_start_counts_that_any_survivor_knows():
 
 
 @pytest.mark.parametrize(
-    ("status", "said"),
+    ("status", "message"),
     [
         ({"cluster_id": "e" * 32}, "raft-engine new-cluster --config node.toml --join"),
         ({"incarnation": "e" * 32}, "raftctl rejoin-node 2 --blank"),
         (None, "start node 2"),
     ],
 )
-def test_a_node_that_cannot_take_part_is_named_with_the_remedy(raftctl, reported, cluster, status, said):
+def test_a_node_that_cannot_take_part_is_named_with_the_remedy(raftctl, reported, cluster, status, message):
     raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
     new_id = decode_plan((reported / "plan.json").read_bytes()).new_cluster_id
     for node in cluster.nodes.values():
@@ -240,7 +240,7 @@ def test_a_node_that_cannot_take_part_is_named_with_the_remedy(raftctl, reported
     else:
         cluster.nodes[2] |= status
     others = " ".join(f"--add {node}=127.0.0.1:{9200 + node},{url(node)}" for node in (2, 3))
-    assert said in raftctl(f"recover finish {reported}/plan.json {others} --yes --timeout 0", code=5).err
+    assert message in raftctl(f"recover finish {reported}/plan.json {others} --yes --timeout 0", code=5).err
     assert cluster.mutations == []
 
 

@@ -271,8 +271,8 @@ def test_an_undo_that_was_asked_for_is_no_failure(cluster, raftctl):
     cluster.answers("/v1/node/start-raft", broken, broken)
     raftctl(LINE, code=9)
     (run,) = read_runs()
-    told = raftctl(f"runs abort {run.run_id} -o json").data
-    assert ("undone", True) == (told["outcome"], "as requested" in told["message"])
+    result = raftctl(f"runs abort {run.run_id} -o json").data
+    assert ("undone", True) == (result["outcome"], "as requested" in result["message"])
     assert WELL == cluster.state_of(3)
 
 
@@ -591,7 +591,7 @@ def test_a_node_that_restores_a_large_snapshot_does_not_stand_still(
 
 
 @pytest.mark.parametrize(
-    ("prepare", "told"),
+    ("prepare", "reason"),
     [
         (lambda c: c.down.update({3: REFUSED}), "it does not answer; according to the leader: replicate, 0 entries behind"),
         (lambda c: c.nodes[3].update(state="shutdown"), "its engine is stopped; replicate, 0 entries behind"),
@@ -599,10 +599,10 @@ def test_a_node_that_restores_a_large_snapshot_does_not_stand_still(
         (lambda c: c.lead(None), "no leader reports on it"),
     ],
 )
-def test_a_node_that_does_not_catch_up_gives_the_reason_itself(cluster, prepare, told):
+def test_a_node_that_does_not_catch_up_gives_the_reason_itself(cluster, prepare, reason):
     prepare(cluster)
     client = HttpClusterClient(Http(request_timeout_s=5.0), [url(node) for node in (1, 2, 3)])
-    assert told == catch_up.progress_text(client.observe(), 3)
+    assert reason == catch_up.progress_text(client.observe(), 3)
     client.close()
 
 

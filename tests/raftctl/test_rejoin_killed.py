@@ -1,6 +1,4 @@
-"""raftctl dies at every point of a rejoin: whoever comes after it can finish the run, and can undo
-it.
-"""
+"""raftctl dies at every point of a rejoin: the next raftctl can finish the run, and can undo it."""
 
 from __future__ import annotations
 

@@ -134,7 +134,7 @@ def test_a_wipe_command_that_prints_nothing_is_gone_on_with(cluster: RejoinClust
 
 @pytest.fixture
 def person(cluster: RejoinCluster, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Somebody who does at once what they are asked; return what that was."""
+    """An operator who does at once what they are asked; return what that was."""
     asked: list[str] = []
 
     def act(_output: Output, text: str) -> None:

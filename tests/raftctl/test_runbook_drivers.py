@@ -87,13 +87,13 @@ def site(tmp_path: Path) -> Site:
     return Site(tmp_path)
 
 
-def driver(client, entry: NodeEntry, told: list[str] | None = None, looks: int = 400) -> CommandDriver:
-    return CommandDriver(client, 3, "demo", entry, polling(looks), ([] if told is None else told).append)
+def driver(client, entry: NodeEntry, messages: list[str] | None = None, looks: int = 400) -> CommandDriver:
+    return CommandDriver(client, 3, "demo", entry, polling(looks), ([] if messages is None else messages).append)
 
 
 def test_words_are_split_as_by_a_shell_but_no_shell_runs_them(cluster, client, site: Site):
-    told: list[str] = []
-    lever = driver(client, site.entry(), told)
+    messages: list[str] = []
+    lever = driver(client, site.entry(), messages)
     cluster.nodes[3]["state"] = "shutdown"
     lever.stop()
     assert "data/retired-20260101T000000Z" == lever.wipe(ORDER)
@@ -103,7 +103,7 @@ def test_words_are_split_as_by_a_shell_but_no_shell_runs_them(cluster, client, s
     calls = site.calls.read_text().splitlines()
     wiped = "wipe|T2-N1.101|4|a reason; with 'quotes' and $HOME"
     assert ["stop|3|demo", wiped, "restore|retired-x", "start|two words|{other}"] == calls
-    assert "output of stop" in told
+    assert "output of stop" in messages
 
 
 def test_an_exit_status_other_than_0_is_a_failure_with_the_last_lines(client, site: Site):
@@ -149,12 +149,12 @@ def test_a_child_that_keeps_the_output_open_is_not_waited_for(cluster, client, s
         f"open({str(pid_file)!r}, 'w').write(str(child.pid))\n"
         "print('started')\n"
     )
-    told: list[str] = []
+    messages: list[str] = []
     try:
-        driver(client, site.entry(start=f"{sys.executable} {parent}"), told).start()
+        driver(client, site.entry(start=f"{sys.executable} {parent}"), messages).start()
     finally:
         os.kill(int(pid_file.read_text()), 9)
-    assert "started" in told
+    assert "started" in messages
 
 
 def test_what_a_command_did_is_seen_at_the_node_and_not_believed(client, site: Site):
@@ -201,24 +201,24 @@ def test_values_are_words_of_their_own_whatever_is_in_them():
 # -- a person --------------------------------------------------------------------------------------
 
 
-def person(client, told: list[str], act: Callable[[], object], looks: int = 20) -> ManualDriver:
-    return ManualDriver(client, 3, polling(looks, act), told.append, 60.0)
+def person(client, messages: list[str], act: Callable[[], object], looks: int = 20) -> ManualDriver:
+    return ManualDriver(client, 3, polling(looks, act), messages.append, 60.0)
 
 
 def test_the_operator_gets_instructions_and_their_effect_is_observed(cluster, client):
-    told: list[str] = []
-    person(client, told, lambda: cluster.nodes[3].update(state="shutdown")).stop()
-    assert "stop the process of node 3" in told[0]
+    messages: list[str] = []
+    person(client, messages, lambda: cluster.nodes[3].update(state="shutdown")).stop()
+    assert "stop the process of node 3" in messages[0]
     until = {"term": 2, "node_id": 1, "index": 101}
 
     def wipes_and_starts() -> None:
         cluster.nodes[3] |= {"state": "follower", "recovering": {"until": until, "reason": "wiped"}}
 
-    person(client, told, wipes_and_starts).wipe(ORDER)
-    assert "raft-engine wipe --config NODE.toml --recover-until T2-N1.101 --expect-boot 4" in told[1]
-    asked = len(told)
-    person(client, told, lambda: None).start()
-    assert asked == len(told)
+    person(client, messages, wipes_and_starts).wipe(ORDER)
+    assert "raft-engine wipe --config NODE.toml --recover-until T2-N1.101 --expect-boot 4" in messages[1]
+    asked = len(messages)
+    person(client, messages, lambda: None).start()
+    assert asked == len(messages)
 
 
 def test_one_answer_that_is_lost_is_no_stop(cluster, client):
@@ -237,10 +237,10 @@ def test_an_operator_that_does_nothing_is_waited_for_and_then_the_step_fails(clu
 
 
 def test_a_person_gives_the_data_back(cluster, client):
-    told: list[str] = []
+    messages: list[str] = []
     cluster.nodes[3] |= {"recovering": {"until": None, "reason": "wiped"}}
-    person(client, told, lambda: cluster.nodes[3].update(recovering=None)).restore("retired-x")
-    assert "raft-engine restore" in told[0]
+    person(client, messages, lambda: cluster.nodes[3].update(recovering=None)).restore("retired-x")
+    assert "raft-engine restore" in messages[0]
 
 
 # -- http ------------------------------------------------------------------------------------------
@@ -248,7 +248,7 @@ def test_a_person_gives_the_data_back(cluster, client):
 
 def test_while_a_node_does_not_answer_the_reason_of_the_wait_is_printed_once(cluster, client):
     cluster.down[3] = httpx.ConnectError("[Errno 111] Connection refused")
-    told: list[str] = []
+    messages: list[str] = []
     looks = []
 
     def one_more() -> None:
@@ -256,9 +256,9 @@ def test_while_a_node_does_not_answer_the_reason_of_the_wait_is_printed_once(clu
         if len(looks) == 3:
             cluster.down.clear()
 
-    HttpDriver(client, 3, "demo", polling(9, one_more), told.append).start()
+    HttpDriver(client, 3, "demo", polling(9, one_more), messages.append).start()
     assert len(looks) >= 3
-    [line] = told
+    [line] = messages
     assert line.startswith("node 3: ")
     assert "retrying for up to 30 s" in line
 
@@ -278,5 +278,5 @@ def test_the_token_is_for_raftctl_and_no_other_program(tmp_path, monkeypatch, pr
     script = tmp_path / program
     script.write_text('#!/bin/sh\necho "$HOME ${RAFTCTL_TOKEN-none}"\n', "utf-8")
     script.chmod(0o755)
-    told = run_words([str(script)], "step 1", 5.0, poll_of_run, lambda _line: None)
-    assert f"{os.environ['HOME']} {'s3cret' if gets_it else 'none'}" == told
+    output = run_words([str(script)], "step 1", 5.0, poll_of_run, lambda _line: None)
+    assert f"{os.environ['HOME']} {'s3cret' if gets_it else 'none'}" == output

@@ -28,11 +28,11 @@ class Params(msgspec.Struct, frozen=True):
 
 
 class Toy(Runbook):
-    """Three steps, of which a test may change each part. `told`: what happened, in order."""
+    """Three steps, of which a test may change each part. `calls`: what happened, in order."""
 
     name = "toy"
     holds = True
-    told: ClassVar[list[str]] = []
+    calls: ClassVar[list[str]] = []
     acts: ClassVar[dict[str, Callable[[Run], Any]]] = {}
     reason: str | None = None
 
@@ -54,7 +54,7 @@ class Toy(Runbook):
     def _step(self, name: str) -> Step:
         def part(verb: str) -> Callable[[Run], Any]:
             def act(run: Run) -> Any:
-                self.told.append(f"{verb} {name}")
+                self.calls.append(f"{verb} {name}")
                 return self.acts.get(f"{verb} {name}", lambda _run: {name: self.params.number} if verb == "do" else None)(
                     run
                 )
@@ -74,7 +74,7 @@ class Toy(Runbook):
         return self.reason
 
     def secure(self, run: Run) -> None:
-        self.told.append("secure")
+        self.calls.append("secure")
 
     def receipt(self, run: Run) -> Facts:
         return dict(run.facts)
@@ -82,7 +82,7 @@ class Toy(Runbook):
 
 @pytest.fixture
 def toy(raftctl, cluster, monkeypatch: pytest.MonkeyPatch) -> type[Toy]:
-    monkeypatch.setattr(Toy, "told", [])
+    monkeypatch.setattr(Toy, "calls", [])
     monkeypatch.setattr(Toy, "acts", {})
     made = dict(registry.RUNBOOKS) | {"toy": lambda params: Toy(msgspec.convert(params, Params))}
     monkeypatch.setattr(registry, "RUNBOOKS", made)
@@ -129,7 +129,7 @@ def abort(**flags: Any) -> None:
 
 def test_each_step_is_prechecked_done_and_seen_to_be_done(toy):
     start()
-    assert [f"{verb} {name}" for name in "abc" for verb in ("precheck", "do", "verify")] == toy.told
+    assert [f"{verb} {name}" for name in "abc" for verb in ("precheck", "do", "verify")] == toy.calls
     assert "done" == the_run().outcome
 
 
@@ -155,14 +155,14 @@ def test_a_refusal_names_rule_number_and_threshold_and_leaves_nothing(toy, clust
     error = ended(start)
     assert (5, ("toy-rule",)) == (error.exit_code, error.rule_ids)
     assert {"toy-rule": {"measured": "2 of 3", "threshold": "3 of 3"}} == error.measured
-    assert [] == [*toy.told, *read_runs(), *cluster.mutations]
+    assert [] == [*toy.calls, *read_runs(), *cluster.mutations]
     start(override=["toy-rule"])
     assert 5 == ended(lambda: start(override=["no-lock"])).exit_code
 
 
 def test_a_dry_run_only_reads(toy, cluster):
     start(dry_run=True)
-    assert [] == [*toy.told, *read_runs(), *cluster.mutations]
+    assert [] == [*toy.calls, *read_runs(), *cluster.mutations]
 
 
 def test_the_lock_is_held_while_it_runs_and_not_afterwards(toy, cluster):
@@ -177,7 +177,7 @@ def test_a_failure_is_undone_latest_first_and_a_step_without_undo_left_out(toy, 
     error = ended(start)
     assert ("undone", 8) == (error.code, error.exit_code)
     assert "Step c failed: it did not work; undone: Step c; Step a" in error.message
-    assert ["undo c", "undo a"] == toy.told[-2:]
+    assert ["undo c", "undo a"] == toy.calls[-2:]
     assert {} == cluster.keys
     assert "undone" == the_run().outcome
 
@@ -191,7 +191,7 @@ def test_a_precheck_that_fails_has_begun_nothing(toy):
     toy.acts["precheck a"] = fails("refused", "not now")
     error = ended(start)
     assert ("refused", "not now") == (error.code, error.message)
-    assert ["precheck a"] == toy.told
+    assert ["precheck a"] == toy.calls
 
 
 def test_ctrl_c_undoes_and_is_130(toy):
@@ -213,8 +213,8 @@ def test_when_there_is_no_way_back_it_says_why_and_secures(toy, monkeypatch):
     assert error.hint is not None
     assert "runs resume" in error.hint
     assert "runs abort" not in error.hint
-    assert "secure" == toy.told[-1]
-    assert "undo c" not in toy.told
+    assert "secure" == toy.calls[-1]
+    assert "undo c" not in toy.calls
 
 
 def test_nothing_is_changed_when_it_is_unknown_whether_it_can_be_undone(toy, monkeypatch):
@@ -223,7 +223,7 @@ def test_nothing_is_changed_when_it_is_unknown_whether_it_can_be_undone(toy, mon
     error = ended(start)
     assert 9 == error.exit_code
     assert "it is unknown whether it can be undone: no token" in error.message
-    assert "verify b" == toy.told[-3]
+    assert "verify b" == toy.calls[-3]
     assert "needs_attention" == the_run().outcome
 
 
@@ -234,11 +234,11 @@ def test_an_undo_that_finds_no_way_back_turns_forward_again(toy):
     toy.acts |= {"do c": fails(), "undo a": too_late}
     error = ended(start)
     assert 9 == error.exit_code
-    assert ["undo c", "undo a", "secure"] == toy.told[-3:]
+    assert ["undo c", "undo a", "secure"] == toy.calls[-3:]
     toy.acts.clear()
-    toy.told.clear()
+    toy.calls.clear()
     resume()
-    assert ["precheck c", "do c", "verify c"] == toy.told
+    assert ["precheck c", "do c", "verify c"] == toy.calls
     assert "done" == the_run().outcome
 
 
@@ -249,9 +249,9 @@ def test_what_came_after_an_undone_step_is_done_again(toy):
     toy.acts |= {"do c": fails(), "undo a": too_late}
     ended(start)
     toy.acts = {"do c": fails()}
-    toy.told.clear()
+    toy.calls.clear()
     ended(resume)
-    assert ["undo c", "undo a"] == toy.told[-2:]
+    assert ["undo c", "undo a"] == toy.calls[-2:]
     assert "undone" == the_run().outcome
 
 
@@ -262,9 +262,9 @@ def test_an_undo_that_fails_can_be_gone_on_with_and_only_undoes(toy):
     assert "undoing 'Step a' also failed: no power" in error.message
     assert "runs resume" in error.hint
     toy.acts.clear()
-    toy.told.clear()
+    toy.calls.clear()
     error = ended(resume)
-    assert ["undo a"] == toy.told
+    assert ["undo a"] == toy.calls
     assert (8, "undone", "undone") == (error.exit_code, error.code, the_run().outcome)
     assert "no power" not in error.message
     assert "as asked" not in error.message
@@ -272,11 +272,11 @@ def test_an_undo_that_fails_can_be_gone_on_with_and_only_undoes(toy):
 
 def test_a_run_that_is_over_is_not_gone_on_with(toy, capsys):
     start()
-    done = list(toy.told)
+    done = list(toy.calls)
     capsys.readouterr()
     resume()  # shows the receipt again
     assert "nothing is done now" in capsys.readouterr().err
-    assert done == toy.told
+    assert done == toy.calls
     assert "done" == the_run().outcome
     error = ended(abort)
     assert (5, ("run-open",)) == (error.exit_code, error.rule_ids)
@@ -303,7 +303,7 @@ def test_a_lock_that_was_lost_stops_the_run_where_it_is(toy, cluster):
     error = ended(start)
     assert 9 == error.exit_code
     assert "run other" in error.message
-    assert "verify b" == toy.told[-1]
+    assert "verify b" == toy.calls[-1]
     assert "needs_attention" == the_run().outcome
     assert KEY in cluster.keys
     assert 6 == ended(resume).exit_code
@@ -337,7 +337,7 @@ def test_a_lock_taken_by_another_run_after_the_plan_ends_the_run_before_any_chan
     monkeypatch.setattr(runner, "blocking_run", lambda client: lock.ClusterLock(client, "other", "x").take())
     error = ended(start)
     assert (6, "locked") == (error.exit_code, the_run().outcome)
-    assert [] == toy.told
+    assert [] == toy.calls
     assert 5 == ended(resume).exit_code
 
 
@@ -354,7 +354,7 @@ def test_a_journal_that_cannot_be_written_stops_the_run_where_it_is(toy, monkeyp
     error = ended(start)
     assert 9 == error.exit_code
     assert "No space left" in error.message
-    assert "verify b" == toy.told[-1]
+    assert "verify b" == toy.calls[-1]
     monkeypatch.setattr(journal, "_write_all", write)
     toy.acts.clear()
     resume()

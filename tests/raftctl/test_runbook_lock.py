@@ -84,7 +84,7 @@ def test_it_is_given_back_though_a_reply_was_lost(cluster, client, carried_out: 
 
 
 @pytest.mark.parametrize("outcome", ["undone", "needs_attention"])
-def test_what_a_run_of_this_machine_left_when_it_was_over_is_in_nobodys_way(
+def test_what_a_run_of_this_machine_left_when_it_was_over_blocks_no_other_run(
     cluster, client, tmp_path, monkeypatch: pytest.MonkeyPatch, outcome: str
 ):
     monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path))
@@ -144,8 +144,8 @@ def test_a_lost_reply_is_looked_up(cluster, client, carried_out: bool):
 def ahead(cluster, seconds: float) -> None:
     """The nodes' clocks are so far ahead of this machine, except one that is a day behind."""
     for node, off in ((1, seconds), (2, -86400.0), (3, seconds)):
-        told = email.utils.formatdate(time.time() + off, usegmt=True)
-        cluster.answers("/livez", *[httpx.Response(200, headers={"date": told})] * 9, method="GET", node=node)
+        date = email.utils.formatdate(time.time() + off, usegmt=True)
+        cluster.answers("/livez", *[httpx.Response(200, headers={"date": date})] * 9, method="GET", node=node)
 
 
 @pytest.mark.parametrize("seconds", [-600.0, 600.0])

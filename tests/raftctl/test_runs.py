@@ -1,4 +1,4 @@
-"""`runs`: listing, showing, exporting, and what a person is told to do next."""
+"""`runs`: listing, showing, exporting, and the hints on what to do next."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ def test_runs_are_listed_with_what_became_of_them(raftctl, stuck):
 
 
 def test_without_runs_only_a_note_is_printed(raftctl):
-    told = raftctl("runs list")
-    assert ("", "no runs yet\n") == (told.out, told.err)
+    result = raftctl("runs list")
+    assert ("", "no runs yet\n") == (result.out, result.err)
 
 
 def test_of_two_runs_of_one_second_the_later_one_is_listed_first_and_old_names_are_read(raftctl, monkeypatch):
@@ -197,10 +197,10 @@ def test_a_journal_is_read_however_it_was_copied(raftctl, stuck, monkeypatch, tm
 def test_a_journal_is_exported_as_it_is(raftctl, stuck, tmp_path):
     (run,) = read_runs()
     target = tmp_path / "copy.jsonl"
-    told = raftctl(f"runs export {stuck} -o json", "--to", str(target)).data
+    result = raftctl(f"runs export {stuck} -o json", "--to", str(target)).data
     assert run.path.read_bytes() == target.read_bytes()
-    assert hashlib.sha256(target.read_bytes()).hexdigest() == told["sha256"]
-    assert run.head == told["head_sha256"]
+    assert hashlib.sha256(target.read_bytes()).hexdigest() == result["sha256"]
+    assert run.head == result["head_sha256"]
     assert raftctl(f"runs export {stuck}").out == target.read_text()
     raftctl(f"runs export {stuck}", "--to", str(target), code=3)
 

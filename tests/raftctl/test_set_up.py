@@ -50,8 +50,8 @@ def test_a_context_is_added_used_shown_and_removed(raftctl):
 
 
 def test_an_invalid_output_format_is_reported_in_one_plain_sentence(raftctl):
-    told = "Invalid value for '--output' / '-o': 'yaml' is not one of 'table', 'wide', 'json', 'jsonl', 'name'."
-    assert told in raftctl("status -o yaml", code=2).err
+    message = "Invalid value for '--output' / '-o': 'yaml' is not one of 'table', 'wide', 'json', 'jsonl', 'name'."
+    assert message in raftctl("status -o yaml", code=2).err
 
 
 def test_a_context_that_is_not_there_is_3_and_the_known_ones_are_named(raftctl):
@@ -201,14 +201,14 @@ def test_a_place_where_no_sandbox_can_be_is_named(raftctl, tmp_path, where):
 
 
 @pytest.mark.parametrize(
-    ("running", "told"),
+    ("running", "message"),
     [
         (set(), "started 3 nodes in"),
         ({1}, "started nodes 2 and 3, the others were running, in"),
         ({1, 2, 3}, "all nodes were running in"),
     ],
 )
-def test_dev_up_counts_what_it_started(cluster, raftctl, monkeypatch, tmp_path, running, told):
+def test_dev_up_counts_what_it_started(cluster, raftctl, monkeypatch, tmp_path, running, message):
     from raftctl.commands import dev
 
     def start(_: Sandbox, number: int) -> bool:
@@ -217,7 +217,7 @@ def test_dev_up_counts_what_it_started(cluster, raftctl, monkeypatch, tmp_path, 
     monkeypatch.setattr(Sandbox, "check_ports", lambda *_: None)
     monkeypatch.setattr(Sandbox, "start", start)
     monkeypatch.setattr(dev, "_wait_until_healthy", lambda session, _: session.client.observe())
-    assert told in raftctl("dev up --dir", str(tmp_path / "sandbox")).err
+    assert message in raftctl("dev up --dir", str(tmp_path / "sandbox")).err
 
 
 def test_a_variable_may_name_the_context_that_is_made_and_no_unknown_one(cluster, raftctl, monkeypatch, tmp_path):
@@ -288,12 +288,12 @@ def test_a_sandbox_that_cannot_be_removed_wholly_says_what_remains_and_can_be_pu
 
     with monkeypatch.context() as meanwhile:
         meanwhile.setattr(Path, "rmdir", busy)
-        told = raftctl("dev down --purge", code=3).err
+        stderr = raftctl("dev down --purge", code=3).err
     assert (
         f"error: the nodes are stopped, but {directory} could not be removed completely: {mounted}: Device or resource busy\n"
-        in told
+        in stderr
     )
-    assert "hint: remove the cause" in told
+    assert "hint: remove the cause" in stderr
     assert ["n1", "sandbox.json"] == sorted(path.name for path in directory.iterdir())
     raftctl("dev down --purge")
     assert not directory.exists()
@@ -329,9 +329,9 @@ def sandbox(raftctl, monkeypatch, tmp_path):
 
 def test_a_dry_run_of_dev_down_says_what_it_would_remove(raftctl, sandbox):
     line = f"dev down --dir {sandbox.directory} --purge --dry-run"
-    told = raftctl(line).out
-    assert "would stop nodes 1 and 2\n" in told
-    assert f"would remove {sandbox.directory} with all data of its nodes" in told
+    output = raftctl(line).out
+    assert "would stop nodes 1 and 2\n" in output
+    assert f"would remove {sandbox.directory} with all data of its nodes" in output
     assert ([1, 2], str(sandbox.directory)) == tuple(raftctl(f"{line} -o json").data[name] for name in ("stop", "remove"))
     assert sandbox.directory.exists()
 

@@ -126,8 +126,8 @@ def test_the_name_that_a_node_gives_its_cluster_is_no_command(ssh, name):
 
 
 def test_a_directory_that_a_node_names_is_no_command(ssh):
-    told = "'$(reboot)/retired-20260101T000000Z'"
-    entry = NodeEntry(driver="command", stop="x", start="x", wipe=f"echo {told}", restore="x {retired}")
+    quoted = "'$(reboot)/retired-20260101T000000Z'"
+    entry = NodeEntry(driver="command", stop="x", start="x", wipe=f"echo {quoted}", restore="x {retired}")
     order = WipeOrder(recover_until=LogId(2, 1, 101), engine_run=None, reason="")
     assert "/retired-20260101T000000Z" == driver(entry).wipe(order)
     with pytest.raises(CtlError, match="has characters that a shell interprets"):

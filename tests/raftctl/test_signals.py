@@ -105,13 +105,13 @@ def test_ctrl_c_ends_the_loop_of_a_shell_not_only_one_round(command):
             os.execvp("bash", ["bash", "-c", f"for n in 1 2; do echo round $n; {line}; done; echo after the loop"])
         with silent.accept()[0]:
             os.write(terminal, b"\x03")
-            said = b""
+            output = b""
             with contextlib.suppress(OSError):  # EIO: no process has the terminal open any more
                 while part := os.read(terminal, 4096):
-                    said += part
+                    output += part
         _, status = os.waitpid(shell, 0)
     os.close(terminal)
-    assert (said.count(b"round"), b"after the loop" in said, b"Traceback" in said) == (1, False, False), said
+    assert (output.count(b"round"), b"after the loop" in output, b"Traceback" in output) == (1, False, False), output
     assert 130 == (os.waitstatus_to_exitcode(status) % 256 if os.WIFEXITED(status) else 128 + os.WTERMSIG(status))
 
 
@@ -159,10 +159,10 @@ def test_a_change_that_was_sent_when_the_interrupt_came_may_have_been_carried_ou
     method, _, where = sent.partition(" ")
     path = where.removeprefix(url(1)).partition("?")[0]
     cluster.answers(path, interrupted, interrupted, method=method)
-    told = f"interrupted; {sent} was sent and may have been carried out"
-    assert f"error: {told}\nhint: check with: {look}\n" == raftctl(line, code=130).err
+    message = f"interrupted; {sent} was sent and may have been carried out"
+    assert f"error: {message}\nhint: check with: {look}\n" == raftctl(line, code=130).err
     error = raftctl(f"{line} -o json", code=130).error
-    assert ("interrupted", told, f"check with: {look}") == (error["code"], error["message"], error["hint"])
+    assert ("interrupted", message, f"check with: {look}") == (error["code"], error["message"], error["hint"])
 
 
 @pytest.mark.parametrize("line", ["status", "kv get colour", "kv list"])
@@ -177,8 +177,10 @@ def test_a_write_whose_reply_was_lost_is_not_forgotten_when_its_repetition_is_in
     cluster.answers("/v1/kv/colour", lost, *[refused] * 9, method="PUT", node=1)
     cluster.answers("/v1/kv/colour", refused, interrupted, method="PUT", node=2)
     cluster.answers("/v1/kv/colour", *[refused] * 9, method="PUT", node=3)
-    told = f"interrupted; PUT {url(1)}/v1/kv/colour and PUT {url(2)}/v1/kv/colour were sent and may have been carried out\n"
-    assert told in raftctl("kv put colour blue", code=130).err
+    message = (
+        f"interrupted; PUT {url(1)}/v1/kv/colour and PUT {url(2)}/v1/kv/colour were sent and may have been carried out\n"
+    )
+    assert message in raftctl("kv put colour blue", code=130).err
 
 
 def test_an_accepted_change_may_be_carried_out_when_the_check_is_interrupted(cluster, raftctl):
@@ -242,12 +244,12 @@ def test_an_interrupt_after_the_answer_changes_no_code(cluster, raftctl, monkeyp
 
 
 def test_an_interrupt_while_the_result_is_printed_does_not_change_the_exit_code(cluster, raftctl, monkeypatch):
-    class Impatient(io.StringIO):
+    class InterruptingOutput(io.StringIO):
         def write(self, text: str) -> int:
             signal.raise_signal(signal.SIGINT)
             return super().write(text)
 
-    monkeypatch.setattr(sys, "stdout", Impatient())
+    monkeypatch.setattr(sys, "stdout", InterruptingOutput())
     raftctl("heartbeat")
     raftctl("status", code=130)
 

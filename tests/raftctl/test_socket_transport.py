@@ -1,4 +1,4 @@
-"""The bare HTTP client against sockets that say what a test tells them."""
+"""The bare HTTP client against sockets that send scripted replies."""
 
 from __future__ import annotations
 

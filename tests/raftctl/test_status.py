@@ -18,7 +18,7 @@ PAUSED = httpx.ReadTimeout("paused")
 
 
 @pytest.fixture
-def patience(cluster, monkeypatch):
+def timeouts(cluster, monkeypatch):
     """How many seconds each node was given for each answer."""
     given = {1: [], 2: [], 3: []}
 
@@ -30,26 +30,26 @@ def patience(cluster, monkeypatch):
     return given
 
 
-def test_a_status_poll_waits_a_second_for_a_node(cluster, raftctl, patience):
+def test_a_status_poll_waits_a_second_for_a_node(cluster, raftctl, timeouts):
     cluster.down[3] = PAUSED
     assert "http://127.0.0.1:9103/v1/status: no answer in 1 s" in raftctl("status").out
-    assert {1: [1.0], 2: [1.0], 3: [1.0]} == patience
+    assert {1: [1.0], 2: [1.0], 3: [1.0]} == timeouts
 
 
-def test_a_request_timeout_that_was_named_holds_for_looking_too(cluster, raftctl, patience):
+def test_a_request_timeout_that_was_named_holds_for_looking_too(cluster, raftctl, timeouts):
     cluster.down[3] = PAUSED
     raftctl("status --request-timeout 7s")
-    assert [7.0] == patience[3]
+    assert [7.0] == timeouts[3]
 
 
-def test_the_leader_is_waited_for_as_long_as_others_say_that_it_leads(cluster, raftctl, patience):
+def test_the_leader_is_waited_for_as_long_as_others_say_that_it_leads(cluster, raftctl, timeouts):
     cluster.down[1] = PAUSED
     cluster.lead(1)
     raftctl("status")
-    assert {1: [1.0, 5.0], 2: [1.0, 1.0], 3: [1.0, 1.0]} == patience
+    assert {1: [1.0, 5.0], 2: [1.0, 1.0], 3: [1.0, 1.0]} == timeouts
 
 
-def test_a_silent_leader_is_not_waited_for_once_another_one_leads(cluster, raftctl, patience):
+def test_a_silent_leader_is_not_waited_for_once_another_one_leads(cluster, raftctl, timeouts):
     def elected(_request):
         cluster.lead(2, term=3)
         return httpx.Response(200, json=old)
@@ -59,19 +59,19 @@ def test_a_silent_leader_is_not_waited_for_once_another_one_leads(cluster, raftc
     cluster.answers("/v1/status", httpx.Response(200, json=dict(cluster.nodes[3])), method="GET", node=3)
     cluster.down[1] = PAUSED
     assert "node 2 leads term 3" in raftctl("status").out
-    assert [1.0] == patience[1]
+    assert [1.0] == timeouts[1]
 
 
-def test_a_request_timeout_that_was_named_is_waited_for_once(cluster, raftctl, patience):
+def test_a_request_timeout_that_was_named_is_waited_for_once(cluster, raftctl, timeouts):
     cluster.down |= dict.fromkeys((1, 2, 3), PAUSED)
     raftctl("status --request-timeout 7s", code=4)
-    assert {1: [7.0], 2: [7.0], 3: [7.0]} == patience
+    assert {1: [7.0], 2: [7.0], 3: [7.0]} == timeouts
 
 
-def test_without_any_answer_all_nodes_are_waited_for(cluster, raftctl, patience):
+def test_without_any_answer_all_nodes_are_waited_for(cluster, raftctl, timeouts):
     cluster.down |= dict.fromkeys((1, 2, 3), PAUSED)
     raftctl("status", code=4)
-    assert {1: [1.0, 5.0], 2: [1.0, 5.0], 3: [1.0, 5.0]} == patience
+    assert {1: [1.0, 5.0], 2: [1.0, 5.0], 3: [1.0, 5.0]} == timeouts
 
 
 def test_status_has_a_row_for_each_node(cluster, raftctl):
@@ -106,8 +106,8 @@ def test_status_breaks_no_number_or_word_on_a_narrow_terminal(cluster, raftctl, 
     monkeypatch.setenv("NO_COLOR", "1")
     shown = raftctl("status").out
     assert max(map(len, shown.splitlines())) <= width
-    told = {"node", "3:", "(columns", "left", "out:", "and"}
-    assert {word.strip(",)") for word in shown.split()} - told <= {word.strip(",)") for word in words}
+    note_words = {"node", "3:", "(columns", "left", "out:", "and"}
+    assert {word.strip(",)") for word in shown.split()} - note_words <= {word.strip(",)") for word in words}
     assert {"NODE", "STATE", "LAG", "4139", "unreachable"} <= set(shown.split())
 
 
@@ -266,8 +266,8 @@ def test_nothing_is_coloured_or_cut_when_piped(cluster, raftctl):
 def test_another_server_that_answers_is_reported_as_no_endpoint(cluster, raftctl, body):
     cluster.answers("/v1/status", httpx.Response(200, content=body), method="GET", node=2)
     nodes = raftctl("status -o json").data["nodes"]
-    told = [node["error"]["code"] for node in nodes if node["error"]]
-    assert told == ["not_an_endpoint"]
+    codes = [node["error"]["code"] for node in nodes if node["error"]]
+    assert codes == ["not_an_endpoint"]
 
 
 def test_what_a_node_says_cannot_steer_the_terminal(cluster, raftctl):
@@ -371,14 +371,14 @@ def test_a_watch_ends_when_its_time_is_over(cluster, raftctl, monkeypatch):
 )
 def test_plans_and_errors_break_no_word_on_a_narrow_terminal(cluster, raftctl, monkeypatch, line, clock):
     cluster.target(3).update(lag=9000)
-    said = raftctl(line, code=None)
+    result = raftctl(line, code=None)
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "60")
     monkeypatch.setenv("NO_COLOR", "1")
     shown = raftctl(line, code=None)
     assert max(map(len, [*shown.out.splitlines(), *shown.err.splitlines()])) <= 60
-    prose = [text for text in (said.out + said.err).splitlines() if text.startswith(("  ", "error", "hint"))]
+    prose = [text for text in (result.out + result.err).splitlines() if text.startswith(("  ", "error", "hint"))]
     assert {word for text in prose for word in text.split()} <= set((shown.out + shown.err).split())
 
 

@@ -12,7 +12,7 @@ from raftctl.text import are, by_count, node_list
 
 
 @pytest.mark.parametrize(
-    ("nodes", "said"),
+    ("nodes", "expected"),
     [
         ([], "no node answers"),
         ([2], "node 2 answers"),
@@ -20,9 +20,9 @@ from raftctl.text import are, by_count, node_list
         ((1, 2, 3), "nodes 1, 2 and 3 answer"),
     ],
 )
-def test_a_verb_agrees_with_the_nodes_before_it(nodes, said):
-    assert node_list(nodes, "answers", "answer") == said
-    assert node_list(iter(nodes)) == said.rpartition(" ")[0]
+def test_a_verb_agrees_with_the_nodes_before_it(nodes, expected):
+    assert node_list(nodes, "answers", "answer") == expected
+    assert node_list(iter(nodes)) == expected.rpartition(" ")[0]
 
 
 def test_one_item_is_the_only_one():

@@ -60,7 +60,7 @@ def test_a_context_with_an_authority_needs_no_scheme(raftctl, authority, node):
 
 
 def test_no_token_reaches_a_member_without_tls(raftctl, authority, node, tmp_path):
-    """The membership names a second member at an http address, where somebody listens."""
+    """The membership names a second member at an http address, where a server listens."""
     (tmp_path / "token").write_text("s3cret", "ascii")
     heard = []
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -95,38 +95,38 @@ def distrusted(raftctl, authority, node, files, trusted=None, code=4):
 
 
 def test_an_expired_node(raftctl, authority, node):
-    told, hint = distrusted(raftctl, authority, node, authority.node(1, begins=-10 * DAY, ends=-4 * DAY))
-    assert "expired on 20" in told
-    assert "this machine's clock says 20" in told
+    message, hint = distrusted(raftctl, authority, node, authority.node(1, begins=-10 * DAY, ends=-4 * DAY))
+    assert "expired on 20" in message
+    assert "this machine's clock says 20" in message
     assert "renew it: raftctl cert node 1 --renew, or correct the clock" == hint
 
 
 def test_a_node_whose_certificate_begins_later(raftctl, authority, node):
-    told, hint = distrusted(raftctl, authority, node, authority.node(1, begins=3 * DAY))
-    assert "is not valid before 20" in told
+    message, hint = distrusted(raftctl, authority, node, authority.node(1, begins=3 * DAY))
+    assert "is not valid before 20" in message
     assert "clock" in hint
 
 
 def test_a_node_with_other_names(raftctl, authority, node):
-    told, _hint = distrusted(raftctl, authority, node, authority.issue("node-1", "node-1.demo", "10.0.0.1"))
-    assert "does not name 127.0.0.1, only node-1.demo, 10.0.0.1" in told
+    message, _hint = distrusted(raftctl, authority, node, authority.issue("node-1", "node-1.demo", "10.0.0.1"))
+    assert "does not name 127.0.0.1, only node-1.demo, 10.0.0.1" in message
 
 
 def test_a_node_of_an_unknown_authority(raftctl, authority, stranger, node):
-    told, hint = distrusted(raftctl, authority, node, authority.node(1), stranger.file)
-    assert "which is not known here" in told
+    message, hint = distrusted(raftctl, authority, node, authority.node(1), stranger.file)
+    assert "which is not known here" in message
     assert str(stranger.file) in hint
 
 
 def test_a_node_with_the_certificate_of_a_client(raftctl, authority, node):
-    told, hint = distrusted(raftctl, authority, node, authority.issue("client-x", "127.0.0.1", purposes=CLIENT))
-    assert "it has clientAuth" in told
+    message, hint = distrusted(raftctl, authority, node, authority.issue("client-x", "127.0.0.1", purposes=CLIENT))
+    assert "it has clientAuth" in message
     assert "serverAuth" in hint
 
 
 def test_a_node_without_tls(raftctl, authority, node):
-    told, hint = distrusted(raftctl, authority, node, None)
-    assert "speaks no TLS" in told
+    message, hint = distrusted(raftctl, authority, node, None)
+    assert "speaks no TLS" in message
     assert "http://" in hint
 
 
@@ -165,7 +165,7 @@ def test_own_files_that_cannot_be_used_are_3_and_nothing_is_sent(raftctl, author
     other_kind = tmp_path / "other-kind.key"
     subprocess.run(["openssl", "genpkey", "-algorithm", "ed25519", "-out", other_kind], check=True)
     with node.serving(authority.node(1), authority.file, ssl.CERT_OPTIONAL) as url:
-        for wrong, told in (
+        for wrong, message in (
             (other_kind, f"{other_kind} is not the key of {certificate}"),
             (other_key, f"{other_key} is not the key of {certificate}"),
             (locked, f"{locked} is encrypted"),
@@ -173,8 +173,8 @@ def test_own_files_that_cannot_be_used_are_3_and_nothing_is_sent(raftctl, author
             (certificate, f"{certificate} holds no private key"),
         ):
             options = f"-e {url} --cacert {authority.file} {client((certificate, wrong))}"
-            assert told in raftctl(f"{options} status -o json", code=3).error["message"]
-            assert told in raftctl(f"{options} heartbeat -o json", code=3).error["message"]
+            assert message in raftctl(f"{options} status -o json", code=3).error["message"]
+            assert message in raftctl(f"{options} heartbeat -o json", code=3).error["message"]
     assert [] == node.asked
 
 
@@ -182,14 +182,14 @@ def test_own_files_that_cannot_be_used_are_3_on_etcd_too(raftctl, authority, tmp
     certificate, key = authority.client("c")
     locked = tmp_path / "locked.key"
     subprocess.run(["openssl", "pkey", "-in", key, "-aes256", "-passout", "pass:x", "-out", locked], check=True)
-    for files, told in (
+    for files, message in (
         ((certificate, locked), f"{locked} is encrypted"),
         ((certificate, tmp_path / "none"), f"{tmp_path / 'none'} cannot be read: No such file or directory"),
         ((certificate, certificate), f"{certificate} holds no private key"),
         ((key, key), f"{key} holds a key and no certificate"),
     ):
         line = f"--engine etcd -e https://127.0.0.1:1 --cacert {authority.file} {client(files)} status -o json"
-        assert told in raftctl(line, code=3).error["message"]
+        assert message in raftctl(line, code=3).error["message"]
 
 
 @pytest.mark.parametrize(("ends_well", "code"), [(True, 0), (False, 4)])
@@ -211,9 +211,9 @@ def test_a_reply_without_a_length_must_end_with_close_notify(raftctl, authority,
         thread = threading.Thread(target=serve, daemon=True)
         thread.start()
         url = f"https://127.0.0.1:{listener.getsockname()[1]}"
-        told = raftctl(f"-e {url} --cacert {authority.file} kv get a --timeout 0", code=code)
+        result = raftctl(f"-e {url} --cacert {authority.file} kv get a --timeout 0", code=code)
         thread.join(120)
-    assert ("half" in told.out) is ends_well
+    assert ("half" in result.out) is ends_well
 
 
 # -- raftctl cert show URL -------------------------------------------------------------------------
@@ -225,9 +225,9 @@ def test_the_certificate_of_a_node_is_shown_and_whether_it_is_trusted(raftctl, a
     with node.serving((certificate, key), authority.file, ssl.CERT_OPTIONAL) as url:
         (shown,) = raftctl(f"cert show {url} --cacert {authority.file} -o json").data["items"]
         assert (own["fingerprint"], True) == (shown["fingerprint"], shown["trusted"])
-        told = raftctl(f"cert show 127.0.0.1:{node.port} --cacert {stranger.file}").out
-        assert f"fingerprint: {own['fingerprint']}" in told
-        assert "trusted:     no: the certificate of" in told
+        output = raftctl(f"cert show 127.0.0.1:{node.port} --cacert {stranger.file}").out
+        assert f"fingerprint: {own['fingerprint']}" in output
+        assert "trusted:     no: the certificate of" in output
     assert [] == node.asked
 
 
@@ -240,17 +240,19 @@ def test_a_node_that_shows_none_is_4(raftctl, authority, node):
 # -- own certificates that end ---------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("days", "told"), [(40, ""), (5, "expires on 20"), (-1, "expired on 20")])
-def test_a_certificate_of_raftctl_that_ends_is_a_warning_and_a_finding_with_its_remedy(raftctl, authority, node, days, told):
+@pytest.mark.parametrize(("days", "message"), [(40, ""), (5, "expires on 20"), (-1, "expired on 20")])
+def test_a_certificate_of_raftctl_that_ends_is_a_warning_and_a_finding_with_its_remedy(
+    raftctl, authority, node, days, message
+):
     files = authority.client("alice", begins=-100 * DAY, ends=days * DAY)
     remedy = f"where ca.key is: raftctl cert client alice --renew; then replace {files[0]} and its key"
     with node.serving(authority.node(1), authority.file, ssl.CERT_NONE) as url:
         options = f"-e {url} --cacert {authority.file} {client(files)}"
         warned = raftctl(f"{options} health -o json", code=None).document["warnings"]
         found = raftctl(f"{options} doctor -o json", code=None)
-    assert [True] * bool(told) == [told in one and one.endswith(remedy) for one in warned]
+    assert [True] * bool(message) == [message in one and one.endswith(remedy) for one in warned]
     findings = [one for one in found.data["findings"] if one["rule"] == "own-certificates"]
-    assert [remedy] * bool(told) == [one["fix"] for one in findings]
+    assert [remedy] * bool(message) == [one["fix"] for one in findings]
     assert [] == found.document["warnings"]
 
 
@@ -258,8 +260,8 @@ def test_a_context_takes_up_tls_with_one_command(raftctl, authority, node):
     with node.serving(authority.node(1), authority.file, ssl.CERT_REQUIRED) as url:
         raftctl(f"context add secure -e http://127.0.0.1:{node.port}")
         certificate, key = authority.client("alice")
-        told = raftctl(f"-c secure context refresh --cacert {authority.file} --cert {certificate} --key {key}").out
-        assert f"added {url}; removed http://127.0.0.1:{node.port}; cacert is {authority.file}" in told
+        output = raftctl(f"-c secure context refresh --cacert {authority.file} --cert {certificate} --key {key}").out
+        assert f"added {url}; removed http://127.0.0.1:{node.port}; cacert is {authority.file}" in output
         raftctl("-c secure status")
         assert str(key) == raftctl("context show secure -o json").data["key"]
 
@@ -275,9 +277,9 @@ def test_a_port_that_ends_the_connection_may_speak_no_tls(raftctl):
 
         thread = threading.Thread(target=serve, daemon=True)
         thread.start()
-        told = raftctl(f"cert show 127.0.0.1:{listener.getsockname()[1]}", code=4).err
+        stderr = raftctl(f"cert show 127.0.0.1:{listener.getsockname()[1]}", code=4).err
         thread.join(10)
-    assert "it may speak no TLS" in told
+    assert "it may speak no TLS" in stderr
 
 
 def test_the_key_is_found_beside_the_certificate(raftctl, authority, node):

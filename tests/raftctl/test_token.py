@@ -32,11 +32,11 @@ def test_nodes_know_the_token_by_the_printed_line(raftctl, here, role):
 
 
 def test_the_token_is_for_its_owner_alone_and_is_never_printed(raftctl, here):
-    told = raftctl("token operate shop -o json")
+    result = raftctl("token operate shop -o json")
     secret = (here / "shop.token").read_text("ascii").strip()
     assert 0o600 == stat.S_IMODE((here / "shop.token").stat().st_mode)
-    assert secret not in told.out + told.err
-    assert told.data["line"].startswith("operate shop sha256:")
+    assert secret not in result.out + result.err
+    assert result.data["line"].startswith("operate shop sha256:")
 
 
 def test_a_token_that_exists_is_kept(raftctl, here):
@@ -55,7 +55,7 @@ def test_a_pipe_gets_the_token_alone(here):
     assert [] == list(here.glob("*.token"))
 
 
-@pytest.mark.parametrize(("line", "told"), [("token root shop", "no role 'root'"), ("token read sh#op", "does not fit")])
-def test_a_line_that_nodes_would_refuse_is_not_made(raftctl, here, line, told):
-    assert told in raftctl(line, code=2).err
+@pytest.mark.parametrize(("line", "message"), [("token root shop", "no role 'root'"), ("token read sh#op", "does not fit")])
+def test_a_line_that_nodes_would_refuse_is_not_made(raftctl, here, line, message):
+    assert message in raftctl(line, code=2).err
     assert [] == list(here.glob("*.token"))

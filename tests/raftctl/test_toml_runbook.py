@@ -1,6 +1,4 @@
-"""Runbooks that are files: what is good, what is said of what is not, and what a run of one
-does.
-"""
+"""Runbooks that are files: what is valid, how errors are reported, and what a run of one does."""
 
 from __future__ import annotations
 
@@ -86,8 +84,8 @@ def test_there_are_three_examples():
         ),
         ("[[steps]\n", "is not TOML"),
         *[
-            (f'[[steps]]\ndo = "command"\nnodes = "all"\nrun = "{run}"', f"line 5: step 1: run: {told}")
-            for run, told in {
+            (f'[[steps]]\ndo = "command"\nnodes = "all"\nrun = "{run}"', f"line 5: step 1: run: {message}")
+            for run, message in {
                 "systemctl stop a && systemctl stop b": "&& needs a shell",
                 "df -h > /tmp/df": "> needs a shell",
                 "df -h 2>&1": "2>&1 needs a shell",

@@ -50,7 +50,7 @@ def test_the_lag_of_a_node_that_does_not_answer_is_not_counted(cluster, observe)
 
 
 @pytest.mark.parametrize(
-    ("change", "told"),
+    ("change", "expected"),
     [
         (lambda cluster: cluster.lead(2, 3), ["node 2 leads term 3"]),
         (lambda cluster: cluster.lead(None, 3), ["no leader (latest term 3)"]),
@@ -65,11 +65,11 @@ def test_the_lag_of_a_node_that_does_not_answer_is_not_counted(cluster, observe)
         (lambda cluster: advance(cluster, 5), []),
     ],
 )
-def test_events_between_two_polls_are_reported(cluster, observe, change, told):
+def test_events_between_two_polls_are_reported(cluster, observe, change, expected):
     sampler = Sampler()
     sampler.take(1.0, observe())
     change(cluster)
-    assert told == list(sampler.take(2.0, observe()).changes)
+    assert expected == list(sampler.take(2.0, observe()).changes)
 
 
 @pytest.mark.parametrize(("width", "height"), [(120, 40), (60, 12), (30, 6), (200, 5)])

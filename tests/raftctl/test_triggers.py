@@ -167,9 +167,9 @@ def test_a_severe_trigger_wants_the_name_as_well(cluster, raftctl, options):
 
 
 def test_a_name_that_was_given_is_not_asked_for_again(cluster, raftctl):
-    told = raftctl("allow-next-revert --to 3 --confirm demo", code=2).err
-    assert "needs --yes as well as --confirm demo" in told
-    assert "hint: add --yes\n" in told
+    stderr = raftctl("allow-next-revert --to 3 --confirm demo", code=2).err
+    assert "needs --yes as well as --confirm demo" in stderr
+    assert "hint: add --yes\n" in stderr
 
 
 def test_another_name_than_the_cluster_s_is_refused(cluster, raftctl):
@@ -193,8 +193,8 @@ def test_a_missing_yes_is_one_document_with_json_and_a_list_of_steps_without(clu
 def test_no_question_is_asked_that_is_not_visible(cluster, raftctl, monkeypatch, seen, asked):
     monkeypatch.setattr("sys.stdin", Terminal("yes\n"))
     monkeypatch.setattr("sys.stderr.isatty", lambda: seen)
-    told = raftctl("purge-log --upto 40 -o json", code=0 if asked else 2)
-    assert asked == ("[y/N]" in told.err)
+    result = raftctl("purge-log --upto 40 -o json", code=0 if asked else 2)
+    assert asked == ("[y/N]" in result.err)
     assert asked == bool(cluster.mutations)
 
 
@@ -443,10 +443,10 @@ def test_a_heartbeat_names_the_nodes_that_did_not_acknowledge_it(cluster, raftct
 
 def test_the_reason_reaches_the_audit_log_of_the_node(cluster, raftctl):
     raftctl("snapshot", "--reason", "before the café closes")
-    told = {
+    expected = {
         request[0]: headers.get("x-raft-reason") for request, headers in zip(cluster.requests, cluster.headers, strict=True)
     }
-    assert {"GET": None, "POST": "before%20the%20caf%C3%A9%20closes"} == told
+    assert {"GET": None, "POST": "before%20the%20caf%C3%A9%20closes"} == expected
 
 
 @pytest.mark.parametrize("leader", [1, None])

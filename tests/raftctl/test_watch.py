@@ -58,8 +58,8 @@ def stream(cluster, node, *answers):
 
 def test_every_kind_of_event_is_a_sentence(cluster, raftctl):
     stream(cluster, 2, httpx.Response(200, content=STREAM))
-    told = [line[14:] for line in raftctl("watch --node 2 --count 9").out.splitlines()]
-    assert told == [
+    printed = [line[14:] for line in raftctl("watch --node 2 --count 9").out.splitlines()]
+    assert printed == [
         "node 2  status       is follower in term 2, applied up to 9",
         "node 2  leader       no leader known; this node is candidate",
         "node 2  term         term 3",

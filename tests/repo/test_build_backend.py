@@ -81,7 +81,7 @@ def call(clone: Path, hook: str, *arguments: str, **environment: str) -> subproc
 
 
 def wheel(clone: Path, **environment: str) -> tuple[str, set[str], str]:
-    """Return the name of a wheel, what it has beside Python files, and what was said to the user."""
+    """Return the name of a wheel, what it has beside Python files, and the output for the user."""
     ran = call(clone, "build_wheel", str(clone), **environment)
     assert ran.returncode == 0, ran.stderr
     name = ran.stdout.split()[-1]
@@ -96,11 +96,11 @@ def wheel(clone: Path, **environment: str) -> tuple[str, set[str], str]:
 @pytest.mark.exhaustive
 @needs_a_compiler
 def test_a_wheel_is_compiled_for_the_python_that_builds_it(clone: Path):
-    name, files, said = wheel(clone)
+    name, files, output = wheel(clone)
     tag = f"cp{sys.version_info.major}{sys.version_info.minor}"
     assert name.startswith(f"small-1-{tag}-{tag}-linux_")
     assert files == {f"raft_engine/fast{sysconfig.get_config_var('EXT_SUFFIX')}"}
-    assert said == ""
+    assert output == ""
 
 
 @pytest.mark.exhaustive
@@ -111,23 +111,23 @@ def test_a_wheel_is_compiled_for_the_python_that_builds_it(clone: Path):
 )
 def test_what_cannot_be_compiled_or_loaded_is_installed_plain(clone: Path, source: str, reason: str):
     (clone / "fast.c").write_text(source)
-    name, files, said = wheel(clone)
+    name, files, output = wheel(clone)
     assert (name, files) == ("small-1-py3-none-any.whl", {"raft_engine/plain_because.txt"})
-    assert said.startswith(f"raft_engine is installed as plain Python: {reason}")
+    assert output.startswith(f"raft_engine is installed as plain Python: {reason}")
 
 
 @needs_a_compiler
 def test_without_mypy_the_wheel_is_plain(clone: Path):
     (clone / "sitecustomize.py").write_text("import sys; sys.modules['mypyc'] = None")
-    name, _, said = wheel(clone, PYTHONPATH=str(clone))
+    name, _, output = wheel(clone, PYTHONPATH=str(clone))
     assert name == "small-1-py3-none-any.whl"
-    assert ": no mypy was found" in said
+    assert ": no mypy was found" in output
 
 
 def test_without_a_compiler_the_wheel_is_plain_and_nothing_more_is_required(clone: Path):
-    name, files, said = wheel(clone, CC="no-such-compiler -pthread")
+    name, files, output = wheel(clone, CC="no-such-compiler -pthread")
     assert (name, files) == ("small-1-py3-none-any.whl", {"raft_engine/plain_because.txt"})
-    assert said.endswith(": no C compiler (no-such-compiler) was found")
+    assert output.endswith(": no C compiler (no-such-compiler) was found")
     assert call(clone, "get_requires_for_build_wheel", CC="no-such-compiler").stdout.splitlines()[-1] == "[]"
 
 

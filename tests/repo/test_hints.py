@@ -1,4 +1,4 @@
-"""Does every command that a message tells people to type exist, with its options?"""
+"""Does every command that a message recommends exist, with its options?"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Is every dependency there for a stated reason, and is the version said once?"""
+"""Is every dependency there for a stated reason, and is the version defined once?"""
 
 from __future__ import annotations
 

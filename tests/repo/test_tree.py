@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-SOMEBODYS_DISK = re.compile(r"(?<![\w.])/(?:work|home|root|Users)/\w")
+LOCAL_PATH = re.compile(r"(?<![\w.])/(?:work|home|root|Users)/\w")
 LATER = re.compile(r"\b(?:TO" r"DO|FIX" r"ME|XX" r"X|NotImplemented" r"Error)\b")
 
 
@@ -32,10 +32,10 @@ def lines_with(pattern: re.Pattern[str], files: list[Path]) -> list[str]:
     ]
 
 
-def test_no_file_names_a_place_on_somebodys_disk():
+def test_no_file_names_a_path_on_a_developers_machine():
     files = tracked("*.py", "*.md", "*.toml", "*.sh", "*.txt", "Makefile", ".ci/run")
     assert files
-    assert lines_with(SOMEBODYS_DISK, files) == []
+    assert lines_with(LOCAL_PATH, files) == []
 
 
 def test_nothing_is_left_for_later_in_the_code():

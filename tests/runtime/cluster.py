@@ -105,7 +105,7 @@ class Cluster:
             )
 
         if not node_ids and self.config.enable_elect:
-            await self.rafts[self.ids[0]].trigger.elect()  # nobody has to wait for a timeout
+            await self.rafts[self.ids[0]].trigger.elect()  # no node has to wait for a timeout
 
     async def stop(self, *node_ids: int) -> None:
         for node_id in node_ids or list(self.rafts):
@@ -114,11 +114,11 @@ class Cluster:
     async def leader(self) -> Raft:
         """Return the leader once every running node follows it and its first entry is committed."""
         while True:
-            pictures = [await raft.wait().leader() for raft in self.rafts.values()]
+            all_metrics = [await raft.wait().leader() for raft in self.rafts.values()]
             for raft in self.rafts.values():
                 seen = raft.metrics()
                 settled = seen.state is ServerState.LEADER and seen.committed.term == seen.term
-                if settled and all((picture.leader, picture.term) == (seen.leader, seen.term) for picture in pictures):
+                if settled and all((metrics.leader, metrics.term) == (seen.leader, seen.term) for metrics in all_metrics):
                     return raft
             await next(iter(self.rafts.values())).wait_change(next(iter(self.rafts.values())).version, 0.02)
 

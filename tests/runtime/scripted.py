@@ -13,10 +13,10 @@ from tests.runtime.cluster import peer
 
 
 class ScriptedEngine:
-    """Keeps what it is told; `answer` says what it asks for."""
+    """Records the events it gets; `answer` says what it asks for."""
 
     def __init__(self, answer: Callable[[Event], list[Command]] = lambda _: []) -> None:
-        self.told: list[tuple[Event, float]] = []
+        self.handled: list[tuple[Event, float]] = []
         self.term = 1
         self.is_leader = False
         self.unapplied_bytes = 0
@@ -27,14 +27,14 @@ class ScriptedEngine:
 
     def handle(self, event: Event, now: float) -> list[Command]:
         if not isinstance(event, Ticked):
-            self.told.append((event, now))
+            self.handled.append((event, now))
         return self._answer(event)
 
     def metrics(self, now: float) -> RaftMetrics:
         return RaftMetrics(me=peer(1), state=ServerState.FOLLOWER, term=Term(self.term), last_quorum_acked_ms_ago=now)
 
     def events(self) -> list[Event]:
-        return [event for event, _ in self.told]
+        return [event for event, _ in self.handled]
 
 
 async def turns(count: int = 4) -> None:

@@ -17,7 +17,7 @@ __all__ = ["trio"]
 
 @pytest.fixture
 def accept(trio: Trio, capsys):
-    """Accept the copy `name`; return the exit code and what was said."""
+    """Accept the copy `name`; return the exit code and the output."""
 
     async def run(name: str) -> tuple[int, str]:
         copy = trio.path / name
@@ -31,8 +31,8 @@ def accept(trio: Trio, capsys):
 async def test_a_stray_copy_is_refused_while_its_node_runs(trio: Trio, accept):
     await (await trio.leader()).client_write(b"w")
     trio.copy(3, "stray")
-    code, said = await accept("stray")
-    assert (5, True) == (code, f"node 3 runs at {trio.members[3]}, on another directory; nothing was changed" in said)
+    code, output = await accept("stray")
+    assert (5, True) == (code, f"node 3 runs at {trio.members[3]}, on another directory; nothing was changed" in output)
 
 
 async def test_an_older_copy_is_refused_when_a_voter_knows_a_later_start(trio: Trio, accept):
@@ -42,16 +42,16 @@ async def test_an_older_copy_is_refused_when_a_voter_knows_a_later_start(trio: T
     await trio.start(3)
     await trio.until_known(3, start=2)
     await trio.stop(3, 1)
-    code, said = await accept("old")
-    assert (5, True) == (code, "a later one is known: node 2 reports: " in said)
+    code, output = await accept("old")
+    assert (5, True) == (code, "a later one is known: node 2 reports: " in output)
 
 
 async def test_a_copy_that_the_others_can_confirm_needs_no_acceptance(trio: Trio, accept):
     await (await trio.leader()).client_write(b"w")
     trio.copy(3, "moved")
     await trio.stop(3)
-    code, said = await accept("moved")
-    assert (0, True) == (code, "nothing was changed: start node 3; the other voters confirm this copy" in said)
+    code, output = await accept("moved")
+    assert (0, True) == (code, "nothing was changed: start node 3; the other voters confirm this copy" in output)
     trio.put_back(3, "moved")
     await trio.start(3)
     index = (await (await trio.leader()).client_write(b"after")).log_id.index
@@ -66,13 +66,13 @@ async def test_what_is_known_is_shown_and_a_node_that_is_gone_for_good_is_named(
     trio.directory(3).rename(trio.path / "damaged")
     shutil.copytree(trio.path / "nightly", trio.directory(3))
     shutil.rmtree(trio.path / "nightly")
-    code, said = await accept("n3")
+    code, output = await accept("n3")
     assert 0 == code
-    assert "this copy of node 3: 1 start, log up to " in said
-    assert "node 2 runs, with a log up to " in said
-    assert "node 1 does not answer" in said
-    assert f"{trio.path / 'damaged'} holds node 3, too: 1 start, log up to " in said
-    assert ", which is newer" in said
+    assert "this copy of node 3: 1 start, log up to " in output
+    assert "node 2 runs, with a log up to " in output
+    assert "node 1 does not answer" in output
+    assert f"{trio.path / 'damaged'} holds node 3, too: 1 start, log up to " in output
+    assert ", which is newer" in output
     await trio.start(3)
     assert Copied.NO is load_identity(trio.directory(3), Files()).copied
     assert (await trio.leader()).node_id in {2, 3}

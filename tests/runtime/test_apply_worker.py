@@ -37,7 +37,7 @@ def log_id(index: int) -> LogId:
 
 
 class HandThreads:
-    """Work and later turns, done when told to."""
+    """Work and later turns, done on demand."""
 
     def __init__(self) -> None:
         self.waiting: list[tuple[Callable, Callable]] = []
@@ -147,8 +147,8 @@ def test_a_state_machine_that_blocks_the_event_loop_is_reported_once(monkeypatch
     bench = Bench()
     bench.apply(0, 3)
     bench.apply(3, 5)
-    (told,) = caplog.messages
-    assert "may_take_long()" in told
+    (message,) = caplog.messages
+    assert "may_take_long()" in message
 
 
 def test_snapshots_under_way_are_given_up_when_the_engine_ends():
@@ -228,19 +228,19 @@ def test_a_leaders_snapshot_replaces_the_state_and_applying_goes_on_behind_it():
 def test_the_progress_of_installing_a_snapshot_is_reported():
     bench = Bench()
     meta = bench.received(["theirs"], 8)
-    told = []
+    reported = []
 
     def restore(chunks, _last_log_id):
-        told.append(bench.worker.restoring)
-        told.extend(bench.worker.restoring for _ in chunks)
-        told.append(bench.worker.restoring)
+        reported.append(bench.worker.restoring)
+        reported.extend(bench.worker.restoring for _ in chunks)
+        reported.append(bench.worker.restoring)
 
     bench.machine.restore = restore
     bench.worker.put(InstallSnapshot(meta))
     bench.threads.finish_next()
     size = len(json.dumps(["theirs"]))
     nothing, everything = [RestoringMetrics(meta.last_log_id, done, meta.size_bytes) for done in (0, size)]
-    assert [nothing, nothing, everything] == told
+    assert [nothing, nothing, everything] == reported
     assert bench.worker.restoring is None
 
 

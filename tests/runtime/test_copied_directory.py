@@ -14,7 +14,7 @@ __all__ = ["trio"]
 
 
 async def logged(caplog, text: str) -> None:
-    """Return when somebody has logged this."""
+    """Return when this has been logged."""
     while text not in caplog.text:  # noqa: ASYNC110 (a log has no event)
         await asyncio.sleep(0.02)
 
@@ -116,7 +116,7 @@ async def test_an_older_copy_that_was_refused_stays_fenced_however_often_it_is_s
     trio.put_back(3, "old")
     await trio.start(3)
     await logged(caplog, "this node is excluded permanently")
-    while not identity(trio, 3).fenced:  # noqa: ASYNC110 (nobody announces a file)
+    while not identity(trio, 3).fenced:  # noqa: ASYNC110 (no event announces a file)
         await asyncio.sleep(0.02)
     for _ in range(17):
         await trio.stop(3)

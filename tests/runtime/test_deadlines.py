@@ -39,13 +39,13 @@ async def test_each_wait_ends_at_its_own_time_limit():
     deadlines = Deadlines(loop)
     first, second, third = (loop.create_future() for _ in range(3))
     waits = [asyncio.create_task(answered(deadlines, answer, 0.01)) for answer in (first, second)]
-    patient = asyncio.create_task(answered(deadlines, third, 60))
+    long_wait = asyncio.create_task(answered(deadlines, third, 60))
     for wait in waits:
         with pytest.raises(TimeoutError):
             await wait
-    assert not patient.done()
-    patient.cancel()
+    assert not long_wait.done()
+    long_wait.cancel()
     with pytest.raises(asyncio.CancelledError):
-        await patient
+        await long_wait
     assert third.cancelled()
     assert not deadlines._waiting

@@ -250,9 +250,9 @@ async def test_a_write_whose_answer_is_lost_is_sent_again_and_done_once():
 
 
 async def test_a_write_is_sent_again_without_a_leader_or_when_overloaded():
-    nobody = ForwardToLeader(Refusal(RefusalCode.NO_LEADER, "nobody leads"))
+    no_leader = ForwardToLeader(Refusal(RefusalCode.NO_LEADER, "nobody leads"))
     much = Overloaded(Refusal(RefusalCode.OVERLOADED, "too much is waiting"))
-    session = await Session.open(Line(nobody, None, much, nobody).send)
+    session = await Session.open(Line(no_leader, None, much, no_leader).send)
     assert 0 == (await session.write(b"a")).result
 
 
@@ -292,8 +292,8 @@ async def test_a_write_whose_session_ends_after_a_lost_answer_is_in_doubt():
 
 
 async def test_a_write_that_may_have_been_done_is_not_called_undone_later():
-    nobody = [ForwardToLeader(Refusal(RefusalCode.NO_LEADER, "nobody leads"))] * 10_000
-    session = await Session.open(Line(None, lost(), *nobody).send)
+    no_leader = [ForwardToLeader(Refusal(RefusalCode.NO_LEADER, "nobody leads"))] * 10_000
+    session = await Session.open(Line(None, lost(), *no_leader).send)
     with pytest.raises(OutcomeUnknown, match="the answer is lost"):
         await session.write(b"a", timeout_s=0.01)
 
@@ -335,8 +335,8 @@ async def test_writes_side_by_side_are_each_done_once_and_answered_results_are_f
 
 
 async def test_a_client_that_goes_on_with_the_next_leader_has_each_of_its_writes_done_once(monkeypatch):
-    """Leaders stop under its writes; it sends them again, wherever somebody leads. Snapshots carry
-    the sessions to who restarts.
+    """Leaders stop under its writes; it sends them again, to the current leader. Snapshots carry
+    the sessions to nodes that restart.
     """
     monkeypatch.setattr("tests.runtime.cluster.Words", lambda: ExactlyOnce(Words()))
     cluster = Cluster()

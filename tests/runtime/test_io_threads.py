@@ -29,7 +29,7 @@ def test_an_exception_is_that_of_the_future():
 
 
 @pytest.mark.parametrize("cancels", [True, False])
-def test_a_shutdown_waits_for_running_work_and_cancels_the_rest_if_told(cancels):
+def test_a_shutdown_waits_for_running_work_and_cancels_the_rest_if_asked(cancels):
     workers, begun, may_end = Workers(1, "test"), Event(), Event()
 
     def work() -> str:

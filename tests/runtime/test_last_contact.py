@@ -22,7 +22,7 @@ async def test_every_node_notes_soon_after_its_start_up_to_where_it_holds_all(tr
     begun = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
     async with asyncio.timeout(120):
         for node_id, raft in trio.rafts.items():
-            while (contact := load_contact(trio.directory(node_id), FILES)) is None:  # noqa: ASYNC110 (nobody announces a file)
+            while (contact := load_contact(trio.directory(node_id), FILES)) is None:  # noqa: ASYNC110 (no event announces a file)
                 await asyncio.sleep(0.02)
             assert (contact.leader, contact.term) == (leader.node_id, leader.metrics().term)
             assert contact.last <= raft.metrics().last_log

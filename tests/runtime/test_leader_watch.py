@@ -113,14 +113,14 @@ async def test_every_change_of_leader_is_reported_until_the_engine_ends(scene: S
 
 
 async def test_the_beginning_and_the_end_of_leadership_are_reported_in_pairs(scene: Scene):
-    told: list[tuple[str, int]] = []
+    calls: list[tuple[str, int]] = []
 
     async def start(term: Term) -> None:
         await asyncio.sleep(0)
-        told.append(("start", term))
+        calls.append(("start", term))
 
     def stop(term: Term) -> None:
-        told.append(("stop", term))
+        calls.append(("stop", term))
 
     LeadershipWatch(scene.watch, start, stop)
     await settle()
@@ -134,65 +134,65 @@ async def test_the_beginning_and_the_end_of_leadership_are_reported_in_pairs(sce
     ):
         scene.show(**what)
         await settle()
-    assert [("start", 1), ("stop", 1), ("start", 3), ("stop", 3), ("start", 4), ("stop", 4)] == told
+    assert [("start", 1), ("stop", 1), ("start", 3), ("stop", 3), ("start", 4), ("stop", 4)] == calls
 
 
 async def test_a_callback_that_fails_does_not_end_the_watch(scene: Scene, caplog):
-    told: list[int] = []
+    calls: list[int] = []
 
     def start(term: Term) -> None:
         raise ValueError("an application's mistake")
 
-    LeadershipWatch(scene.watch, start, told.append)
+    LeadershipWatch(scene.watch, start, calls.append)
     await settle()
     scene.show(term=1, state=ServerState.LEADER, applied=at(1, 2))
     await settle()
     scene.show(state=ServerState.FOLLOWER)
     await settle()
-    assert [1] == told
+    assert [1] == calls
     assert "a callback for leadership of term 1 failed" in caplog.text
 
 
 async def test_a_closed_watch_calls_no_callback(scene: Scene):
-    told: list[int] = []
-    watch = LeadershipWatch(scene.watch, told.append, told.append)
+    calls: list[int] = []
+    watch = LeadershipWatch(scene.watch, calls.append, calls.append)
     await settle()
     await watch.close()
     scene.show(term=1, state=ServerState.LEADER, applied=at(1, 2))
     await settle()
-    assert [] == told
+    assert [] == calls
 
 
 @pytest.mark.parametrize("end", [{"state": ServerState.FOLLOWER}, {"state": ServerState.SHUTDOWN}])
 async def test_work_that_goes_on_until_it_is_cancelled_ends_with_the_term(scene: Scene, end):
-    told: list[str] = []
+    calls: list[str] = []
 
     async def work(term: Term) -> None:
-        told.append(f"begins {term}")
+        calls.append(f"begins {term}")
         try:
             await asyncio.Event().wait()
         finally:
-            told.append(f"ends {term}")
+            calls.append(f"ends {term}")
 
-    LeadershipWatch(scene.watch, work, lambda term: told.append(f"stop {term}"))
+    LeadershipWatch(scene.watch, work, lambda term: calls.append(f"stop {term}"))
     await settle()
     scene.show(term=1, state=ServerState.LEADER, applied=at(1, 2))
     await settle()
     scene.show(**end)
     await settle()
-    assert ["begins 1", "ends 1", "stop 1"] == told
+    assert ["begins 1", "ends 1", "stop 1"] == calls
 
 
 async def test_a_leader_starts_its_work_when_it_has_applied_what_was_acknowledged_before(scene: Scene):
-    told: list[int] = []
-    LeadershipWatch(scene.watch, told.append, told.append)
+    calls: list[int] = []
+    LeadershipWatch(scene.watch, calls.append, calls.append)
     await settle()
     scene.show(term=2, state=ServerState.LEADER, applied=at(1, 7))
     await settle()
-    assert [] == told
+    assert [] == calls
     scene.show(applied=at(2, 9))
     await settle()
-    assert [2] == told
+    assert [2] == calls
 
 
 async def test_a_change_between_reading_metrics_and_version_is_not_missed():

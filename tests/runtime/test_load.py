@@ -25,7 +25,7 @@ HEARTBEATS = 60
 
 
 class Gate:
-    """What a state machine waits for. If the event loop waits with it, nobody opens it."""
+    """What a state machine waits for. If the event loop waits with it, nothing opens it."""
 
     def __init__(self) -> None:
         self._opened = threading.Event()

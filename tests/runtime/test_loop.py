@@ -52,7 +52,7 @@ async def test_a_lease_is_compared_with_the_time_at_which_the_read_is_handled(ma
     monkeypatch.setattr("raft_engine.runtime.loop.now_ms", lambda: next(times, 2000.0))
     loop.read(True, 100.0, lambda _: None)
     await turns()
-    assert [2000.0] == [now for event, now in engine.told if isinstance(event, ReadsRequested)]
+    assert [2000.0] == [now for event, now in engine.handled if isinstance(event, ReadsRequested)]
 
 
 async def test_what_happens_in_one_turn_is_handled_in_order_at_one_time(made):
@@ -60,10 +60,10 @@ async def test_what_happens_in_one_turn_is_handled_in_order_at_one_time(made):
     loop = made(engine)
     for node_id in (1, 2, 3):
         loop.post(PeerConnected(peer(node_id)))
-    assert engine.told == []
+    assert engine.handled == []
     await turns()
     assert engine.events() == [PeerConnected(peer(node_id)) for node_id in (1, 2, 3)]
-    assert len({now for _, now in engine.told}) == 1
+    assert len({now for _, now in engine.handled}) == 1
 
 
 async def test_writes_of_one_turn_become_one_event(made):
@@ -101,12 +101,12 @@ async def test_an_exception_in_the_core_ends_the_engine_and_answers_every_caller
     assert [refusal.code for refusal in heard] == [RefusalCode.OUTCOME_UNKNOWN, RefusalCode.SHUTTING_DOWN]
     assert isinstance(loop.fatal, Panicked)
     assert "an invariant is broken" in str(loop.fatal)
-    picture = loop.watch.current()
-    assert (picture.state, picture.fatal) == (ServerState.SHUTDOWN, str(loop.fatal))
-    told = len(engine.told)
+    metrics = loop.watch.current()
+    assert (metrics.state, metrics.fatal) == (ServerState.SHUTDOWN, str(loop.fatal))
+    handled = len(engine.handled)
     loop.post(PeerConnected(peer(4)))
     await turns()
-    assert len(engine.told) == told
+    assert len(engine.handled) == handled
 
 
 async def test_a_damaged_store_ends_the_engine_as_a_storage_failure(made):
@@ -117,8 +117,8 @@ async def test_a_damaged_store_ends_the_engine_as_a_storage_failure(made):
 
 async def test_a_store_that_finds_out_by_itself_that_it_failed_ends_an_idle_engine(made):
     class WorkingLog(MemoryLog):
-        def watch_failure(self, told: Callable[[RaftError], None]) -> None:
-            self.thread = threading.Thread(target=told, args=(Damaged("entry 7 is altered", path="log"),))
+        def watch_failure(self, report: Callable[[RaftError], None]) -> None:
+            self.thread = threading.Thread(target=report, args=(Damaged("entry 7 is altered", path="log"),))
             self.thread.start()
 
     log = WorkingLog()
@@ -164,12 +164,12 @@ async def test_reads_of_one_turn_on_the_same_terms_become_one_event(made):
     loop = made(engine)
     plain = [loop.read(False, 1000, lambda _: None) for _ in range(3)]
     lease = [loop.read(True, 1000, lambda _: None) for _ in range(2)]
-    patient = [loop.read(False, 2000, lambda _: None)]
+    long_reads = [loop.read(False, 2000, lambda _: None)]
     await turns()
     assert engine.events() == [
         ReadsRequested(plain, False, 1000),
         ReadsRequested(lease, True, 1000),
-        ReadsRequested(patient, False, 2000),
+        ReadsRequested(long_reads, False, 2000),
     ]
 
 
@@ -286,7 +286,7 @@ async def test_a_tick_is_handled_before_what_else_is_ready(made):
     assert order == [Ticked, "a long step"]
 
 
-async def test_the_version_rises_when_the_picture_differs_in_more_than_time():
+async def test_the_version_rises_when_the_metrics_differ_in_more_than_time():
     engine = ScriptedEngine()
     clock = iter(range(1000))
     watch = MetricsWatch(lambda: engine.metrics(next(clock)))
@@ -300,17 +300,17 @@ async def test_the_version_rises_when_the_picture_differs_in_more_than_time():
 
 
 async def test_a_poll_wakes_a_watcher_and_an_unwatched_engine_takes_no_metrics_snapshot():
-    pictures = []
+    taken = []
 
-    def picture() -> RaftMetrics:
-        pictures.append(None)
-        return msgspec.structs.replace(ScriptedEngine().metrics(0), term=Term(len(pictures)))
+    def take_metrics() -> RaftMetrics:
+        taken.append(None)
+        return msgspec.structs.replace(ScriptedEngine().metrics(0), term=Term(len(taken)))
 
-    watch = MetricsWatch(picture)
+    watch = MetricsWatch(take_metrics)
     watch.poll(1000)
-    assert len(pictures) == 1
+    assert len(taken) == 1
     watch.current()
-    seen_by_then = watch.version + 1  # every look is another picture here, and waiting begins with one
+    seen_by_then = watch.version + 1  # every poll gives different metrics here, and waiting begins with one
     waiting = asyncio.ensure_future(watch.wait_change(seen_by_then, 30))
     await turns()
     watch.poll(2000)

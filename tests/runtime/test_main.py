@@ -356,7 +356,7 @@ async def test_an_engine_that_is_started_again_takes_up_the_settings_in_its_file
 
 @pytest.mark.sampled(6)
 @pytest.mark.parametrize(
-    ("old", "new", "code", "told"),
+    ("old", "new", "code", "message"),
     [
         ("node_id = 1", "node_id = 2", "settings_need_process", "node_id in "),
         ("[listen]", "[listne]", "settings_invalid", "listne is not a setting"),
@@ -371,7 +371,7 @@ async def test_an_engine_that_is_started_again_takes_up_the_settings_in_its_file
         ("[listen]", "[security]\nallowed_hosts = [1]\n[listen]", "settings_invalid", "must be a list of strings"),
     ],
 )
-async def test_settings_that_cannot_be_taken_up_leave_the_engine_with_the_earlier_ones(tmp_path, old, new, code, told):
+async def test_settings_that_cannot_be_taken_up_leave_the_engine_with_the_earlier_ones(tmp_path, old, new, code, message):
     files = Files(tmp_path)
     async with running(files, 1) as (node,):
         before, path = node.election_timeout_max_ms, files.path(1)
@@ -382,7 +382,7 @@ async def test_settings_that_cannot_be_taken_up_leave_the_engine_with_the_earlie
         await node.start_raft()
         assert (before, 1) == (node.election_timeout_max_ms, node.node_id)
         [alarm] = [alarm for alarm in node.alarms if alarm.code == code]
-        assert (told in alarm.detail, "s3cret" in alarm.detail) == (True, False)
+        assert (message in alarm.detail, "s3cret" in alarm.detail) == (True, False)
         path.write_text(text)
         await node.stop_raft()
         await node.start_raft()
@@ -528,10 +528,10 @@ async def test_a_taken_port_is_one_clear_sentence_and_code_6(tmp_path, which, na
         process = await start_program("serve", "--config", str(files.path(1)))
         _, log = await process.communicate()
     assert process.returncode == 6
-    said = [line for line in log.decode().splitlines() if line.startswith("raft-engine: error:")]
-    assert len(said) == 1
-    assert address in said[0]
-    assert named in said[0]
+    errors = [line for line in log.decode().splitlines() if line.startswith("raft-engine: error:")]
+    assert len(errors) == 1
+    assert address in errors[0]
+    assert named in errors[0]
     assert "Traceback" not in log.decode()
 
 

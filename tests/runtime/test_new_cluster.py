@@ -85,7 +85,7 @@ async def test_lost_nodes_that_came_back_first_end_at_the_first_contact(trio: Tr
     await trio.start(1)
     for node_id in (2, 3):
         await trio.rafts[node_id].wait().metrics(lambda seen: seen.leader is None, "no leader")
-        while not load_identity(trio.directory(node_id), Files()).superseded_by:  # noqa: ASYNC110 (nobody announces a file)
+        while not load_identity(trio.directory(node_id), Files()).superseded_by:  # noqa: ASYNC110 (no event announces a file)
             await asyncio.sleep(0.02)
     assert (await trio.rafts[1].client_write(b"after")).log_id.index > 7000
 

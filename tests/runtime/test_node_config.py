@@ -53,7 +53,7 @@ def test_a_file_that_spells_out_the_documented_defaults_means_the_same(tmp_path)
 
 
 @pytest.mark.parametrize(
-    ("advertised", "told"),
+    ("advertised", "expected"),
     [
         ("http://node1", "clients are sent to 80; the node listens on 9101"),
         ("https://node1", "clients are sent to 443"),
@@ -61,9 +61,9 @@ def test_a_file_that_spells_out_the_documented_defaults_means_the_same(tmp_path)
         ("http://node1:9101", ""),
     ],
 )
-def test_an_advertised_url_without_a_port_is_mentioned(tmp_path, advertised, told):
+def test_an_advertised_url_without_a_port_is_mentioned(tmp_path, advertised, expected):
     config = load(tmp_path, f'{GOOD}[advertise]\nmanagement = "{advertised}"\n')
-    assert (told in why_not_reached(config), bool(why_not_reached(config))) == (True, bool(told))
+    assert (expected in why_not_reached(config), bool(why_not_reached(config))) == (True, bool(expected))
 
 
 def test_first_members_are_read_with_their_addresses(tmp_path):
@@ -82,8 +82,8 @@ def test_engine_settings_are_taken_over(tmp_path):
 
 
 def test_whether_plaintext_is_accepted_is_true_or_false_also_where_it_does_not_matter(tmp_path):
-    said = complaint(tmp_path, GOOD + "[security]\ninsecure_allow_plaintext = 'yes'\n")
-    assert "security.insecure_allow_plaintext must be true or false, not 'yes'" in said
+    message = complaint(tmp_path, GOOD + "[security]\ninsecure_allow_plaintext = 'yes'\n")
+    assert "security.insecure_allow_plaintext must be true or false, not 'yes'" in message
 
 
 def test_the_key_value_store_is_on_disk_unless_memory_is_asked_for(tmp_path):
@@ -91,8 +91,8 @@ def test_the_key_value_store_is_on_disk_unless_memory_is_asked_for(tmp_path):
     assert load(tmp_path, GOOD + "[storage]\nsnapshots_to_keep = 3\n").snapshots_to_keep == 3
     assert load(tmp_path, GOOD).state_machine == "disk"
     assert load(tmp_path, GOOD + '[state_machine]\nkind = "memory"\n').state_machine == "memory"
-    said = complaint(tmp_path, GOOD + '[state_machine]\nkind = "tape"\n')
-    assert "state_machine.kind must be disk or memory, not 'tape'" in said
+    message = complaint(tmp_path, GOOD + '[state_machine]\nkind = "tape"\n')
+    assert "state_machine.kind must be disk or memory, not 'tape'" in message
 
 
 @pytest.mark.parametrize(
@@ -109,8 +109,8 @@ def test_the_key_value_store_is_on_disk_unless_memory_is_asked_for(tmp_path):
     ],
 )
 def test_an_unknown_key_is_named_with_its_nearest_known_one(tmp_path, text, words):
-    said = complaint(tmp_path, text)
-    assert all(word in said for word in words), said
+    message = complaint(tmp_path, text)
+    assert all(word in message for word in words), message
 
 
 @pytest.mark.parametrize(
@@ -180,9 +180,9 @@ def test_a_missing_file_is_reported(tmp_path):
 @pytest.mark.parametrize("key", ["management", "raft"])
 def test_an_address_others_can_reach_is_refused(tmp_path, key):
     text = GOOD.replace(f'{key} = "127.0.0.1', f'{key} = "192.0.2.1')
-    said = complaint(tmp_path, text)
-    assert f"listen.{key} (192.0.2.1:" in said
-    assert "insecure_allow_plaintext" in said
+    message = complaint(tmp_path, text)
+    assert f"listen.{key} (192.0.2.1:" in message
+    assert "insecure_allow_plaintext" in message
 
 
 def test_the_spelled_out_override_starts_with_an_alarm(tmp_path):

@@ -39,7 +39,7 @@ ENTRIES = [
 
 
 class Recorder(LocalTransport):
-    """Keeps what is sent; nobody hears it."""
+    """Keeps what is sent; nothing is delivered."""
 
     def __init__(self) -> None:
         super().__init__(LocalNetwork(), peer(1), "n1:1")

@@ -49,7 +49,7 @@ async def make():
 
 
 async def join(cluster: Cluster, node_id: int) -> None:
-    """Start a blank node that nobody knows yet."""
+    """Start a blank node that no member knows yet."""
     cluster.logs[node_id] = MemoryLog()
     cluster.snapshots[node_id] = MemorySnapshots()
     await cluster.start(node_id)
@@ -176,7 +176,7 @@ async def test_watching_shows_every_change_of_leader(make):
     old = first.metrics().me.node_id
     target = watcher.metrics().me.node_id
     await transfer(first, target)
-    seen = await watcher.wait().metrics(lambda picture: picture.leader not in {old, None}, "another leader")
+    seen = await watcher.wait().metrics(lambda metrics: metrics.leader not in {old, None}, "another leader")
     assert seen.leader == target
 
 
@@ -251,8 +251,8 @@ async def test_a_write_is_answered_twice_with_the_commit_and_then_with_the_resul
     heard: list[str] = []
     write = leader.write(b"w")
 
-    async def hear(what: str, told: Awaitable[object]) -> object:
-        result = await told
+    async def hear(what: str, pending: Awaitable[object]) -> object:
+        result = await pending
         heard.append(what)
         return result
 
@@ -341,7 +341,7 @@ async def test_an_unconfirmed_read_names_the_nodes_that_confirmed(make):
 
 
 async def test_writers_are_sent_to_the_new_leader_while_leadership_moves(make):
-    """A transfer costs a writer one more hop: nobody is told that there is no leader, and nothing
+    """A transfer costs a writer one more hop: no reply says that there is no leader, and nothing
     is lost or done twice.
     """
     cluster = await make(election_timeout_min_ms=1000, election_timeout_max_ms=2000, heartbeat_interval_ms=50)
@@ -415,7 +415,7 @@ async def test_metrics_name_the_leader_the_voters_and_the_learners(make):
     leader = await cluster.leader()
     me = leader.metrics().me.node_id
     for node_id, raft in cluster.rafts.items():
-        seen = await raft.wait().metrics(lambda picture: 4 in picture.membership.membership.learners, "the learner")
+        seen = await raft.wait().metrics(lambda metrics: 4 in metrics.membership.membership.learners, "the learner")
         assert (node_id, node_id == me) == (seen.me.node_id, seen.state is ServerState.LEADER)
         assert ([1, 2, 3], [4]) == (seen.membership.membership.voter_ids(), list(seen.membership.membership.learners))
         assert (node_id, node_id == me, me) == (raft.node_id, raft.is_leader, raft.current_leader)

@@ -32,7 +32,7 @@ def log_id(index: int) -> LogId:
 
 
 class HandThreads:
-    """Runs work when told to, as threads that take their time."""
+    """Runs work on demand, as threads that take their time."""
 
     def __init__(self) -> None:
         self.waiting: list[tuple[Callable, Callable]] = []

@@ -359,7 +359,7 @@ async def test_with_the_election_timer_off_no_node_campaigns_but_elect_still_wor
 # -- waiting ---------------------------------------------------------------------------------------
 
 
-async def test_wait_returns_the_picture_in_which_it_came_true(cluster):
+async def test_wait_returns_the_metrics_in_which_it_came_true(cluster):
     leader = await cluster.leader()
     follower = (await cluster.followers())[0]
     waiting = asyncio.ensure_future(follower.wait().applied_index_at_least(10))
@@ -372,7 +372,7 @@ async def test_wait_members_sees_the_configuration(cluster):
     assert (await leader.wait().members([1, 2, 3])).membership.membership.voter_ids() == [1, 2, 3]
 
 
-async def test_a_wait_that_ends_in_vain_names_what_was_waited_for_and_the_last_picture(cluster):
+async def test_a_wait_that_ends_in_vain_names_what_was_waited_for_and_the_last_metrics(cluster):
     leader = await cluster.leader()
     with pytest.raises(WaitTimeout, match=r"snapshot index >= 77.*term \d+ leader \d"):
         await leader.wait(timeout_s=0.03).snapshot_at_least(77)
@@ -399,8 +399,8 @@ async def test_a_long_poll_returns_when_something_has_changed(cluster):
 
 async def test_a_long_poll_of_an_older_version_returns_at_once(cluster):
     leader = await cluster.leader()
-    picture = await leader.wait_change(leader.version - 1, 30)
-    assert picture.state is ServerState.LEADER
+    metrics = await leader.wait_change(leader.version - 1, 30)
+    assert metrics.state is ServerState.LEADER
 
 
 # -- the end ---------------------------------------------------------------------------------------
@@ -420,7 +420,7 @@ async def test_shutdown_answers_every_waiting_caller(cluster):
         await asking
 
 
-async def test_a_stopped_engine_says_so_and_keeps_its_last_picture(cluster):
+async def test_a_stopped_engine_says_so_and_keeps_its_last_metrics(cluster):
     leader = await cluster.leader()
     await cluster.stop(leader.metrics().me.node_id)
     assert leader.metrics().state is ServerState.SHUTDOWN

@@ -12,7 +12,7 @@ from raft_engine.runtime.snapshot_pacing import CHUNK_BYTES_MIN, LATE_S, SOON_S,
 
 
 class Clock:
-    """Time that passes when it is told to."""
+    """Time that passes only on demand."""
 
     def __init__(self) -> None:
         self.now = 100.0

@@ -48,7 +48,7 @@ def test_three_files_are_enough(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ('[tls]\ncert = "x"', "tls.key is missing"),
         (FILES + 'mode = "prefer"', "tls.mode must be 'require' or 'allow', not 'prefer'"),
@@ -57,8 +57,8 @@ def test_three_files_are_enough(tmp_path):
         (FILES + "certificate = 1", "tls.certificate is not a setting"),
     ],
 )
-def test_a_wrong_setting_is_named(tmp_path, text, told):
-    with pytest.raises(ConfigError, match=told):
+def test_a_wrong_setting_is_named(tmp_path, text, message):
+    with pytest.raises(ConfigError, match=message):
         load(tmp_path, text)
 
 
@@ -74,7 +74,7 @@ def test_a_fingerprint_may_be_written_as_openssl_prints_it(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "message"),
     [
         ("", "insecure_allow_plaintext"),
         (f"{ALLOW}[security]\n{TOKENS}", "insecure_allow_plaintext"),
@@ -82,8 +82,8 @@ def test_a_fingerprint_may_be_written_as_openssl_prints_it(tmp_path):
         (f"{FILES}[security]\ninsecure_allow_plaintext = true\n", "insecure_allow_anyone"),
     ],
 )
-def test_a_reachable_address_needs_tls_and_a_credential(tmp_path, text, told):
-    with pytest.raises(ConfigError, match=told):
+def test_a_reachable_address_needs_tls_and_a_credential(tmp_path, text, message):
+    with pytest.raises(ConfigError, match=message):
         load(tmp_path, text, REACHABLE)
     assert load(tmp_path, text).alarms == ()
 
@@ -147,7 +147,7 @@ def test_an_alarm_comes_in_time(tmp_path, how, codes):
     assert [alarm.code for alarm in watch_of(tmp_path, ALLOW).alarms] == ["tls_not_required", *codes]
 
 
-def test_dates_that_do_not_matter_are_an_alarm_so_that_nobody_forgets_them(tmp_path):
+def test_dates_that_do_not_matter_are_an_alarm_so_that_they_are_not_forgotten(tmp_path):
     Authority(tmp_path).node(1)
     alarms = watch_of(tmp_path, FILES + "accept_expired = true\n").alarms
     assert ["expired_accepted"] == [alarm.code for alarm in alarms]
@@ -198,9 +198,9 @@ def test_check_config_says_what_strangers_could_do_and_tries_the_certificates(tm
     assert "node-1.crt cannot be read: No such file" in capsys.readouterr().err
     Authority(tmp_path).node(1)
     assert main(["check-config", "--config", str(path)]) == 0
-    told = capsys.readouterr()
-    assert "is refused; it needs a node certificate" in told.out
-    assert "warning" not in told.err
+    output = capsys.readouterr()
+    assert "is refused; it needs a node certificate" in output.out
+    assert "warning" not in output.err
     path = write(tmp_path, f'{FILES}[security]\n{TOKENS}[advertise]\nmanagement = "https://raft.example:9101"\n')
     assert main(["check-config", "--config", str(path)]) == 0
     assert "does not name raft.example, only node-1.demo, localhost" in capsys.readouterr().err

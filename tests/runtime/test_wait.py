@@ -24,11 +24,11 @@ class Scene:
     """An engine that looks as the test says."""
 
     def __init__(self) -> None:
-        self.picture = BLANK
-        self.watch = MetricsWatch(lambda: self.picture)
+        self.metrics = BLANK
+        self.watch = MetricsWatch(lambda: self.metrics)
 
     def show(self, **what) -> None:
-        self.picture = msgspec.structs.replace(self.picture, **what)
+        self.metrics = msgspec.structs.replace(self.metrics, **what)
         self.watch.current()
 
 
@@ -83,7 +83,7 @@ async def test_what_is_waited_for_comes_true(scene: Scene, wait, wanted, other, 
     await asyncio.sleep(0)
     assert not waiting.done()
     scene.show(**right)
-    assert scene.picture == await waiting
+    assert scene.metrics == await waiting
 
 
 def test_every_method_has_its_case():
@@ -92,7 +92,7 @@ def test_every_method_has_its_case():
 
 
 @pytest.mark.parametrize(("wait", "wanted"), [case[:2] for case in CASES.values()], ids=CASES)
-async def test_what_does_not_come_true_in_time_is_named_with_the_last_picture(scene: Scene, wait, wanted):
+async def test_what_does_not_come_true_in_time_is_named_with_the_last_metrics(scene: Scene, wait, wanted):
     with pytest.raises(WaitTimeout, match=r"not within 0 s: .+; last seen: node 1 follower term 0"):
         await getattr(Wait(scene.watch, 0.0), wait)(*wanted)
 
@@ -105,7 +105,7 @@ async def test_a_quorums_answer_must_be_young_and_to_this_node_as_leader(scene: 
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         assert not waiting.done()
-    # Nothing but time makes the answer younger or older, so the picture counts as the same one.
+    # Nothing but time makes the answer younger or older, so the metrics count as unchanged.
     scene.show(last_quorum_acked_ms_ago=40.0)
     assert 40.0 == (await waiting).last_quorum_acked_ms_ago
 

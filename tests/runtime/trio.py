@@ -71,7 +71,7 @@ class Trio:
         start.
         """
         for other in to or self.members.keys() - {node_id}:
-            while start not in _known(self.directory(other), node_id):  # noqa: ASYNC110 (nobody announces a file)
+            while start not in _known(self.directory(other), node_id):  # noqa: ASYNC110 (no event announces a file)
                 await asyncio.sleep(0.01)
 
     async def leader(self) -> Raft:

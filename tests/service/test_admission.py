@@ -28,10 +28,10 @@ async def test_a_blank_node_raises_not_admitted_and_can_wait_for_admission(tmp_p
         lambda: blank.read(lambda counter: counter.value, timeout_s=3600),
     )
     for call in calls:
-        with pytest.raises(NotAdmitted, match=f"raftctl rejoin-node {lost} --blank") as told:
+        with pytest.raises(NotAdmitted, match=f"raftctl rejoin-node {lost} --blank") as raised:
             await call()
-        assert "node.toml" not in str(told.value)
-        assert isinstance(told.value, ForwardToLeader)
+        assert "node.toml" not in str(raised.value)
+        assert isinstance(raised.value, ForwardToLeader)
     admitted = asyncio.ensure_future(blank.wait_admitted())
     async with httpx.AsyncClient(timeout=20) as client:
         reply = await client.post(services.url(leader.node_id, "/v1/trigger/allow-next-revert"), json={"to": lost})

@@ -92,9 +92,9 @@ async def test_the_error_of_a_write_names_the_missing_quorum(services):
     for node_id in others:
         services.rafts[node_id].fail(StorageFailed("its disk is gone"))
         await services.rafts[node_id].wait_over()
-    with pytest.raises((OutcomeUnknown, ForwardToLeader), match=r"quorum") as told:
+    with pytest.raises((OutcomeUnknown, ForwardToLeader), match=r"quorum") as raised:
         await leader.client_write(b"1", timeout_s=1.5)
-    assert "no result within 1.5 s" in str(told.value) or isinstance(told.value, ForwardToLeader)
+    assert "no result within 1.5 s" in str(raised.value) or isinstance(raised.value, ForwardToLeader)
     with pytest.raises((OutcomeUnknown, ForwardToLeader), match=r"quorum"):
         await leader.client_write(b"1", timeout_s=1.5, forward=True)
 

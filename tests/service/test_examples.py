@@ -48,7 +48,7 @@ def answer(method: str, url: str) -> httpx.Response:
             return httpx.request(method, url, timeout=30)
         except httpx.ConnectError:
             assert time.monotonic() < until, f"{url} does not answer"
-            time.sleep(0.05)  # nobody announces a listening socket
+            time.sleep(0.05)  # no event announces a listening socket
 
 
 @pytest.mark.exhaustive

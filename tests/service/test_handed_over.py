@@ -10,7 +10,7 @@ from raft_engine.service.handed_over import HandedOverWrites
 
 
 class Engine:
-    """Takes writes and answers them when told."""
+    """Takes writes and answers them on demand."""
 
     def __init__(self) -> None:
         self.submitted: list = []
@@ -65,10 +65,10 @@ async def test_a_write_that_the_engine_refuses_fails_alone():
 
 
 async def test_each_write_has_its_own_time_limit(write):
-    patient, hasty, unlimited = await write(b"1", 60), await write(b"2", 0.01), await write(b"3", None)
+    long_wait, hasty, unlimited = await write(b"1", 60), await write(b"2", 0.01), await write(b"3", None)
     with pytest.raises(TimeoutError):
         await hasty
-    assert not patient.done()
+    assert not long_wait.done()
     assert not unlimited.done()
 
 

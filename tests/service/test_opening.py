@@ -37,7 +37,7 @@ async def test_a_directory_restored_from_an_older_copy_is_fenced_though_its_log_
 
 
 async def test_an_older_copy_is_fenced_also_when_all_were_restarted(trio: Trio):
-    """After a power cut nobody has met the later start of the node in this incarnation, but it was
+    """After a power cut no peer has met the later start of the node in this incarnation, but it was
     written down.
     """
     await (await trio.leader()).client_write(b"w")

@@ -27,9 +27,9 @@ WRONG = {
 
 @pytest.mark.parametrize("name", WRONG)
 async def test_a_wrong_option_is_named_and_leaves_nothing_behind(tmp_path, name):
-    options, told = WRONG[name]
+    options, message = WRONG[name]
     given = {"node_id": 1, "members": {1: "127.0.0.1:7101"}, "state_machine": Counter} | options
-    with pytest.raises(ConfigError, match=told):
+    with pytest.raises(ConfigError, match=message):
         await open_raft(tmp_path / "1", **given)
     assert [] == [*tmp_path.iterdir()]
 
@@ -62,10 +62,10 @@ async def test_without_a_token_only_the_probes_are_allowed(tmp_path):
 
 
 async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_soon(tmp_path, monkeypatch):
-    told = threading.Event()
+    logged = threading.Event()
     monkeypatch.setattr(token_file, "LOOK_S", 0.01)
     for level in ("info", "warning"):
-        monkeypatch.setattr(token_file.logger, level, lambda text, *_: told.set() if "tokens" in text else None)
+        monkeypatch.setattr(token_file.logger, level, lambda text, *_: logged.set() if "tokens" in text else None)
     tokens = tmp_path / "tokens"
     tokens.write_text(f"monitor old {hash_token('old')}\n")
     tokens.chmod(0o600)
@@ -79,10 +79,10 @@ async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_soon(tmp_
 
         assert [200, 401] == [await ask("old"), await ask("new")]
         for text in (f"monitor new {hash_token('new')}\n", "nonsense"):
-            told.clear()
+            logged.clear()
             (tmp_path / "next").write_text(text)
             (tmp_path / "next").replace(tokens)
-            assert await asyncio.to_thread(told.wait, 20)
+            assert await asyncio.to_thread(logged.wait, 20)
             assert [401, 200] == [await ask("old"), await ask("new")]
     await services.stop()
 

@@ -54,7 +54,7 @@ async def test_members_speak_tls_and_forward_writes_over_it(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("how", "told"),
+    ("how", "message"),
     [
         ({}, r"without encryption; pass tls=…"),
         ({"tls": {"cert": "x", "key": "x", "ca": "x"}}, r"has all permissions; pass tokens=FILE"),
@@ -62,10 +62,10 @@ async def test_members_speak_tls_and_forward_writes_over_it(tmp_path):
         ({"tls": {"cert": "x", "key": "x", "ca": "x"}, "insecure_allow_plaintext": True}, "x cannot be read: No such file"),
     ],
 )
-async def test_a_reachable_endpoint_needs_tls_and_tokens(tmp_path, how, told):
+async def test_a_reachable_endpoint_needs_tls_and_tokens(tmp_path, how, message):
     """It is refused before anything is created or listened on."""
     members = {1: "127.0.0.1:1"}
-    with pytest.raises(ConfigError, match=told):
+    with pytest.raises(ConfigError, match=message):
         await open_raft(
             tmp_path / "data", node_id=1, members=members, state_machine=Counter, management="192.0.2.1:9101", **how
         )

@@ -1,9 +1,9 @@
 """The rules that make a return safe, each taken out: what must find that it is missing.
 
 A rule of the operator or the identity of nodes is left out by the story itself ("without …"), a
-rule of the code by a change of its source. Where two rules stand for each other (a blank node votes
-for nobody, and nobody counts it), the story leaves out the other one, or a test of the one rule
-finds it. Format: see known_bugs.py.
+rule of the code by a change of its source. Where two rules stand for each other (a blank node
+grants no vote, and no node counts it), the story leaves out the other one, or a test of the one
+rule finds it. Format: see known_bugs.py.
 """
 
 from __future__ import annotations

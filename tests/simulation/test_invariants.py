@@ -81,7 +81,7 @@ def test_going_on_after_something_that_was_never_committed_is_noticed(simulation
 
 
 def test_a_leader_that_lacks_a_committed_entry_is_noticed(simulation, leader):
-    simulation.chaos.is_over = True  # nobody writes any more
+    simulation.chaos.is_over = True  # no client writes any more
     go_on(simulation)
     last = simulation.committed[-1]
     simulation.committed.append(make_entry(last.term, NodeId(9), LogIndex(last.index + 1), EntryKind.NORMAL, b"gone"))

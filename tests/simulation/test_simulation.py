@@ -51,7 +51,7 @@ def test_nothing_impossible_happens_while_directories_are_copied_and_machines_cl
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(3, 7))
 def test_a_leader_whose_connections_end_again_and_again_goes_on_and_no_read_is_stale(seed):
-    """Between two heartbeats nobody's lease is over, so nobody campaigns for it; the checkers see
+    """Between two heartbeats no node's lease is over, so no node campaigns for it; the checkers see
     to the reads.
     """
     simulation = Simulation(seed, faults=replace(CALM, resets_per_s=10.0))
@@ -123,10 +123,10 @@ def test_the_weathers_together_have_every_kind_of_fault():
 
 def test_a_campaign_says_what_was_not_met(capsys):
     assert 1 == main(["--seeds", "1..1", "--seconds", "1", "--every-kind", "--virtual-hours", "1"])
-    said = capsys.readouterr()
-    assert "virtual cluster hours were simulated, not 1" in said.err
-    assert f"of {len(PAIRS)} pairs" in said.out
-    assert all(kind in said.out for kind in KINDS)
+    output = capsys.readouterr()
+    assert "virtual cluster hours were simulated, not 1" in output.err
+    assert f"of {len(PAIRS)} pairs" in output.out
+    assert all(kind in output.out for kind in KINDS)
 
 
 def test_clusters_have_three_to_seven_nodes():

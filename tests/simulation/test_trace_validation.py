@@ -62,8 +62,8 @@ def test_the_bugs_whose_traces_are_hunted_are_known():
 def test_a_rejected_run_is_shown_with_the_line_where_it_stops(runs):
     lines = list(runs[0].lines)
     lines[7] = Line("Nothing", lines[7].server)
-    said = why_rejected(replace(runs[0], lines=tuple(lines)))
-    assert "line 8 of" in said
+    reason = why_rejected(replace(runs[0], lines=tuple(lines)))
+    assert "line 8 of" in reason
 
 
 def test_a_written_trace_names_every_server(runs):

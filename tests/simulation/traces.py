@@ -271,7 +271,7 @@ def _after(after: After | None) -> str:
 
 
 def configuration_file(runs: Sequence[Run]) -> str:
-    """Return what TLC is told."""
+    """Return the input for TLC."""
     last = max((line.after.term for run in runs for line in run.lines if line.after is not None), default=1)
     constants = {"Server": "<- Servers", "Node": "<- Nodes", "Start": "<- NoStart"}
     lines = ["SPECIFICATION TraceSpec", "VIEW Reached", "INVARIANT NothingBroken", "CONSTANTS"]
@@ -284,7 +284,7 @@ def configuration_file(runs: Sequence[Run]) -> str:
 
 
 def accepted(runs: Sequence[Run], *, explain: bool = False) -> tuple[set[int], str]:
-    """Return which of the runs (by position) TLC accepts, and what it said. `explain`: it stops
+    """Return which of the runs (by position) TLC accepts, and its output. `explain`: it stops
     where a run goes wrong.
     """
     with tempfile.TemporaryDirectory(prefix="traces-") as scratch:
@@ -389,8 +389,8 @@ def _all(wanted: int, first: int, events: int, jobs: int) -> int:
     failures += [f"{title}: accepted, though it was altered" for title in survivors]
     with ThreadPoolExecutor(jobs) as pool:
         results = list(pool.map(_hunt, BUGS))
-    for name, (found, said) in zip(BUGS, results, strict=True):
-        print(f"  {name:40} {said}")
+    for name, (found, output) in zip(BUGS, results, strict=True):
+        print(f"  {name:40} {output}")
         failures += [] if found else [f"{name}: no run of it was rejected"]
     print("\n".join(failures) or f"all as it should be, {time.monotonic() - started:.0f} s")
     return 1 if failures else 0

@@ -1,5 +1,5 @@
 """The simplest log that keeps its promises: everything in one file, replaced as a whole at each
-sync. It shows what a store of somebody else's needs in order to be looked at in every crash, and
+sync. It shows what a third-party store needs in order to be looked at in every crash, and
 what is found if it forgets something."""
 
 from __future__ import annotations

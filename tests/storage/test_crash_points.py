@@ -127,7 +127,7 @@ def test_a_start_that_is_saved_would_have_shown_the_same(name):
     assert doubted.confirmed
 
 
-# --- a store of somebody else's -------------------------------------------------------------------
+# --- a third-party store --------------------------------------------------------------------------
 
 
 @pytest.mark.sampled(4)

@@ -87,7 +87,7 @@ SCRIPTS: dict[str, list[Callable]] = {
 }
 
 
-class Picture(msgspec.Struct, frozen=True):
+class LogContents(msgspec.Struct, frozen=True):
     """All a log holds."""
 
     state: object
@@ -95,13 +95,13 @@ class Picture(msgspec.Struct, frozen=True):
     records: tuple[bytes, ...]
 
 
-def picture(log) -> Picture:
+def contents_of(log) -> LogContents:
     state = log.state()
     entries = read(log, state.purged.index + 1, state.last.index)
-    return Picture(state, log.hard_state(), tuple(item.record for item in entries))
+    return LogContents(state, log.hard_state(), tuple(item.record for item in entries))
 
 
-def legal_pictures(script: list[Callable], steps_done: int, synced: int) -> list[Picture]:
+def legal_contents(script: list[Callable], steps_done: int, synced: int) -> list[LogContents]:
     """What may be found: after every step from the last sync on, the batch that was being written
     in every length.
     """
@@ -110,14 +110,14 @@ def legal_pictures(script: list[Callable], steps_done: int, synced: int) -> list
         log = MemoryLog()
         for step in script[:count]:
             step(log)
-        legal.append(picture(log))
+        legal.append(contents_of(log))
         if count < len(script):
             shortened = Shortening(log)
             for length in range(1, 20):
                 shortened.length = length
-                before = picture(log)
+                before = contents_of(log)
                 script[count](shortened)
-                legal.append(picture(log))
+                legal.append(contents_of(log))
                 shortened.undo(before)
     return legal
 
@@ -132,7 +132,7 @@ class Shortening:
     def append(self, entries):
         self.log.append(entries[: self.length])
 
-    def undo(self, before: Picture) -> None:
+    def undo(self, before: LogContents) -> None:
         self.log.truncate(before.state.last.index)
 
     def __getattr__(self, name):
@@ -182,7 +182,7 @@ def test_killed_at_any_call_the_log_holds_a_prefix(name, tmp_path):
         directory = tmp_path / f"cut-{fatal}"
         done, synced = run_until_cut(directory, CountingFiles(fatal), script)
         log = SegmentLog(directory, files=CountingFiles(), segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
-        assert picture(log) in legal_pictures(script, done, synced), f"{name}, call {fatal}"
+        assert contents_of(log) in legal_contents(script, done, synced), f"{name}, call {fatal}"
         log.close()
 
 
@@ -197,7 +197,7 @@ def test_without_power_from_any_call_on_the_log_holds_what_was_synced(name, seed
         done, synced = run_until_cut(directory, files, script)
         files.lose(random.Random(f"{name} {seed} {fatal}"))
         log = SegmentLog(directory, files=CountingFiles(), segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
-        assert picture(log) in legal_pictures(script, done, synced), f"{name}, call {fatal}"
+        assert contents_of(log) in legal_contents(script, done, synced), f"{name}, call {fatal}"
         log.close()
 
 
@@ -214,7 +214,7 @@ def test_a_start_that_is_cut_short_itself_loses_nothing(name, tmp_path):
             run_until_cut(directory, second, [])
             second.lose(random.Random(f"{name} {fatal} {again}"))
         log = SegmentLog(directory, files=CountingFiles(), segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
-        assert picture(log) in legal_pictures(script, done, synced), f"{name}, call {fatal}"
+        assert contents_of(log) in legal_contents(script, done, synced), f"{name}, call {fatal}"
         log.close()
 
 
@@ -223,5 +223,5 @@ def test_the_scripts_end_as_they_should_without_a_crash(tmp_path):
         directory = tmp_path / name.replace(" ", "-")
         assert run_until_cut(directory, CountingFiles(), script) == (len(script), len(script))
         log = SegmentLog(directory, files=CountingFiles(), segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
-        assert [picture(log)] == legal_pictures(script, len(script), len(script))
+        assert [contents_of(log)] == legal_contents(script, len(script), len(script))
         log.close()

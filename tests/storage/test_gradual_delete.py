@@ -71,7 +71,7 @@ def test_a_file_without_a_name_is_given_back_in_steps_with_rests_between(tmp_pat
 
 
 def test_a_file_with_another_name_stays_whole(tmp_path, rests):
-    """Somebody kept a snapshot with `cp -l`."""
+    """An operator kept a snapshot with `cp -l`."""
     files, path = Watching(), tmp_path / "large"
     path.write_bytes(bytes(3 * STEP + 1))
     (tmp_path / "kept").hardlink_to(path)

@@ -131,10 +131,10 @@ def test_locks_of_other_files_disks_and_kinds_name_no_holder(tmp_path, directory
 
 
 def test_progress_reaches_the_number_of_bytes_there_are(directory):
-    told = []
-    describe(directory, progress=lambda count, name: told.append((count, name)))
-    assert sum(count for count, _ in told) >= bytes_to_verify(directory) - 16 * 1024
-    assert {name for _, name in told} == {file.name for file in directory.rglob("*") if file.suffix in {".seg", ".snap"}}
+    reported = []
+    describe(directory, progress=lambda count, name: reported.append((count, name)))
+    assert sum(count for count, _ in reported) >= bytes_to_verify(directory) - 16 * 1024
+    assert {name for _, name in reported} == {file.name for file in directory.rglob("*") if file.suffix in {".seg", ".snap"}}
 
 
 def test_a_wiped_directory_says_until_when_it_recovers_and_where_its_data_is(tmp_path):
@@ -340,14 +340,14 @@ def test_a_difference_that_is_gone_at_the_second_read_was_a_write_in_progress(di
     overwrite(segment, 700)
     looks = []
 
-    def mended(path):
+    def repaired(path):
         if path == directory / "log":
             looks.append(path)
             if len(looks) == 2:  # after the first look
                 segment.write_bytes(sound)
         return fingerprint(path)
 
-    monkeypatch.setattr("raft_engine.storage.inspection.fingerprint", mended)
+    monkeypatch.setattr("raft_engine.storage.inspection.fingerprint", repaired)
     report = describe(directory)
     assert report["problems"] == []
     assert report["log"]["last"]["index"] == 50

@@ -1,5 +1,5 @@
-"""One test for each rule of what a start does with what it finds: mend, refuse with the way back,
-or refuse and leave alone.
+"""One test for each rule of what a start does with what it finds: repair, refuse with a recovery
+hint, or refuse and leave alone.
 
 What the programs say in each case is tested in tests/acceptance/test_storage_errors.py and
 test_storage_damage.py.
@@ -57,7 +57,7 @@ def refusal(path: Path, kind: type[Exception] = Damaged) -> Exception:
     return caught.value
 
 
-# --- a torn tail is cut, and how much is said -----------------------------------------------------
+# --- a torn tail is cut, and how much is reported -------------------------------------------------
 
 
 def test_what_was_never_promised_is_cut_and_the_log_line_says_how_much(node: Path, caplog):
@@ -242,7 +242,7 @@ def test_a_failed_sync_ends_all_writing_for_good(node: Path):
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EINVAL, errno.EROFS, errno.EIO])
 def test_a_first_start_below_a_directory_that_cannot_be_synced(number: int):
-    """Somebody else's directory, or a read-only root, is no reason not to start; a disk that fails
+    """Another user's directory, or a read-only root, is no reason not to start; a disk that fails
     is.
     """
     disk = SimDisk()

@@ -50,7 +50,7 @@ class Counting(Files):
 
 
 def open_log(directory: Path, files: Files | None = None) -> SegmentLog:
-    """Open a log that leaves sealed segments to whoever reads them."""
+    """Open a log that leaves sealed segments to their readers."""
     return SegmentLog(directory, files=files, segment_bytes=SEGMENT_BYTES, prepare_ahead=False, verified_bytes=0)
 
 

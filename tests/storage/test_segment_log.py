@@ -135,7 +135,7 @@ def test_an_unsynced_batch_that_lost_its_first_page_is_no_damage(tmp_path):
     write(log, blanks(1, 2))
     batch = [entry(1, index, b"x" * 200) for index in range(3, 10)]
     log.append(batch)
-    log.close()  # not synced: nobody was told
+    log.close()  # not synced: never acknowledged
     path = segments(tmp_path)[0]
     change(path, position_of(path, batch[0].record), bytes(300))
     log = open_log(tmp_path)
@@ -423,7 +423,7 @@ def test_a_batch_is_one_write_and_one_sync(tmp_path):
     log, files = traced(tmp_path)
     log.append(blanks(2, 40))
     log.sync()
-    # The last one is the seal: nobody waits for it.
+    # The last one is the seal: no caller waits for it.
     assert files.calls == [("write", "log"), ("sync", "log"), ("write", "log")]
     log.close()
 

@@ -57,17 +57,15 @@ class Heard:
 
     def __init__(self) -> None:
         self.errors: list[RaftError] = []
-        self.is_told = threading.Event()
+        self.is_reported = threading.Event()
 
     def __call__(self, error: RaftError) -> None:
         self.errors.append(error)
-        self.is_told.set()
+        self.is_reported.set()
 
 
 class Gate(Files):
-    """Lets nobody read a segment from its beginning to its end before it is open, but for those who
-    open the log.
-    """
+    """Until the gate is open, only threads that open the log may read a whole segment."""
 
     def __init__(self) -> None:
         self.is_open = threading.Event()
@@ -93,7 +91,7 @@ def test_damage_that_the_start_missed_is_reported_before_it_is_read(tmp_path):
     flip(paths[1], 700)
     log, heard = open_log(tmp_path), Heard()
     log.watch_failure(heard)
-    heard.is_told.wait()
+    heard.is_reported.wait()
     assert isinstance(heard.errors[0], Damaged)
     assert heard.errors[0].path == str(paths[1])
     assert "rejoin-node" in heard.errors[0].hint
@@ -216,23 +214,23 @@ def test_every_later_start_refuses_and_names_entry_file_and_byte(noted, verified
     for _ in range(2):
         with pytest.raises(Damaged, match="while the node ran") as caught:
             open_log(directory, verified_bytes=verified_bytes)
-        told = caught.value
-        assert (found.path, found.offset, found.record) == (told.path, told.offset, told.record)
-        assert "rejoin-node" in told.hint
+        error = caught.value
+        assert (found.path, found.offset, found.record) == (error.path, error.offset, error.record)
+        assert "rejoin-node" in error.hint
 
 
 def test_damage_found_beside_the_running_log_is_recorded_before_it_is_reported(tmp_path):
     paths = filled(tmp_path)
     flip(paths[1], 700)
-    notes, told = [], threading.Event()
+    notes, reported = [], threading.Event()
 
     def hear(_error: RaftError) -> None:
         notes.append(load_note(tmp_path / "log", Files()))
-        told.set()
+        reported.set()
 
     log = open_log(tmp_path)
     log.watch_failure(hear)
-    told.wait()
+    reported.wait()
     log.close()
     assert [paths[1].name] == [note.segment for note in notes]
 

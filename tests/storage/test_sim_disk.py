@@ -114,7 +114,7 @@ def test_a_write_is_torn_at_every_sector():
     assert found == {b"", bytes(1700), bytes(100) + b"x" * 1600, *heads, *tails}
 
 
-def test_losses_are_told_apart_exactly_as_their_disks_are():
+def test_losses_are_distinguished_exactly_as_their_disks_are():
     disk = SimDisk()
     files = SimFiles(disk)
     first = written(files, A, b"a" * 700)

@@ -1,7 +1,7 @@
 """The file of the next segment, made before it is needed.
 
-Goal: a log that only grows never has the disk write a whole segment at once, and nobody who needs
-the file waits for rests.
+Goal: a log that only grows never has the disk write a whole segment at once, and no caller that
+needs the file waits for rests.
 """
 
 from __future__ import annotations

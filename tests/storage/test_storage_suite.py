@@ -239,9 +239,9 @@ def test_the_suite_finds_a_broken_log(broken):
 def test_the_suite_says_which_case_fails_and_what_does_not_hold():
     with pytest.raises(AssertionError) as failed:
         run_suite(lambda: in_memory(NeverSavesAVote()))
-    told = str(failed.value)
-    assert told.startswith("a saved vote is read back: assert log.hard_state() == saved (logs.py:")
-    assert "saved = HardState(" in told
+    message = str(failed.value)
+    assert message.startswith("a saved vote is read back: assert log.hard_state() == saved (logs.py:")
+    assert "saved = HardState(" in message
 
 
 def test_the_suite_says_in_which_case_a_store_raises():

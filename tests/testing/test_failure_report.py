@@ -38,9 +38,9 @@ def campaign(name, options):
     ],
 )
 def test_a_real_bug_is_explained_by_a_shorter_schedule_that_still_fails(name, seed):
-    said = campaign(name, f"--seed {seed} --seconds 10 --minimise 15")
-    assert said.returncode == 1, said.stderr
-    text = said.stdout
+    output = campaign(name, f"--seed {seed} --seconds 10 --minimise 15")
+    assert output.returncode == 1, output.stderr
+    text = output.stdout
     broken = re.search(r"^broken promise  (.+)$", text, re.MULTILINE)[1]
     size = re.search(r"^schedule        (\d+) faults? in ([\d.]+) s.* \(at first (\d+) faults in 10 s", text, re.MULTILINE)
     assert broken in PROMISES or broken.startswith("AssertionError in core.")
@@ -67,10 +67,8 @@ def run_here(options):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
 
 
-class Impatient(Simulation):
-    """Somebody's own simulation, with a promise of their own: nobody is ever started more than
-    twice.
-    """
+class LimitedStarts(Simulation):
+    """A user's simulation with an invariant of its own: no node is ever started more than twice."""
 
     def boot(self, node):
         super().boot(node)
@@ -79,7 +77,7 @@ class Impatient(Simulation):
 
 def run(schedule, watch):
     faults = Faults(crashes_per_s=1.0)
-    simulation = Impatient(schedule.seed, nodes=3, faults=faults, watch=watch, without=schedule.without)
+    simulation = LimitedStarts(schedule.seed, nodes=3, faults=faults, watch=watch, without=schedule.without)
     simulation.run(schedule.seconds, heal=schedule.heal)
 
 

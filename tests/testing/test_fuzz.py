@@ -102,7 +102,7 @@ def test_refusing_everything_understands_nothing():
     assert fuzz(target(refuse_everything), 0, 100) == 0
 
 
-# --- what was found, and mended -------------------------------------------------------------------
+# --- what was found, and fixed --------------------------------------------------------------------
 
 
 def with_bytes(name: str, old: bytes, new: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""Can somebody who knows Raft read what happened? The chart of a few seconds, with every kind of
+"""Can a reader who knows Raft see what happened? The chart of a few seconds, with every kind of
 row.
 """
 
@@ -62,7 +62,7 @@ def test_it_is_at_most_120_columns_wide(nodes):
 
 def test_steps_that_changed_nothing_are_counted_instead_of_shown():
     text = drawn(3)
-    assert "heartbeat" in text  # those that told of something committed
+    assert "heartbeat" in text  # those that reported something committed
     count = int(text.splitlines()[-1].split()[0].strip("("))
     assert count > 100
 

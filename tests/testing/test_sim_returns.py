@@ -65,8 +65,8 @@ def test_an_older_copy_counts_when_it_has_caught_up():
 @pytest.mark.exhaustive
 def test_a_campaign_of_rejoins_ends_when_enough_are_back_by_every_way(capsys):
     assert 0 == main(["--rejoins", "12", "--seeds", "5", "--seconds", "40"])
-    said = capsys.readouterr().out
-    back = [int(line.split()[-1]) for line in said.splitlines() if any(f"back after: {way} " in line for way in WAYS)]
+    output = capsys.readouterr().out
+    back = [int(line.split()[-1]) for line in output.splitlines() if any(f"back after: {way} " in line for way in WAYS)]
     assert len(WAYS) == len(back)
     assert all(back)
     assert sum(back) >= 12

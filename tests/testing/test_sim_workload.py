@@ -1,4 +1,4 @@
-"""Can somebody simulate a cluster with a state machine of their own, and are its mistakes found?"""
+"""Can users simulate a cluster with a state machine of their own, and are its mistakes found?"""
 
 from __future__ import annotations
 

@@ -83,8 +83,8 @@ async def read_frame(reader: asyncio.StreamReader) -> bytes:
 
 @contextlib.asynccontextmanager
 async def silent_server(welcome: bytes | None = None):
-    """A raw server that sends `welcome` to whoever has greeted and reads nothing more; yields its
-    address.
+    """A raw server that sends `welcome` to any peer that has greeted, and reads nothing more;
+    yields its address.
     """
     done = asyncio.Event()
 

@@ -14,16 +14,16 @@ from tests.descriptors import none_left
 async def test_a_connection_without_a_descriptor_waits_for_one(caplog):
     made = asyncio.Event()
 
-    class Told(asyncio.Protocol):
+    class Signalling(asyncio.Protocol):
         def connection_made(self, transport):
             made.set()
             transport.close()
 
-    acceptor = Acceptor(Told)
+    acceptor = Acceptor(Signalling)
     address = await acceptor.start("127.0.0.1", 0)
     with socket.socket() as client, none_left() as taken:
         client.connect(address)
-        while acceptor._pause is None:  # noqa: ASYNC110 (nobody is told)
+        while acceptor._pause is None:  # noqa: ASYNC110 (no event to await)
             await asyncio.sleep(0)
         assert not asyncio.get_running_loop().remove_reader(acceptor._listener), "it would be asked again and again"
         for _ in range(8):

@@ -40,18 +40,18 @@ async def listening():
 
 @pytest.mark.parametrize("size", [0, 500_000])
 async def test_a_member_gets_the_status_as_it_is(listening, size):
-    told = json.dumps({"state": "follower", "more": "x" * size}).encode()
+    reply = json.dumps({"state": "follower", "more": "x" * size}).encode()
 
     async def status() -> bytes:
-        return told
+        return reply
 
-    assert told == await member_status(await listening(status), HELLO, 30)
+    assert reply == await member_status(await listening(status), HELLO, 30)
 
 
 @pytest.mark.parametrize(
     "hello", [StatusHello(1, CLUSTER, "d" * 32, *peer(1)), StatusHello(1, "other", CLUSTER_ID, *peer(1))]
 )
-async def test_another_cluster_is_told_nothing(listening, hello):
+async def test_another_cluster_gets_no_status(listening, hello):
     async def status() -> bytes:
         raise AssertionError
 

@@ -22,8 +22,8 @@ LAST_KNOWN = Boot(3, "third")
 REPLACED = (ReplacedCluster(OLD_ID, (KnownBoot(*RETURNED, LAST_KNOWN),)),)
 
 
-class Told:
-    """A `Succession` of one node, and what it was told."""
+class Observer:
+    """A `Succession` of one node, and the calls of its callbacks."""
 
     def __init__(self, cluster_id: str, replaces=()) -> None:
         self.superseded: asyncio.Queue = asyncio.Queue()
@@ -36,19 +36,19 @@ class Told:
         )
 
 
-async def transport(cluster_id: str, me, told: Told, boots=()) -> TcpTransport:
+async def transport(cluster_id: str, me, observer: Observer, boots=()) -> TcpTransport:
     made = TcpTransport(
-        CLUSTER, cluster_id, me, "127.0.0.1:0", boots=Boots(lambda: boots), succession=told.succession, backoff_max_ms=50
+        CLUSTER, cluster_id, me, "127.0.0.1:0", boots=Boots(lambda: boots), succession=observer.succession, backoff_max_ms=50
     )
     await made.start(Recorder())
     return made
 
 
-async def meet(lineage) -> tuple[Told, Told]:
+async def meet(lineage) -> tuple[Observer, Observer]:
     """A node of the old cluster dials the address at which a member of the new one is now; return
-    what both were told.
+    the observers of both.
     """
-    new, old = Told(NEW_ID, REPLACED), Told(OLD_ID)
+    new, old = Observer(NEW_ID, REPLACED), Observer(OLD_ID)
     there = await transport(NEW_ID, peer(1, incarnation=7), new)
     here = await transport(OLD_ID, RETURNED, old, lineage)
     try:
@@ -62,7 +62,7 @@ async def meet(lineage) -> tuple[Told, Told]:
     return new, old
 
 
-async def test_a_node_started_after_it_was_given_up_is_told_to_end():
+async def test_a_node_started_after_it_was_given_up_is_ordered_to_end():
     new, old = await meet((Boot(4, "fourth"), LAST_KNOWN))
     cluster_id, why = old.superseded.get_nowait()
     assert cluster_id == NEW_ID
@@ -79,19 +79,19 @@ async def test_a_node_that_never_ended_goes_on_and_both_sides_know():
 
 
 async def test_a_node_logs_its_identity_before_it_listens():
-    new, old = Told(NEW_ID, REPLACED), Told(OLD_ID)
+    new, old = Observer(NEW_ID, REPLACED), Observer(OLD_ID)
     there = await transport(NEW_ID, peer(1, incarnation=7), new)
     starting = TcpTransport(CLUSTER, OLD_ID, RETURNED, "127.0.0.1:0", succession=old.succession)
     try:
-        nobody = address("127.0.0.1:1").raft
-        await starting.introduce({peer(1): there.listening_on, peer(3): nobody}, 5.0)
+        unreachable = address("127.0.0.1:1").raft
+        await starting.introduce({peer(1): there.listening_on, peer(3): unreachable}, 5.0)
     finally:
         await there.close()
     assert old.superseded.get_nowait()[0] == NEW_ID
 
 
 async def test_members_of_one_cluster_learn_from_each_other():
-    one, other = Told(NEW_ID, REPLACED), Told(NEW_ID)
+    one, other = Observer(NEW_ID, REPLACED), Observer(NEW_ID)
     there, here = await transport(NEW_ID, peer(1), one), await transport(NEW_ID, peer(3), other)
     try:
         here.set_peers({peer(1): address(there.listening_on)})
@@ -104,10 +104,10 @@ async def test_members_of_one_cluster_learn_from_each_other():
 
 
 def test_a_node_of_an_unrelated_cluster_is_only_refused():
-    told = Told(NEW_ID, REPLACED)
-    told.succession.refused(peer(1), Refused("it belongs to another cluster"))
-    assert told.superseded.empty()
-    assert not told.succession.rivals
+    observer = Observer(NEW_ID, REPLACED)
+    observer.succession.refused(peer(1), Refused("it belongs to another cluster"))
+    assert observer.superseded.empty()
+    assert not observer.succession.rivals
 
 
 @pytest.mark.parametrize("turned", [False, True])

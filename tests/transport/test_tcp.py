@@ -157,9 +157,9 @@ async def test_a_message_too_large_for_any_frame_is_dropped_and_the_connection_g
 
 async def test_a_refused_connection_is_reported_again_and_again(start):
     alice, events = await start(ALICE)
-    nobody, _ = await start(CAROL)
-    await nobody.close()
-    alice.set_peers({BOB: address(nobody.listening_on)})
+    closed, _ = await start(CAROL)
+    await closed.close()
+    alice.set_peers({BOB: address(closed.listening_on)})
     for _ in range(3):
         lost, reason = await events.losses.get()
         assert BOB == lost
@@ -209,7 +209,7 @@ async def test_two_incarnations_of_one_node_at_one_address_do_not_disturb_each_o
 
 
 def run(*names: str) -> Boots:
-    """Somebody who knows nobody yet and has been started under these names."""
+    """A node that knows no peer yet and has been started under these names."""
     return Boots(lambda: tuple(Boot(len(names) - back, name) for back, name in enumerate(reversed(names))))
 
 

@@ -139,7 +139,7 @@ async def test_plaintext_is_refused_with_the_reason(start, authority):
     assert alice.tls.refused == {("raft", "plaintext"): alice.tls.refused.total()}
 
 
-async def test_the_refused_side_is_told_the_reason(start, authority):
+async def test_the_refused_side_receives_the_reason(start, authority):
     late = Authority(authority.folder / "late", "late authority")
     late.node(2)
     alice, bob = await start(ALICE, tls_of(authority, 1)), await start(BOB, tls_of(late, 2))

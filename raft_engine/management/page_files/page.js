@@ -80,7 +80,7 @@ function progressOf(id, status, leader) {
   return Number.isFinite(part[1]) ? `${Math.floor(100 * part[1])} % ${part[0]}` : "";
 }
 
-// What no alarm tells: a node that is missing, and a cluster without a leader.
+// What no alarm reports: a node that is missing, and a cluster without a leader.
 function troublesOf(cluster, leader) {
   const found = leader || !cluster.voters ? [] : [{ title: "No node leads", detail: "Writes are not possible.", hint: "raftctl doctor" }];
   for (const [id, member] of Object.entries(cluster.members)) {

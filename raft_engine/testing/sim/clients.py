@@ -199,7 +199,7 @@ class Clients:
         if operation.mode != "stale":
             self._last_read[operation.key] = None if item is None else (item[0].decode(), item[1])
 
-    # -- what they were told, as a whole -----------------------------------------------------------
+    # -- their replies, as a whole -----------------------------------------------------------------
 
     def check(self) -> None:
         """Check that the answers fit one register for each key, and that every read saw a state of

@@ -200,7 +200,7 @@ class Operators:
             self.ask(leader, lambda ticket: MembershipChangeRequested(ticket, 3000.0, voters=wanted, retain=retain))
         return True
 
-    # -- mending -----------------------------------------------------------------------------------
+    # -- repairs -----------------------------------------------------------------------------------
 
     def look(self) -> None:
         """Check the cluster regularly: repair nodes that do not start, and permit fenced ones."""

@@ -104,7 +104,7 @@ def process_of(name: str, client_url: str, start: str | None) -> MemberProcess:
     Args:
         start: its command line in the context. It outweighs that of the running process, so that a
             restart can change options.
-    Raises: CtlError: refused, it runs elsewhere, nothing tells its command line, or `start` names
+    Raises: CtlError: refused, it runs elsewhere, its command line is unknown, or `start` names
         another data directory than the running process has.
     """
     host, port = host_and_port(client_url) or ("", 0)

@@ -1,4 +1,4 @@
-"""The driver `manual`: tells a person what to do, and waits for the effect.
+"""The driver `manual`: prints instructions for the operator, and waits for the effect.
 
 For nodes that raftctl cannot control. A wipe cannot be observed while the process is down, so wipe
 and start are one request: it is done when the node answers and is recovering up to the barrier of
