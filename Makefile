@@ -1,5 +1,6 @@
-# What people and the CI type. Every target makes its own set-up in .venv; nothing outside this directory is touched, except that
-# bench, scale and profile install etcd, wrk and h2load from Debian's packages where they are missing and may be installed.
+# What people and the CI type. Every target makes its own set-up in .venv; nothing outside this
+# directory is touched, except that bench, scale and profile install etcd, wrk and h2load from
+# Debian's packages where they are missing and may be installed.
 # Another Python than the first one found: make test PYTHON=/path/to/python3
 
 SHELL := /bin/sh
@@ -19,7 +20,8 @@ MIXED ?= 0
 SEEDS ?= 300
 TLS := none
 N ?= 10000000
-# Where programs under test keep what would be in a home directory, and what tests would leave in /tmp.
+# Where programs under test keep what would be in a home directory, and what tests would leave in
+# /tmp.
 SANDBOX = $(CURDIR)/.demo/$@
 IN_SANDBOX = rm -rf $(SANDBOX) && mkdir -p $(SANDBOX)/tmp $(SANDBOX)/home && env HOME=$(SANDBOX)/home TMPDIR=$(SANDBOX)/tmp \
 	XDG_CONFIG_HOME=$(SANDBOX)/config XDG_STATE_HOME=$(SANDBOX)/state XDG_CACHE_HOME=$(SANDBOX)/cache XDG_DATA_HOME=$(SANDBOX)/data \
@@ -29,7 +31,8 @@ TEST_PLAIN = $(TEST) --ignore tests/acceptance
 # In the copy, so that nothing of the plain source can be imported by mistake.
 PYTHON_COMPILED = env --chdir=.compiled PYTHONPATH=$(CURDIR)/.compiled $(CURDIR)/$(BIN)/python
 TEST_COMPILED = $(PYTHON_COMPILED) -m pytest -q -p no:cacheprovider
-# BUILD=compiled runs acceptance, simulate, simulate-slice and simulate-rejoins on the compiled build, in its copy of this clone.
+# BUILD=compiled runs acceptance, simulate, simulate-slice and simulate-rejoins on the compiled
+# build, in its copy of this clone.
 BUILD := plain
 PYTHON_OF_BUILD = $(if $(filter compiled,$(BUILD)),$(PYTHON_COMPILED),$(BIN)/python)
 NEEDED_BY_BUILD := $(filter compiled,$(BUILD))

@@ -4,7 +4,8 @@
 #   sh scripts/setup.sh run     what `make demo` needs
 #   sh scripts/setup.sh dev     what `make test` and `make verify` need as well
 #
-# Plain sh, because this part must also speak clearly where there is no Python, or only an old one. PYTHON names another one.
+# Plain sh, because this part must also speak clearly where there is no Python, or only an old one.
+# PYTHON names another one.
 set -u
 cd "$(dirname "$0")/.." || exit 1
 level="${1:-run}"

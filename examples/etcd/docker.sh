@@ -7,7 +7,8 @@
 #   wipe = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member wipe"
 #   start = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member start {initial_cluster}"
 #
-# A new member list needs a new container. OPTIONS_FILE has its image and its options, and those of etcd:
+# A new member list needs a new container. OPTIONS_FILE has its image and its options, and those of
+# etcd:
 #   IMAGE=quay.io/coreos/etcd:v3.5.26
 #   RUN_OPTIONS="--network host --restart unless-stopped"
 #   ETCD_OPTIONS="--name cp1 --listen-client-urls … --advertise-client-urls … --listen-peer-urls … --initial-advertise-peer-urls …"

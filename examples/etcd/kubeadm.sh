@@ -1,5 +1,6 @@
 #!/bin/sh
-# Stops, empties and starts a member of etcd that the kubelet runs as a static pod, for: raftctl rejoin-node N
+# Stops, empties and starts a member of etcd that the kubelet runs as a static pod, for:
+# raftctl rejoin-node N
 #
 #   [contexts.cp.nodes.1]
 #   driver = "command"

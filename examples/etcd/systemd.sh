@@ -7,8 +7,9 @@
 #   wipe = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member wipe"
 #   start = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member start {initial_cluster}"
 #
-# The unit must read its options from ENV_FILE, and must not have --initial-cluster or --initial-cluster-state on its command
-# line: etcd ends if an option is given as a flag and as a variable. With --config-file, etcd reads that file only.
+# The unit must read its options from ENV_FILE, and must not have --initial-cluster or
+# --initial-cluster-state on its command line: etcd ends if an option is given as a flag and as a
+# variable. With --config-file, etcd reads that file only.
 # If --data-dir or --wal-dir are on the command line, set DATA_DIR and WAL_DIR here.
 set -eu
 UNIT=${UNIT:-etcd}

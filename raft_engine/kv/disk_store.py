@@ -299,9 +299,9 @@ class DiskStore(KeyValueStore):
         return now.read.get(key) is not ABSENT or any(key in layer.items for layer in now.layers)
 
     def _has_waited_for_disk(self) -> bool:
-        """Return whether this thread has read from a disk since the last call. A read that took long
-        may also have waited for the interpreter or for other reads: more threads would make that
-        worse.
+        """Return whether this thread has read from a disk since the last call. A read that took
+        long may also have waited for the interpreter or for other reads: more threads would make
+        that worse.
         """
         blocks = blocks_read()
         before, self._blocks.read = getattr(self._blocks, "read", 0), blocks

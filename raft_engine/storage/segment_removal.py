@@ -1,9 +1,9 @@
 """Removes purged segments one by one in a separate thread.
 
-Removing a file waits for the journal of the file system, and the disk then frees its blocks. For all
-segments of a purge this takes hundreds of milliseconds for each GiB, in which the log's writer would
-acknowledge nothing. The log's marks are durable before, so the next start completes what a crash
-interrupts.
+Removing a file waits for the journal of the file system, and the disk then frees its blocks. For
+all segments of a purge this takes hundreds of milliseconds for each GiB, in which the log's writer
+would acknowledge nothing. The log's marks are durable before, so the next start completes what a
+crash interrupts.
 Source: own design; `gradual_delete` does the same with a single large file.
 """
 

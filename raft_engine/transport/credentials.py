@@ -117,7 +117,9 @@ class NodeTls:
         self.peers: dict[NodeId, Certificate] = {}
         """The certificate that each node has shown last."""
         self.failures: dict[NodeId, Explanation] = {}
-        """Why the last connection to each node failed, if the certificates or TLS are the reason."""
+        """Why the last connection to each node failed, if the certificates or TLS are the
+        reason.
+        """
         self.on_change: Callable[[], None] = lambda: None
         """Called when other settings are in use: for connections between nodes."""
         self.on_change_for_clients: Callable[[], None] = lambda: None

@@ -42,7 +42,8 @@ class Transport(Protocol):
     """Sends and receives messages.
 
     One that reports messages only from callbacks of the event loop, never from within a call of an
-    engine, may say so with the attribute `delivers_from_loop = True`. This saves a turn of the loop.
+    engine, may say so with the attribute `delivers_from_loop = True`. This saves a turn of the
+    loop.
     """
 
     async def start(self, events: TransportEvents) -> None:

@@ -199,8 +199,8 @@ class ClusterLock:
         return self._revision is not None
 
     def _take(self, *, force: bool, resuming: bool) -> None:
-        """Read, then compare-and-set. This is repeated, as another write may commit in between, such
-        as the last renewal of a dead process.
+        """Read, then compare-and-set. This is repeated, as another write may commit in between,
+        such as the last renewal of a dead process.
         """
         for _ in range(_TRIES):
             held = self._read()

@@ -150,8 +150,8 @@ class EtcdCluster:
         answers that.
 
         Args:
-            blamed: the member that the alarm names. Up to 3.5.1 it names none, and a leader whose data
-                is damaged blames the others.
+            blamed: the member that the alarm names. Up to 3.5.1 it names none, and a leader whose
+                data is damaged blames the others.
         """
         ids = {node["node_id"]: int(node["status"]["incarnation"], 16) for node in self.data("nodes")["nodes"]}
         database = self.folder / f"m{number}" / "member" / "snap" / "db"

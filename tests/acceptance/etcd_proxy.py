@@ -15,8 +15,8 @@ _ANY_SIZE = (("grpc.max_receive_message_length", -1),)
 
 
 class EtcdProxy(grpc.GenericRpcHandler):
-    """`loses`: how many replies to each method are lost after the member has sent them; of a stream,
-    all after the first message.
+    """`loses`: how many replies to each method are lost after the member has sent them; of a
+    stream, all after the first message.
     """
 
     def __init__(self, member: str) -> None:

@@ -185,7 +185,9 @@ def test_a_member_is_replaced_by_one_that_a_person_starts(tmp_path: Path, is_dea
 
 
 def _members_known_to(peer: str) -> int:
-    """Ask at the peer URL, which answers without a quorum; a starting member lists one after the other."""
+    """Ask at the peer URL, which answers without a quorum; a starting member lists one after the
+    other.
+    """
     try:
         return len(httpx.get(f"{peer}/members").json())
     except httpx.TransportError:

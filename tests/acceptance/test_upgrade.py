@@ -56,7 +56,8 @@ asyncio.run(main(*sys.argv[1:]))
 @pytest.fixture(params=RELEASED)
 def released(request, tmp_path) -> Path:
     """The source of a released version."""
-    # the compiled build lies in a subdirectory of the clone, for which git would look into the archive
+    # the compiled build lies in a subdirectory of the clone, for which git would look into the
+    # archive
     clone = ROOT.parent if ROOT.name == ".compiled" else ROOT
     archive = subprocess.run(
         ["git", "-C", clone, "archive", RELEASED[request.param], "raft_engine", "raftctl"], capture_output=True, check=False

@@ -88,7 +88,7 @@ def answers(commands) -> list[AppendResponse]:
     return [message for message in sent(commands) if isinstance(message, AppendResponse)]
 
 
-# == 5.1  Terms ==============================================================================================================
+# == 5.1  Terms ====================================================================================
 
 
 @pytest.mark.parametrize("make", [lambda: Node(log=[1]), candidate, leader], ids=["follower", "candidate", "leader"])
@@ -122,7 +122,7 @@ def test_5_1_terms_are_kept_on_disk_and_only_rise():
 
 
 # == 5.2  Leader election
-# ====================================================================================================
+# ==================================================================================================
 
 
 def test_5_2_servers_begin_as_followers():
@@ -228,7 +228,7 @@ def test_5_2_a_split_vote_ends_with_the_first_node_that_times_out():
 
 
 # == 5.3  Log replication
-# ====================================================================================================
+# ==================================================================================================
 
 
 def test_5_3_a_leader_appends_a_command_and_sends_it_to_all_at_once():
@@ -363,7 +363,7 @@ def test_5_3_a_leader_never_drops_or_overwrites_its_own_entries():
     assert before == node.state.log.last
 
 
-# == 5.4  Safety =============================================================================================================
+# == 5.4  Safety ===================================================================================
 
 
 @pytest.mark.parametrize(
@@ -578,7 +578,7 @@ def test_8_a_read_waits_for_the_leaders_first_commit_and_then_for_heartbeats_of_
     assert [ReadOutcome(2)] == outcomes(node.accept(3, 2))
 
 
-# == dissertation ============================================================================================================
+# == dissertation ==================================================================================
 
 
 def test_d3_10_leadership_goes_to_a_target_that_has_everything_and_campaigns_at_once():

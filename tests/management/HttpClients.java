@@ -6,7 +6,10 @@ import java.net.http.HttpRequest.BodyPublisher;
 import java.net.http.HttpRequest.BodyPublishers;
 import java.net.http.HttpResponse.BodyHandlers;
 
-/** Writes values with the JDK's own client as it comes, each over the same connection. Prints one status a line. */
+/**
+ * Writes values with the JDK's own client as it comes, each over the same connection. Prints one
+ * status a line.
+ */
 class HttpClients {
     public static void main(String[] arguments) throws Exception {
         var client = HttpClient.newBuilder().followRedirects(HttpClient.Redirect.NORMAL).build();

@@ -77,8 +77,8 @@ def test_what_is_no_process_of_ours_is_left_alone(url, start, message):
 
 @pytest.fixture
 def running():
-    """The URL of a port at which a process of ours listens: this one. Its data would be in the folder
-    default.etcd.
+    """The URL of a port at which a process of ours listens: this one. Its data would be in the
+    folder default.etcd.
     """
     with socket.create_server(("127.0.0.1", 0)) as server:
         yield f"http://127.0.0.1:{server.getsockname()[1]}"

@@ -77,7 +77,9 @@ def test_a_panel_that_the_console_cannot_draw_is_refused(change):
 
 @contextmanager
 def prometheus(directory: Path):
-    """Yield the URL of a Prometheus with two nodes: one is down, the other is a file that it serves itself."""
+    """Yield the URL of a Prometheus with two nodes: one is down, the other is a file that it serves
+    itself.
+    """
     if shutil.which("prometheus") is None:
         pytest.skip("needs prometheus")
     address, down = (f"127.0.0.1:{port}" for port in free_ports(2))

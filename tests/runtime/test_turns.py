@@ -1,4 +1,6 @@
-"""Long steps on the event loop, a limited amount in each iteration: raft_engine/runtime/turns.py."""
+"""Long steps on the event loop, a limited amount in each iteration:
+raft_engine/runtime/turns.py.
+"""
 
 from __future__ import annotations
 

@@ -63,7 +63,9 @@ class Services:
         self.rafts |= dict(zip(node_ids or self.members, opened, strict=True))
 
     async def start_without_ticks(self):
-        """Start all nodes so that their first tick comes after a minute; return node 1, which leads."""
+        """Start all nodes so that their first tick comes after a minute; return node 1, which
+        leads.
+        """
         await self.start(config=NO_TICKS)
         # nothing is repeated that was sent before its connection was there
         others = len(self.members) - 1

@@ -1,5 +1,6 @@
 "use strict";
-// Shows what GET /v1/cluster and GET /v1/events say. It sends nothing but GETs, and only to the node that it came from.
+// Shows what GET /v1/cluster and GET /v1/events say. It sends nothing but GETs, and only to the
+// node that it came from.
 // Text from nodes enters the page through textContent only.
 
 const POLL_MS = 1000;

@@ -386,7 +386,9 @@ def campaign(cluster: Cluster, words: Words) -> None:
 
 
 def propose(cluster: Cluster, words: Words) -> None:
-    """propose N DATA … [size=BYTES]: send client writes, all at once, each with at least this size."""
+    """propose N DATA … [size=BYTES]: send client writes, all at once, each with at least this
+    size.
+    """
     line = _read(words, options=["size"])
     size = int(line.number("size", 0))
     writes = [ClientWrite(cluster.ticket(f"write {word}"), word.encode().ljust(size, b".")) for word in line.plain[1:]]
@@ -573,7 +575,9 @@ def _describe_entry(entry: Entry) -> str:
 
 
 def members(cluster: Cluster, words: Words) -> None:
-    """members [N …]: show each node's effective configuration, and the committed one if it differs."""
+    """members [N …]: show each node's effective configuration, and the committed one if it
+    differs.
+    """
     for actor in _actors(cluster, words):
         if actor.engine is None:
             continue

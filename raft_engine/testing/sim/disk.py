@@ -633,7 +633,9 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
 
 @lru_cache(maxsize=512)
 def _changed(content: bytes, change: Write | Cut) -> bytes:
-    """Return a file after a change. Cached, as losses share most changes and bytes keep their hash."""
+    """Return a file after a change. Cached, as losses share most changes and bytes keep their
+    hash.
+    """
     if isinstance(change, Cut):
         return content[: change.size].ljust(change.size, b"\0")
     return content[: change.offset].ljust(change.offset, b"\0") + change.data + content[change.offset + len(change.data) :]

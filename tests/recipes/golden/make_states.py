@@ -2,8 +2,8 @@
 
     python tests/recipes/golden/make_states.py 2 FILE
 
-`shared-1.state` was written by the version before there were sessions, `shared-2.state` by the first one that has them. They are
-never made anew.
+`shared-1.state` was written by the version before there were sessions, `shared-2.state` by the
+first one that has them. They are never made anew.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Makes the golden backup: what version 1 of the format looks like, kept for every later version to read.
+"""Makes the golden backup: what version 1 of the format looks like, kept for every later version to
+read.
 
     python tests/storage/golden/make_backup.py FILE
 
-It was run once; `backup/` is never made anew. The values here are what a later version must read from it.
+It was run once; `backup/` is never made anew. The values here are what a later version must read
+from it.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""Makes the golden files that only some nodes have: the addresses of members that moved, and raftctl's keys beside an
-application's state on disk.
+"""Makes the golden files that only some nodes have: the addresses of members that moved, and
+raftctl's keys beside an application's state on disk.
 
     python tests/storage/golden/make_service.py DIRECTORY
 

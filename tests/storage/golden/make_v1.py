@@ -1,9 +1,10 @@
-"""Makes the golden directory of version 1: what this version writes, kept for every later one to open.
+"""Makes the golden directory of version 1: what this version writes, kept for every later one to
+open.
 
     python tests/storage/golden/make_v1.py DIRECTORY
 
-It was run once, by the first version; `v1/` is never made anew, whatever the program writes by then. The values here are what a
-later version must read from it.
+It was run once, by the first version; `v1/` is never made anew, whatever the program writes by
+then. The values here are what a later version must read from it.
 """
 
 from __future__ import annotations
@@ -132,7 +133,9 @@ class Still(Files):
 
 
 def make_node(path: Path) -> None:
-    """A node that was initialised, wiped with its vote kept, and has come back: every kind of file there is."""
+    """A node that was initialised, wiped with its vote kept, and has come back: every kind of file
+    there is.
+    """
     files = Still()
     node = DataDir(path, CLUSTER, NODE, files=files, segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
     initialised = msgspec.structs.replace(

@@ -2,7 +2,8 @@
 
     python tests/storage/golden/make_v2.py DIRECTORY
 
-It was run once, by the first version that has them; `v2/` is never made anew. Everything but the segments is of version 1.
+It was run once, by the first version that has them; `v2/` is never made anew. Everything but the
+segments is of version 1.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""Makes the golden directory of identity version 2: a node that an operator let run on an older copy.
+"""Makes the golden directory of identity version 2: a node that was allowed to run on an older
+copy.
 
     python tests/storage/golden/make_v3.py DIRECTORY
 

@@ -1,4 +1,5 @@
-"""Makes the golden directory of a node that began a new cluster, after which it learned of another one that was replaced.
+"""Makes the golden directory of a node that began a new cluster, after which it learned of another
+one that was replaced.
 
     python tests/storage/golden/make_v4.py DIRECTORY
 

@@ -1,4 +1,5 @@
-"""Makes the golden directory of a node that version 0.1.0 wiped twice, in the middle of its second recovery.
+"""Makes the golden directory of a node that version 0.1.0 wiped twice, in the middle of its second
+recovery.
 
     python tests/storage/golden/make_wiped.py DIRECTORY
 
@@ -24,7 +25,9 @@ VOTE = Vote(Term(5), NodeId(2), committed=True)
 FIRST, SECOND = log_id(4, 12), log_id(5, 40)
 """The barriers of the two wipes."""
 ENDS = {"retired-20260101T000001Z": 9, "retired-20260101T000002Z": 30}
-"""With which entry the log ended that each of them put aside. After the first, the node caught up."""
+"""With which entry the log ended that each of them put aside. After the first, the node caught
+up.
+"""
 LAST = log_id(5, 3)
 """What it has received since the second."""
 
