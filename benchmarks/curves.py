@@ -290,9 +290,7 @@ class Writer:
 
 
 def clusters(sizes: Sizes) -> Iterator[Point]:
-    """1, 10 and 100 clusters of one node: `raftctl health` of each, in a shell's loop and four at a
-    time.
-    """
+    """1, 10 and 100 clusters of one node: all asked by one command, and one after the other."""
     running: list[Ours] = []
     directory = WORK / "data" / f"contexts-{os.getpid()}"
     shutil.rmtree(directory, ignore_errors=True)
@@ -306,10 +304,8 @@ def clusters(sizes: Sizes) -> Iterator[Point]:
             environment = contexts(directory, running)
             point = Point(count)
             for _ in range(sizes.rounds):
-                loop_s = timed(["sh", "-c", LOOP], environment)
-                point.add("a loop over all, s", loop_s)
-                point.add("four at a time, s", timed(["sh", "-c", FOUR], environment))
-                point.add("a cluster of the loop, ms", 1000 * loop_s / count)
+                point.add("status --all-contexts, s", timed(["raftctl", "status", "--all-contexts"], environment))
+                point.add("health in a loop, s", timed(["sh", "-c", LOOP], environment))
             yield point
     finally:
         for system in running:
@@ -318,7 +314,6 @@ def clusters(sizes: Sizes) -> Iterator[Point]:
 
 
 LOOP: Final = 'for name in $(raftctl context list -o name); do raftctl -c "$name" health -q >/dev/null || exit; done'
-FOUR: Final = "raftctl context list -o name | xargs -P 4 -I NAME raftctl -c NAME health -q >/dev/null"
 
 
 def contexts(directory: Path, systems: Sequence[Ours]) -> dict[str, str]:
@@ -338,36 +333,3 @@ def timed(words: Sequence[str], environment: dict[str, str]) -> float:
     if done.returncode != 0:
         raise BenchError(f"{' '.join(words)} ended with {done.returncode}: {done.stderr.strip()}")
     return time.perf_counter() - begun
-
-
-@dataclass(frozen=True)
-class Curve:
-    """`axis`: what the size counts. `drawn`: the figures in the picture."""
-
-    axis: str
-    measure: Callable[[Sizes], Iterator[Point]]
-    drawn: tuple[str, ...]
-
-
-CURVES: Final = {
-    "nodes": Curve(
-        "nodes",
-        nodes,
-        ("puts/s, 64 connections", "the leader's processor a put, µs", "p50 of a put alone, ms", "memory of a node, MiB"),
-    ),
-    "clients": Curve("connections", clients, ("puts/s", "p50, ms", "p99, ms", "memory of the leader, MiB")),
-    "values": Curve("bytes of a value", values, ("puts/s", "MB/s of values", "p99, ms", "memory of the leader, MiB")),
-    "log": Curve("entries in the log", log, ("start until it serves, ms", "memory when it serves, MiB", "disk, MiB")),
-    "keys": Curve(
-        "keys",
-        keys,
-        (
-            "a snapshot, s",
-            "a node rebuilt, s",
-            "p99 of a put, ms",
-            "p99 of a put beside snapshots, ms",
-            "memory of the leader, MiB",
-        ),
-    ),
-    "clusters": Curve("clusters", clusters, ("a loop over all, s", "four at a time, s")),
-}

@@ -5,8 +5,7 @@ clusters.
     python benchmarks/scale.py nodes clients         some of them
     python benchmarks/scale.py log --log-max 10000000
     python benchmarks/scale.py --quick               two sizes of each: does it run?
-    python benchmarks/scale.py --draw A.json B.json  results of several runs in one picture and one
-    table
+    python benchmarks/scale.py --draw A.json B.json  several runs in one picture and one table
 
 Prints a table a curve. The last line of a table is the power of the size that each figure goes
 with: 0 is constant, 1 is linear. JSON, tables and a plot go to benchmarks/results/.
@@ -19,16 +18,52 @@ import json
 import re
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
-from curves import CURVES, Sizes
+from crowd import crowd
+from curves import Sizes, clients, clusters, keys, log, nodes, values
 from shapes import Point, document, points_of, table
 from surroundings import RESULTS, ROOT, about, end_on_sigterm
 from systems import BenchError
+
+
+@dataclass(frozen=True)
+class Curve:
+    """`axis`: what the size counts. `drawn`: the figures in the picture."""
+
+    axis: str
+    measure: Callable[[Sizes], Iterator[Point]]
+    drawn: tuple[str, ...]
+
+
+CURVES: Final = {
+    "nodes": Curve(
+        "nodes",
+        nodes,
+        ("puts/s, 64 connections", "the leader's processor a put, µs", "p50 of a put alone, ms", "memory of a node, MiB"),
+    ),
+    "clients": Curve("connections", clients, ("puts/s", "p50, ms", "p99, ms", "memory of the leader, MiB")),
+    "values": Curve("bytes of a value", values, ("puts/s", "MB/s of values", "p99, ms", "memory of the leader, MiB")),
+    "log": Curve("entries in the log", log, ("start until it serves, ms", "memory when it serves, MiB", "disk, MiB")),
+    "keys": Curve(
+        "keys",
+        keys,
+        (
+            "a snapshot, s",
+            "a node rebuilt, s",
+            "p99 of a put, ms",
+            "p99 of a put beside snapshots, ms",
+            "memory of the leader, MiB",
+        ),
+    ),
+    "clusters": Curve("clusters", clusters, ("status --all-contexts, s", "health in a loop, s")),
+    "crowd": Curve("keys", crowd, ("kv list, s", "verify digest, s", "backup save, s", "kv list, MiB", "a node, MiB")),
+}
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
