@@ -41,7 +41,7 @@ _STDOUT: Final = "-"
 
 
 def add_options(command: argparse.ArgumentParser) -> None:
-    command.add_argument("directory", type=written_path, metavar="DIR")
+    command.add_argument("directory", type=written_path, metavar="DIR", help="the data directory of a node")
     command.add_argument("-o", "--output", default="text", choices=["text", "json"], help="default: text")
     command.add_argument(
         "--entries",

@@ -54,10 +54,8 @@ _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{32}")
 def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument("--config", required=True, type=written_path, metavar="FILE", help="the node's node.toml")
     what = command.add_mutually_exclusive_group(required=True)
-    what.add_argument(
-        "--from", dest="backup", type=file_or_pipe, metavar="FILE", help="begin with this backup; -: from stdin"
-    )
-    what.add_argument("--plan", type=written_path, metavar="FILE", help="follow what raftctl recover plan wrote")
+    what.add_argument("--from", dest="backup", type=file_or_pipe, metavar="FILE", help="start from this backup; -: stdin")
+    what.add_argument("--plan", type=written_path, metavar="FILE", help="carry out this plan from raftctl recover plan")
     what.add_argument("--join", metavar="CLUSTER_ID", help="put old data aside, and wait to be added to this cluster")
     command.add_argument(
         "--replace",

@@ -56,7 +56,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
         help="the log_id that POST /v1/barrier returned, as T5-N1.1180 or as JSON",
     )
     command.add_argument(
-        "--reason", default="wiped with raft-engine", help="kept beside the vote, shown in the node's status"
+        "--reason", default="wiped with raft-engine", help="why the node is wiped; saved and shown in its status"
     )
     command.add_argument(
         "--expect-boot",

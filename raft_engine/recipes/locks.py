@@ -152,6 +152,7 @@ class SharedLock:
         self._task: asyncio.Task[Any] | None = None
         """The task that holds the lock."""
         self._leaving: asyncio.Task[None] | None = None
+        """Kept because the event loop has only a weak reference to a task."""
 
     @property
     def token(self) -> int:

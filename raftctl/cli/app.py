@@ -178,7 +178,7 @@ _add(_explain, "drain", explain.drain)
 for _name, _function in _TRIGGERS.items():
     if _name != "snapshot":  # it has a subcommand
         _add(app, _name, _function, "Trigger")
-_add_group("trigger", "The six commands above, as a group: trigger elect, …", "Trigger", _TRIGGERS)
+_add_group("trigger", "Trigger a Raft action: trigger elect, trigger snapshot, …", "Trigger", _TRIGGERS)
 _also_a_command("snapshot", trigger.snapshot, "Trigger", {"list": snapshots.list_snapshots, "save": etcd.save_snapshot})
 
 _add(app, "init", cluster_setup.init, "Change")
@@ -223,7 +223,7 @@ _add_group(
 )
 _add_group(
     "runs",
-    "List, resume or undo runbooks that have run.",
+    "List, resume or undo runs of runbooks.",
     "Runbooks",
     {"list": runs.list_runs, "show": runs.show, "resume": runs.resume, "abort": runs.abort, "export": runs.export},
 )

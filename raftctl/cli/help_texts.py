@@ -16,7 +16,7 @@ EXIT_CODES: Final = {
     ExitCode.UNREACHABLE: "no node answers",
     ExitCode.REFUSED: "refused by a rule; nothing was changed",
     ExitCode.CONFLICT: "conflict: the cluster changed meanwhile, or another run holds the lock; nothing was changed",
-    ExitCode.NOT_OBSERVED: "the effect was not observed before `--timeout`; it may still happen",
+    ExitCode.NOT_OBSERVED: "the effect was not observed, mostly because of `--timeout`; it may still happen",
     ExitCode.UNDONE: "a runbook failed and was undone",
     ExitCode.ATTENTION: "a runbook failed and needs attention",
     ExitCode.DEGRADED: "degraded",

@@ -33,7 +33,7 @@ _ONLY_FOR_FILES: Final = "raftctl backup save DIR --keep N"
 @timeout_means(_SAVE_WITHIN_S)
 def save(
     session: Session,
-    target: Annotated[str, typer.Argument(metavar="FILE|DIR|-", help="File, or directory for dated files; - is a pipe.")],
+    target: Annotated[str, typer.Argument(metavar="FILE|DIR|-", help="File, or directory for dated files; -: stdout.")],
     node: Annotated[
         int | None, typer.Option("--node", min=1, metavar="N", help="Node that makes it; default: an up-to-date follower.")
     ] = None,
@@ -45,7 +45,7 @@ def save(
         typer.Option(
             "--keep-within",
             metavar="TIME",
-            help="Delete older backups in DIR, unless kept by --keep.",
+            help="Delete backups older than TIME, except those of --keep.",
         ),
     ] = None,
     forget: Annotated[
@@ -58,8 +58,8 @@ def save(
     """Save a backup of the cluster and verify it.
 
     It holds every write acknowledged before it began. Run it again to resume after an interruption.
-    Exit code: 0 verified and recorded in the cluster, 10 not recorded, 1 the target is full, 5 no
-    node can make one, 7 out of time, 11 no quorum, 14 damaged.
+    Exit code: 0 verified and recorded in the cluster, 1 the target is full, 5 no node can make one,
+    7 out of time, 10 not recorded, 11 no quorum, 14 damaged.
     """
     from raftctl.actions.backup_retention import Retention
     from raftctl.actions.backup_save import Saver
@@ -300,7 +300,10 @@ def get(
 def status(
     session: Session,
     max_age: Annotated[
-        str | None, typer.Option("--max-age", metavar="TIME", help="Exit 10 if it is older; default: that of the context.")
+        str | None,
+        typer.Option(
+            "--max-age", metavar="TIME", help="Exit 10 if the backup is older; default: the context's backup-max-age."
+        ),
     ] = None,
 ) -> None:
     """Show the last backup that was recorded in the cluster.
@@ -348,9 +351,7 @@ def restore_keys(
     ] = False,
     after: Annotated[
         int | None,
-        typer.Option(
-            "--after", min=0, metavar="REVISION", help="Only keys written after it, and unchanged since the backup."
-        ),
+        typer.Option("--after", min=0, metavar="REVISION", help="Only keys written after REVISION."),
     ] = None,
     missing: Annotated[bool, typer.Option("--missing", help="Only keys that are missing from the cluster.")] = False,
     deletions: Annotated[
@@ -359,9 +360,9 @@ def restore_keys(
 ) -> None:
     """Restore keys from a backup into the running cluster.
 
-    Newer values are replaced, too, except with --missing or --after. A key that is changed at the
-    same time is skipped and listed (exit 10). Repeating is harmless. Keys below raftctl/ are left
-    out.
+    Keys that changed since the backup are replaced, too, except with --missing or --after. A key
+    that changes meanwhile is skipped and listed (exit 10). Repeating is harmless. Keys below
+    raftctl/ are left out.
     """
     from raftctl.actions.restore_keys import KeyRestore, Selection
     from raftctl.commands.kv import until_decided

@@ -53,8 +53,10 @@ DirOption = Annotated[
 CertDirOption = Annotated[
     Path | None, typer.Option("--dir", metavar="DIR", help="Directory of the certificates; default: certs.")
 ]
-DaysOption = Annotated[int | None, typer.Option("--days", min=1, metavar="N", help="How long it is valid.")]
-RenewOption = Annotated[bool, typer.Option("--renew", help="Replace the one that exists.")]
+DaysOption = Annotated[
+    int | None, typer.Option("--days", min=1, metavar="N", help="Validity; default: CA 3650, node 365, client 90.")
+]
+RenewOption = Annotated[bool, typer.Option("--renew", help="Replace the existing certificate.")]
 RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="Run id.", autocompletion=complete_runs)]
 RunOrFileArgument = Annotated[
     str,

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _CATCH_UP_S: Final = 900.0
 
 
-@timeout_means(TIMEOUT_S, "Time for asking the lost nodes")
+@timeout_means(TIMEOUT_S, "Time to check whether the lost nodes answer")
 def plan(
     session: Session,
     report: Annotated[

@@ -19,7 +19,7 @@ def token(
     role: Annotated[str, typer.Argument(metavar="ROLE", help="monitor, read, write, operate or admin.")],
     name: Annotated[str, typer.Argument(metavar="NAME", help="Owner: a person or a program.")],
     to: Annotated[
-        Path | None, typer.Option("--to", metavar="FILE", help="New file for the token; default: NAME.token; -: a pipe.")
+        Path | None, typer.Option("--to", metavar="FILE", help="New file for the token; default: NAME.token; -: stdout.")
     ] = None,
 ) -> None:
     """Create a token, and print its line for the tokens file.
