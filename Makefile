@@ -1,11 +1,11 @@
 # What people and the CI type. Every target makes its own set-up in .venv; nothing outside this
-# directory is touched, except that bench, scale and profile install etcd, wrk and h2load from
+# directory is touched, except that bench and scale install etcd, wrk and h2load from
 # Debian's packages where they are missing and may be installed.
 # Another Python than the first one found: make test PYTHON=/path/to/python3
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-plain quick acceptance verify fix simulate simulate-slice simulate-rejoins crash-points fuzz storage-campaign spec traces mutants bench scale soak profile compiled compiled-quick compiled-test compiled-wheel clean
+.PHONY: help demo test test-all test-plain quick acceptance verify fix simulate simulate-slice simulate-rejoins crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test compiled-wheel clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -136,11 +136,6 @@ scale: ## How rate, latency, memory and start-up go with nodes, clients, values,
 soak: ## Three real nodes under mixed load with faults for MINUTES=60 minutes: nothing is lost, and no memory, file or disk grows
 	@sh scripts/setup.sh dev
 	@$(BIN)/python benchmarks/soak.py --minutes $(SOAK_MINUTES)
-
-profile: ## Where the time of a write goes: a table and a flame graph of leader and follower in benchmarks/results/
-	@sh scripts/setup.sh dev
-	@sh benchmarks/install.sh
-	@.bench/venv/bin/python benchmarks/flame.py
 
 compiled: ## A copy of this clone in .compiled/ with the hot modules compiled by mypyc; needs a C compiler
 	@sh scripts/setup.sh dev
