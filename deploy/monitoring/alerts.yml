@@ -31,6 +31,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} does not answer"
           action: start the node; if its data is gone, start it with an empty directory, then run raftctl rejoin-node ID --blank
+      - alert: RaftNodeCutOff
+        # A node that does not answer Prometheus either has no raft_node_info, and raises RaftNodeDown.
+        expr: |
+          max by (job, target) (raft_replication_state{state="unreachable"})
+            and on (job, target) label_replace(raft_node_info, "target", "$1", "node_id", "(.+)")
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.target }} of {{ $labels.job }} runs, but its leader cannot reach it"
+          action: raftctl doctor; check the network and the certificates between the nodes
       - alert: RaftNodeRestarts
         # A service manager brings a crashed node back before RaftNodeDown is due.
         expr: last_over_time(raft_boot_count[15m]) - min_over_time(raft_boot_count[15m]) >= 3
@@ -45,7 +55,13 @@ groups:
           summary: "The engine of {{ $labels.instance }} has failed"
           action: raftctl status shows the reason
       - alert: RaftFollowerBehind
-        expr: raft_replication_lag > 10000
+        # A new leader counts the whole log as the lag of a node that it has not heard from.
+        expr: |
+          raft_replication_lag > 10000
+            unless (
+              raft_replication_matching_index == 0
+                and ignoring (state) raft_replication_state{state=~"probe|unreachable"}
+            )
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -92,6 +92,47 @@ tests:
             exp_annotations:
               summary: Node 3 of orders is 20000 entries behind its leader
               action: raftctl doctor
+  - name: the leader died, and its successor has never heard from it
+    interval: 15s
+    input_series:
+      - {series: 'raft_replication_lag{job="orders",instance="n1",target="3"}', values: '900000x40'}
+      - {series: 'raft_replication_matching_index{job="orders",instance="n1",target="3"}', values: '0x40'}
+      - {series: 'raft_replication_state{job="orders",instance="n1",target="3",state="unreachable"}', values: '1x40'}
+      - {series: 'raft_node_info{job="orders",instance="n1",node_id="1"}', values: '1x40'}
+      - {series: 'raft_node_info{job="users",instance="u3",node_id="3"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: RaftFollowerBehind}
+      - {eval_time: 6m, alertname: RaftNodeCutOff}
+  - name: an empty node receives a snapshot for a long time
+    interval: 15s
+    input_series:
+      - {series: 'raft_replication_lag{job="orders",instance="n1",target="3"}', values: '900000x40'}
+      - {series: 'raft_replication_matching_index{job="orders",instance="n1",target="3"}', values: '0x40'}
+      - {series: 'raft_replication_state{job="orders",instance="n1",target="3",state="snapshot"}', values: '1x40'}
+      - {series: 'raft_node_info{job="orders",instance="n3",node_id="3"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: RaftNodeCutOff}
+      - eval_time: 6m
+        alertname: RaftFollowerBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders, instance: n1, target: "3"}
+            exp_annotations:
+              summary: Node 3 of orders is 900000 entries behind its leader
+              action: raftctl doctor
+  - name: a node answers Prometheus, but not its leader
+    interval: 15s
+    input_series:
+      - {series: 'raft_replication_state{job="orders",instance="n1",target="3",state="unreachable"}', values: '1x40'}
+      - {series: 'raft_node_info{job="orders",instance="n3",node_id="3"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 45s, alertname: RaftNodeCutOff}
+      - eval_time: 75s
+        alertname: RaftNodeCutOff
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders, target: "3"}
+            exp_annotations:
+              summary: Node 3 of orders runs, but its leader cannot reach it
+              action: raftctl doctor; check the network and the certificates between the nodes
   - name: a disk fills up
     interval: 1m
     input_series:

@@ -106,6 +106,36 @@ def test_the_dashboard_tells_a_restart_from_load_and_shows_a_dead_cluster(tmp_pa
     assert told.returncode == 0, told.stdout + told.stderr
 
 
+def test_the_dashboard_shows_no_lag_that_the_leader_does_not_know(tmp_path):
+    """A new leader counts the whole log as the lag of a node that it has not heard from."""
+    if shutil.which("promtool") is None:
+        pytest.skip("needs promtool (Debian: prometheus)")
+    panels = json.loads((MONITORING / "dashboard.json").read_text().replace("$cluster", "c"))["panels"]
+    [query] = [panel["targets"][0]["expr"] for panel in panels if panel["title"] == "Entries behind the leader"]
+    targets = {2: ("unreachable", 0), 3: ("probe", 0), 4: ("unreachable", 8000), 5: ("snapshot", 0)}
+    series = {}
+    for target, (state, matching) in targets.items():
+        labels = f'job="c",instance="1",target="{target}"'
+        series[f"raft_replication_lag{{{labels}}}"] = 9000 - matching
+        series[f"raft_replication_matching_index{{{labels}}}"] = matching
+        series[f'raft_replication_state{{{labels},state="{state}"}}'] = 1
+    shown = [{"labels": '{target="4"}', "value": 1000}, {"labels": '{target="5"}', "value": 9000}]
+    situation = {
+        "interval": "15s",
+        "input_series": [{"series": name, "values": f"{value}x4"} for name, value in series.items()],
+        "promql_expr_test": [{"expr": query, "eval_time": "1m", "exp_samples": shown}],
+    }
+    (tmp_path / "test.yml").write_text(json.dumps({"tests": [situation]}))
+    told = subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], capture_output=True, text=True, check=False)
+    assert told.returncode == 0, told.stdout + told.stderr
+
+
+def test_every_alert_is_documented():
+    groups = yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"]
+    documented = re.findall(r"`(Raft[A-Z]\w+)`", (ROOT / "docs" / "monitoring.md").read_text())
+    assert {rule["alert"] for group in groups for rule in group["rules"]} == set(documented)
+
+
 def test_kubernetes_takes_the_manifests():
     for document in yaml.safe_load_all((ROOT / "deploy/kubernetes/raft.yaml").read_text()):
         kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
