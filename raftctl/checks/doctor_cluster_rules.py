@@ -24,7 +24,7 @@ _LOOPBACK: Final = re.compile(r"localhost|127\..*|::1")
 
 def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     observed = facts.now
-    if observed.leader is not None or not observed.statuses or observed.quorum.unknown:
+    if observed.leader is not None or not observed.statuses or observed.quorum.unknown or observed.doubt_of_lost_quorum:
         return
     moved = [node for node in observed.membership.voters if observed.moved_from(node) is not None]
     able = _winners(observed, [])
@@ -70,7 +70,10 @@ def _stale_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     observed = facts.now
     quorum = observed.quorum
-    if quorum.is_lost:
+    if doubt := observed.doubt_of_lost_quorum:
+        fix = f"check that this machine reaches the nodes' endpoints; if they are down: {to_restore_quorum(observed)}"
+        yield Diagnosis(severity=Severity.BAD, evidence=f"{_up(observed)}; {doubt}", fix=fix)
+    elif quorum.is_lost:
         evidence = f"{_up(observed)}, {quorum.needed} {by_count(quorum.needed, 'is', 'are')} needed: writes are impossible"
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=to_restore_quorum(observed))
     leader = observed.leader

@@ -86,7 +86,8 @@ def _leader(observed: Observation) -> Check:
     if leader is None and observed.quorum.unknown:
         return _check("leader", False, f"no polled node leads (latest term {observed.term})")
     if leader is None:
-        return _check("leader", False, f"no node leads (latest term {observed.term})", Condition.NO_QUORUM)
+        measured = observed.doubt_of_lost_quorum or f"no node leads (latest term {observed.term})"
+        return _check("leader", False, measured, Condition.NO_QUORUM)
     dissent = [
         status.node_id
         for status in observed.statuses
@@ -120,6 +121,8 @@ def _members(observed: Observation) -> Check:
     may_fail = f"{quorum.tolerance} more may fail" if quorum.tolerance else "no more may fail"
     if not quorum.reached:
         may_fail = "too few for writes" if quorum.is_lost else "not enough polled to know whether writes are possible"
+    if observed.doubt_of_lost_quorum:
+        may_fail = "too few answer to know whether writes are possible"
     who = [f"node {node_id} {_why(observed, node_id, why)}" for node_id, why in absences.items()]
     nameless = [node for node in observed.nodes if node.node_id is None]
     who += [f"{node.management} {_absence(node)}" for node in nameless if node.is_misplaced or not observed.knows_members]

@@ -146,6 +146,17 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         followed = [status for status in self.statuses if status.term > leader.term and status.leader is not None]
         return leader if all(status.leader == leader.node_id for status in followed) else None
 
+    @property
+    def doubt_of_lost_quorum(self) -> str:
+        """Why writes may be possible although too few voters answer; empty if nothing suggests it. A
+        follower forgets its leader after an election timeout, so only endpoints may be out of reach.
+        """
+        followed = {status.leader for status in self.statuses if status.state == "follower" and status.term == self.term}
+        silent = [node_id for node_id in followed if node_id is not None and self.status(node_id) is None]
+        if not silent or not self.quorum.is_lost:
+            return ""
+        return f"leader {silent[0]} does not answer but still has a follower, so writes may be possible"
+
     @functools.cached_property
     def view(self) -> NodeStatus | None:
         """The node whose membership is used: the leader, else the node with the latest one."""

@@ -175,6 +175,8 @@ def headline(observed: Observation) -> str:
     if not quorum.voters:
         return f"Cluster {printable(observed.cluster)}: {who}, not initialised"
     up = f"{quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
+    if doubt := observed.doubt_of_lost_quorum:
+        return f"Cluster {printable(observed.cluster)}: {up}; {doubt}"
     return f"Cluster {printable(observed.cluster)}: {who}; {up}; {_tolerance(quorum)}"
 
 

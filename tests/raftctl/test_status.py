@@ -232,6 +232,15 @@ def test_without_a_leader_a_node_that_answers_counts(cluster, raftctl):
     assert "1 of 3 voters up, 2 needed; NO QUORUM" in raftctl("status").out
 
 
+@pytest.mark.parametrize("command", ["status", "health", "doctor"])
+def test_writes_are_not_called_impossible_while_a_follower_hears_its_leader(cluster, raftctl, command):
+    cluster.lead(2)
+    cluster.down.update({2: REFUSED, 3: REFUSED})
+    printed = " ".join(raftctl(command, code=None).out.split())
+    assert "leader 2 does not answer but still has a follower, so writes may be possible" in printed
+    assert [] == [claim for claim in ("impossible", "too few for writes", "no leader") if claim in printed]
+
+
 @pytest.mark.parametrize("command", ["status", "nodes"])
 def test_a_wiped_voter_that_takes_itself_for_a_learner_is_a_voter_that_recovers(cluster, raftctl, command):
     cluster.nodes[3].update(WIPED)
