@@ -35,7 +35,7 @@ typedef struct {
     PyObject *data; /* keeps `write.data` alive from `begin` to `finish` */
 } Appender;
 
-/* These three return 0 or an errno. */
+/* These three return 0 or an errno; `step` is then the one that failed. */
 
 static int write_all(int file, const char *data, size_t size, off_t offset) {
     while (size > 0) {
@@ -49,37 +49,38 @@ static int write_all(int file, const char *data, size_t size, off_t offset) {
     return 0;
 }
 
-static int perform(Appender *self) {
+static int perform(Appender *self, const char **step) {
     Write write = self->write;
+    *step = "append";
     int error = write_all(write.file, write.data, write.data_bytes, write.offset);
     if (error) return error;
+    *step = "sync";
     while (fdatasync(write.file) < 0) {
         if (errno != EINTR) return errno;
     }
     if (atomic_exchange(&self->state, DURABLE) == SIGNALS && eventfd_write(self->event, 1) < 0) return errno;
+    *step = "seal";
     return write_all(write.file, write.seal, write.seal_bytes, write.offset + write.data_bytes);
 }
 
-static int perform_until_interrupted(Appender *self) {
+static int perform_until_interrupted(Appender *self, const char **step) {
     for (;;) {
         while (sem_wait(&self->calls) < 0) {
             if (errno != EINTR) return errno;
         }
         if (!atomic_exchange(&self->has_write, 0)) return 0;
-        int error = perform(self);
+        int error = perform(self, step);
         if (error) return error;
     }
 }
 
 static PyObject *serve(Appender *self, PyObject *Py_UNUSED(none)) {
     int error;
+    const char *step = "append";
     Py_BEGIN_ALLOW_THREADS
-    error = perform_until_interrupted(self);
+    error = perform_until_interrupted(self, &step);
     Py_END_ALLOW_THREADS
-    if (error) {
-        errno = error;
-        return PyErr_SetFromErrno(PyExc_OSError);
-    }
+    if (error) return Py_BuildValue("si", step, error);
     Py_RETURN_NONE;
 }
 

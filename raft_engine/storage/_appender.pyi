@@ -12,8 +12,10 @@ class Appender:
     def finish(self) -> bool:
         """Return True, once, when the data is durable. The next write may begin then."""
 
-    def serve(self) -> None:
-        """Perform writes in this thread until `interrupt`. Raises: OSError: one has failed."""
+    def serve(self) -> tuple[str, int] | None:
+        """Perform writes in this thread until `interrupt`, or until one fails: then return the step
+        (append, sync or seal) and its errno.
+        """
 
     def interrupt(self) -> None:
         """Have one call of `serve` return, after the write that was begun before."""

@@ -19,6 +19,7 @@ Source: dissertation 11.7.3; etcd `server/storage/wal`; fsyncgate (2018); format
 from __future__ import annotations
 
 import logging
+import os
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
@@ -227,11 +228,13 @@ class SegmentLog:
         return self._lent
 
     @_fail_stop
-    def append_lent(self, serve: Callable[[], None]) -> None:
+    def append_lent(self, serve: Callable[[], tuple[str, int] | None]) -> None:
         """Call `serve`, which writes, syncs and seals every append of the lent tail, and then take
-        the tail back.
+        the tail back. `serve` returns the step that failed, if one did, and its errno.
         """
-        serve()
+        if (failure := serve()) is not None:
+            step, number = failure
+            raise storage_failed(OSError(number, os.strerror(number)), f"log {step}", self.directory)
         if self._lent is not None:
             self._lent.note_durable()
             self._last = self._lent.last

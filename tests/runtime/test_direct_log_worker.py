@@ -160,7 +160,9 @@ async def test_queued_commands_are_finished_at_the_end_and_not_reported(tmp_path
     log.close()
 
 
-@pytest.mark.parametrize(("device", "error"), [("/dev/full", "ENOSPC"), ("/dev/null", "EINVAL")])
+@pytest.mark.parametrize(
+    ("device", "error"), [("/dev/full", "append failed with ENOSPC"), ("/dev/null", "sync failed with EINVAL")]
+)
 async def test_after_a_failed_write_or_sync_nothing_is_reported_or_written(tmp_path, device, error):
     with Writer(tmp_path) as writer:
         await writer.do(append(1))
@@ -170,7 +172,7 @@ async def test_after_a_failed_write_or_sync_nothing_is_reported_or_written(tmp_p
         os.close(failing)
         failure = await writer.do(append(2))
         assert isinstance(failure, StorageFailed)
-        assert f"log append failed with {error}" in str(failure)
+        assert f"log {error}" in str(failure)
         writer.worker.put([SaveHardState(3, HardState(Vote(9, 1, False)))])
     assert (writer.appends_in_python, writer.log.state().last.index) == (1, 1)
     assert writer.reports.empty()
