@@ -68,6 +68,7 @@ COMPILED = (
     "raft_engine/transport/codec.py",
     "raft_engine/transport/reporting.py",
     "raft_engine/types/counters.py",
+    "raft_engine/types/entry_batches.py",
 )
 APPENDER = Extension("raft_engine.storage._appender", ["raft_engine/storage/_appender.c"])
 INLINE_CACHES = ROOT / "scripts" / "inline_caches.h"

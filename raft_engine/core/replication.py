@@ -32,7 +32,8 @@ from raft_engine.core.quorum import highest_agreed, majority
 from raft_engine.core.state import EntriesFlushed, RaftState
 from raft_engine.core.voting import adopt_higher_term
 from raft_engine.errors import Panicked, RolledBack
-from raft_engine.types.entry import EntryKind, make_entries
+from raft_engine.types.entry import EntryKind
+from raft_engine.types.entry_batches import make_entries
 from raft_engine.types.ids import LogIndex, Millis, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.messages import AppendRequest, AppendResponse

@@ -33,6 +33,25 @@ HALF_CLOSED_S: Final = 5.0
 class Connection(ParsingConnection):
     """One client connection."""
 
+    # What a plain request touches lies side by side, not scattered over uvicorn's large dictionary.
+    __slots__ = (
+        "_fast_path",
+        "_held",
+        "_is_last",
+        "_partial",
+        "_slots",
+        "begun",
+        "certificate",
+        "cycle",
+        "host",
+        "idle_from",
+        "is_parsing",
+        "is_refused",
+        "loop",
+        "socket",
+        "timeout_keep_alive_task",
+    )
+
     def __init__(self, fast_path: FastPath | None, admission: Admission, **kwargs: Any) -> None:
         super().__init__(**kwargs)
         self._admission = admission

@@ -30,7 +30,7 @@ from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.storage.interface import LogRun
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
 from raft_engine.storage.segment_seal import LEAST_MARK, PLAIN_MARK, Seals
-from raft_engine.types.entry import DATA_BYTES_MAX, HEADER, HEADER_BYTES, RECORD_VERSION, EntryKind
+from raft_engine.types.entry import HEADER, HEADER_BYTES, RECORD_BYTES_MAX, RECORD_VERSION, EntryKind
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership, decode_membership
@@ -40,8 +40,7 @@ VERSION: Final = 2
 _MAGIC: Final = b"RAFTSEGM"
 _SEGMENT_HEADER: Final = struct.Struct("<8sHHI5QI")
 SEGMENT_HEADER_BYTES: Final = _SEGMENT_HEADER.size
-_RECORD_BYTES_MAX: Final = HEADER_BYTES + DATA_BYTES_MAX
-assert min(PLAIN_MARK, LEAST_MARK) > _RECORD_BYTES_MAX, "a seal must not look like a record's length"
+assert min(PLAIN_MARK, LEAST_MARK) > RECORD_BYTES_MAX, "a seal must not look like a record's length"
 _RECORD_CRC_FROM: Final = 8
 _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 _ZERO_STEP_BYTES: Final = 64 * 1024
@@ -173,7 +172,7 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
         if offset > last_header_at:
             reason = "the record is cut short"
             break
-        if not HEADER_BYTES <= length <= _RECORD_BYTES_MAX or offset + length > len(data):
+        if not HEADER_BYTES <= length <= RECORD_BYTES_MAX or offset + length > len(data):
             reason = f"impossible record length {length}"
             break
         if crc32(view[offset + _RECORD_CRC_FROM : offset + length]) != crc:

@@ -60,15 +60,8 @@ from raft_engine.transport.handshake import (
     encode_greeting,
 )
 from raft_engine.types.bootstrap import BootstrapPrepare, BootstrapQuery, BootstrapReply, BootstrapState
-from raft_engine.types.entry import (
-    HEADER_BYTES,
-    Entry,
-    EntryKind,
-    RecordError,
-    decode_record,
-    decode_records,
-    make_entry,
-)
+from raft_engine.types.entry import HEADER_BYTES, Entry, EntryKind, RecordError, decode_record, make_entry
+from raft_engine.types.entry_batches import decode_records
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import Incarnation, LogIndex, NodeId, PeerId, Term
 from raft_engine.types.log_id import BEFORE_LOG

@@ -24,7 +24,8 @@ from raft_engine.storage.segment_seal import BATCH_SEAL_BYTES, SEAL_BYTES
 from raft_engine.testing.crash_scripts import DATA, Call, Script, Subject
 from raft_engine.testing.sim.disk import SECTOR_BYTES
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, membership_entry, read
-from raft_engine.types.entry import HEADER_BYTES, Entry, decode_records
+from raft_engine.types.entry import HEADER_BYTES, Entry
+from raft_engine.types.entry_batches import decode_records
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId

@@ -32,7 +32,8 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from raft_engine.errors import TransportError
-from raft_engine.types.entry import DATA_BYTES_MAX, Entry, decode_records
+from raft_engine.types.entry import DATA_BYTES_MAX, Entry
+from raft_engine.types.entry_batches import decode_records
 from raft_engine.types.ids import PeerId
 from raft_engine.types.messages import (
     AppendRequest,

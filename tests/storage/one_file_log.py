@@ -12,7 +12,7 @@ import msgspec
 from raft_engine.errors import Damaged, StorageFailed
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.memory import MemoryLog
-from raft_engine.types.entry import decode_records
+from raft_engine.types.entry_batches import decode_records
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.log_id import LogId
 

@@ -22,7 +22,8 @@ from raft_engine.storage.segment_format import (
 from raft_engine.storage.snapshot_format import encode_snapshot, read_chunks, read_meta
 from raft_engine.storage.two_slots import decode_slot
 from raft_engine.testing.storage_cases.given import entry, membership_entry, stored
-from raft_engine.types.entry import RecordError, decode_record, decode_records
+from raft_engine.types.entry import EntryKind, RecordError, decode_record, make_entry
+from raft_engine.types.entry_batches import decode_records, make_entries
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.snapshot import SnapshotMeta
@@ -77,6 +78,13 @@ def test_random_bytes_are_a_record_or_a_record_error(data):
             decode(data)
         except RecordError:
             continue
+
+
+@given(st.integers(0, 2**64 - 9), st.sampled_from(EntryKind), st.lists(st.binary(max_size=300), max_size=8))
+def test_a_batch_has_the_records_of_its_single_entries(number, kind, datas):
+    singles = [make_entry(number, number + 1, index, kind, data) for index, data in enumerate(datas, number)]
+    assert singles == list(make_entries(number, number + 1, number, kind, datas))
+    assert singles == decode_records(b"".join(single.record for single in singles))
 
 
 @given(damaged(SEGMENT))
