@@ -23,7 +23,7 @@ import tempfile
 import tomllib
 import zipfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -106,10 +106,20 @@ def build_wheel(wheel_directory: str, config_settings: Settings = None, metadata
             reason = f"compiling failed: {error}"
     if os.environ.get(SWITCH) == "1":
         sys.exit(f"{log}\nerror: {SWITCH}=1, but the engine cannot be compiled: {reason}")
-    print(f"raft_engine is installed as plain Python: {reason}", file=sys.stderr)
+    notice = f"raft_engine is installed as plain Python: {reason}"
+    print(notice, file=sys.stderr)
+    if not os.environ.get(SWITCH):
+        show_on_terminal(notice)
     variables = {SWITCH: "0", REASON: reason}
     with tempfile.TemporaryDirectory(prefix="raft-engine-") as scratch, building_in(Path(scratch, "plain"), **variables):
         return build_meta.build_wheel(wheel_directory, config_settings, metadata_directory)
+
+
+def show_on_terminal(line: str) -> None:
+    """Write past the installer, which hides the output of a build that succeeds."""
+    if not sys.stderr.isatty():
+        with suppress(OSError), Path("/dev/tty").open("w", encoding="utf-8") as terminal:
+            print(f"\n{line}", file=terminal)
 
 
 def obstacle() -> str:

@@ -77,6 +77,7 @@ def call(clone: Path, hook: str, *arguments: str, **environment: str) -> subproc
         capture_output=True,
         text=True,
         check=False,
+        start_new_session=True,  # without the terminal of the tests
     )
 
 
@@ -129,6 +130,26 @@ def test_without_a_compiler_the_wheel_is_plain_and_nothing_more_is_required(clon
     assert (name, files) == ("small-1-py3-none-any.whl", {"raft_engine/plain_because.txt"})
     assert output.endswith(": no C compiler (no-such-compiler) was found")
     assert call(clone, "get_requires_for_build_wheel", CC="no-such-compiler").stdout.splitlines()[-1] == "[]"
+
+
+def test_the_reason_reaches_the_terminal_although_the_installer_hides_the_output(clone: Path):
+    code = (
+        "import os, sys; os.open(sys.argv[1], os.O_RDWR); "  # becomes the terminal of the new session
+        "sys.path.insert(0, 'scripts'); import build_backend; build_backend.build_wheel('.')"
+    )
+    screen, terminal = os.openpty()
+    try:
+        environment = {**os.environ, "CC": "no-such-compiler", "RAFT_ENGINE_COMPILED": ""}
+        words = [sys.executable, "-c", code, os.ttyname(terminal)]
+        subprocess.run(words, cwd=clone, env=environment, capture_output=True, check=True, start_new_session=True)
+        os.write(terminal, b"end")
+        shown = b""
+        while not shown.endswith(b"end"):
+            shown += os.read(screen, 4096)
+    finally:
+        os.close(screen)
+        os.close(terminal)
+    assert b"\r\nraft_engine is installed as plain Python: no C compiler (no-such-compiler) was found\r\nend" == shown
 
 
 @needs_a_compiler
