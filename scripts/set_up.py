@@ -90,7 +90,8 @@ def set_up(level: str) -> None:
         if VENV.exists():
             print(f"replacing .venv: {reason}", file=sys.stderr)
         make_environment()
-    print(f"installing into .venv (once; Python {sys.version.split()[0]}) …", file=sys.stderr)
+    what = "the tools for tests" if level == "dev" else "raftctl"
+    print(f"installing {what} into .venv (once; Python {sys.version.split()[0]}) …", file=sys.stderr)
     install(level)
     MARKER.write_text(json.dumps({"level": level, **fingerprint()}) + "\n", "utf-8")
     LOG.unlink(missing_ok=True)
