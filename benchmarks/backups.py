@@ -37,7 +37,7 @@ from urllib.parse import urlsplit
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from load import wrk
-from systems import BIN, WORK, BenchError, Etcd, Ours, System, etcd_binaries
+from systems import BIN, WORK, BenchError, Etcd, Ours, System, etcd_binaries, peak_mib
 
 MIB = 1024 * 1024
 SMALL_BYTES = 100
@@ -127,12 +127,6 @@ def timed(command: list[str], system: System, **more: str) -> Took:
     return Took(time.perf_counter() - begin, usage.ru_maxrss / 1024)
 
 
-def peak_mib(system: System) -> float:
-    """Return the most memory that a node has had."""
-    found = [Path(f"/proc/{process.pid}/status").read_text() for process in system.processes]
-    return max(int(text.partition("VmHWM:")[2].split()[0]) / 1024 for text in found)
-
-
 def save_and_restore(system: System, place: Path) -> tuple[Took, Took]:
     """Return what each took."""
     shutil.rmtree(place, ignore_errors=True)
@@ -216,11 +210,11 @@ def main() -> int:
                 if isinstance(system, Ours) and options.writers:
                     writers_beside(system, place)
                     continue
-                filled = peak_mib(system)
+                filled = peak_mib(system.processes)
                 rounds = [measured(system, place) for _ in range(options.rounds)]
                 told = [_summary(title, column) for title, column in zip(TITLES, zip(*rounds, strict=True), strict=True)]
                 print(
-                    f"{name:<6} {'   '.join(told)}   a node {filled:.0f} MiB when filled, {peak_mib(system):.0f} MiB later",
+                    f"{name:<6} {'   '.join(told)}   a node {filled:.0f} MiB when filled, {peak_mib(system.processes):.0f} MiB later",
                     flush=True,
                 )
     finally:

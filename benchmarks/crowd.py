@@ -10,12 +10,11 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
-from pathlib import Path
 from typing import Final
 
 from curves import CALM, Sizes, contexts, fill
 from shapes import Point, powers_of
-from systems import BenchError, Ours
+from systems import BenchError, Ours, peak_mib
 
 WATCHERS: Final = 100
 IDLE_CONNECTIONS: Final = 1000
@@ -49,8 +48,8 @@ def crowd(sizes: Sizes) -> Iterator[Point]:
                     point.add(f"{name}, s", took_s)
                     point.add(f"{name}, MiB", memory_mib)
                 point.add("a transfer seen by all watchers, s", _transfer_seen_s(system, watchers))
-            point.add("a watcher, MiB", max(_peak_mib(watcher.pid) for watcher in watchers))
-            point.add("a node, MiB", max(_peak_mib(node.pid) for node in system.processes))
+            point.add("a watcher, MiB", peak_mib(watchers))
+            point.add("a node, MiB", peak_mib(system.processes))
             yield point
 
 
@@ -105,14 +104,8 @@ def _measured(words: list[str], environment: dict[str, str]) -> tuple[float, flo
         process = subprocess.Popen(["raftctl", *words], env=environment, stdout=subprocess.DEVNULL, stderr=errors)
         while process.poll() is None:
             time.sleep(SAMPLE_EVERY_S)
-            memory_mib = max(memory_mib, _peak_mib(process.pid))
+            memory_mib = max(memory_mib, peak_mib([process]))
         if process.returncode != 0:
             errors.seek(0)
             raise BenchError(f"raftctl {' '.join(words)} exited with {process.returncode}: {errors.read().decode().strip()}")
     return time.perf_counter() - begun, memory_mib
-
-
-def _peak_mib(pid: int) -> float:
-    """Return the largest resident memory that a process has had; 0 once it has ended."""
-    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-    return sum(int(line.split()[1]) / 1024 for line in lines if line.startswith("VmHWM:"))

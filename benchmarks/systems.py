@@ -22,6 +22,7 @@ import sysconfig
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Self
 
@@ -367,6 +368,12 @@ class UpperBound(System):
     def who_leads(self) -> int | None:
         call(f"{self.urls[0]}/v1/kv/k", "v", timeout_s=1)
         return 0
+
+
+def peak_mib(processes: Iterable[subprocess.Popen[bytes]]) -> float:
+    """Return the most resident memory that one of the processes has had; 0 once all have ended."""
+    lines = [line for process in processes for line in Path(f"/proc/{process.pid}/status").read_text().splitlines()]
+    return max((int(line.split()[1]) / 1024 for line in lines if line.startswith("VmHWM:")), default=0.0)
 
 
 def installed_build() -> Path:
