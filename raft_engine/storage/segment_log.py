@@ -95,7 +95,7 @@ _P = ParamSpec("_P")
 
 def _fail_stop(method: Callable[Concatenate[SegmentLog, _P], None]) -> Callable[Concatenate[SegmentLog, _P], None]:
     """After the first failed disk call, raise `StorageFailed` in this and every later write."""
-    action = method.__name__.removesuffix("_unsealed").removesuffix("_lent")
+    action = method.__name__.removesuffix("_unsealed")
 
     @wraps(method)
     def guarded(self: SegmentLog, /, *args: _P.args, **kwargs: _P.kwargs) -> None:
