@@ -14,6 +14,7 @@ from typing import Protocol
 
 import msgspec
 
+from raft_engine.errors import Stopped
 from raft_engine.runtime.other_loops import Home
 from raft_engine.types.ids import Millis
 from raft_engine.types.metrics import RaftMetrics
@@ -63,7 +64,10 @@ class MetricsWatch:
     def current(self) -> RaftMetrics:
         """Return the current metrics."""
         if self._home is not None and self._home.is_elsewhere:
-            return self._home.ask(self.current)
+            try:
+                return self._home.ask(self.current)
+            except Stopped:
+                pass  # its loop has just ended, so nothing changes any more
         self.latest = self._read()
         bare = timeless(self.latest)
         if bare != self._timeless:

@@ -6,6 +6,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextlib import suppress
 from threading import get_ident
 from typing import Any, TypeVar
 
@@ -15,6 +17,7 @@ from raft_engine.runtime.deadlines import Deadlines
 T = TypeVar("T")
 
 _OVER = "the event loop on which this engine was opened has ended, and the engine with it"
+_CHECK_EVERY_S = 0.1
 
 
 class Home:
@@ -64,8 +67,29 @@ class Home:
         """
         if not self.loop.is_running():
             raise Stopped(_OVER)
+        answer: Future[T] = Future()
 
-        async def on_loop() -> T:
-            return look()
+        def on_loop() -> None:
+            if answer.set_running_or_notify_cancel():
+                try:
+                    answer.set_result(look())
+                except Exception as error:  # noqa: BLE001 (raised in the caller)
+                    answer.set_exception(error)
 
-        return asyncio.run_coroutine_threadsafe(on_loop(), self.loop).result()
+        with suppress(RuntimeError):  # the loop has just been closed
+            self.loop.call_soon_threadsafe(on_loop)
+        return result_of(answer, lambda: not self.loop.is_running())
+
+
+def result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
+    """Wait for work that was passed to an event loop. A loop that ends drops such work silently.
+
+    Raises: Stopped: the loop has ended without doing it.
+    """
+    while not future.done():
+        try:
+            future.exception(_CHECK_EVERY_S)  # unlike `result`, it raises no TimeoutError of the work
+        except TimeoutError:
+            if has_ended() and future.cancel():
+                raise Stopped(_OVER) from None
+    return future.result()

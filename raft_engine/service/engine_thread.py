@@ -11,6 +11,7 @@ from threading import Thread
 from typing import Any, ParamSpec, TypeVar
 
 from raft_engine.runtime.io_threads import Workers
+from raft_engine.runtime.other_loops import result_of
 
 LAST_WORD_S = 0.5
 WORKERS = 16
@@ -43,7 +44,7 @@ class EngineThread:
         """Run `work` on the engine's loop. Return its result. Blocks."""
         future = asyncio.run_coroutine_threadsafe(work(), self._loop)
         try:
-            return future.result()
+            return result_of(future, self._loop.is_closed)
         except BaseException:
             future.cancel()  # Ctrl-C
             raise
