@@ -10,6 +10,12 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from raft_engine.api.exactly_once import ExactlyOnce, SessionTable
+    from raft_engine.api.initialize import initialize
+    from raft_engine.api.leader_watch import LeaderChange
+    from raft_engine.api.pending_write import PendingWrite
+    from raft_engine.api.raft import Raft
+    from raft_engine.api.session import Session
     from raft_engine.build import is_compiled
     from raft_engine.config import Config
     from raft_engine.errors import (
@@ -38,12 +44,6 @@ if TYPE_CHECKING:
         TransportError,
         WaitTimeout,
     )
-    from raft_engine.runtime.exactly_once import ExactlyOnce, SessionTable
-    from raft_engine.runtime.initialize import initialize
-    from raft_engine.runtime.leader_watch import LeaderChange
-    from raft_engine.runtime.pending_write import PendingWrite
-    from raft_engine.runtime.raft import Raft
-    from raft_engine.runtime.session import Session
     from raft_engine.service.new_cluster import new_cluster
     from raft_engine.service.opening import open_raft
     from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine
@@ -66,12 +66,12 @@ _HOMES = {
     "ConfigError": "raft_engine.errors",
     "Entry": "raft_engine.types.entry",
     "EntryKind": "raft_engine.types.entry",
-    "ExactlyOnce": "raft_engine.runtime.exactly_once",
+    "ExactlyOnce": "raft_engine.api.exactly_once",
     "Expectation": "raft_engine.types.outcomes",
     "Fatal": "raft_engine.errors",
     "ForwardToLeader": "raft_engine.errors",
     "InitializeError": "raft_engine.errors",
-    "LeaderChange": "raft_engine.runtime.leader_watch",
+    "LeaderChange": "raft_engine.api.leader_watch",
     "LogId": "raft_engine.types.log_id",
     "LogStorage": "raft_engine.storage.interface",
     "Member": "raft_engine.types.membership",
@@ -84,9 +84,9 @@ _HOMES = {
     "Overloaded": "raft_engine.errors",
     "Panicked": "raft_engine.errors",
     "PeerId": "raft_engine.types.ids",
-    "PendingWrite": "raft_engine.runtime.pending_write",
+    "PendingWrite": "raft_engine.api.pending_write",
     "PreconditionFailed": "raft_engine.errors",
-    "Raft": "raft_engine.runtime.raft",
+    "Raft": "raft_engine.api.raft",
     "RaftError": "raft_engine.errors",
     "RaftMetrics": "raft_engine.types.metrics",
     "Refusal": "raft_engine.types.outcomes",
@@ -94,9 +94,9 @@ _HOMES = {
     "Refused": "raft_engine.errors",
     "Rejected": "raft_engine.errors",
     "ServerState": "raft_engine.types.metrics",
-    "Session": "raft_engine.runtime.session",
+    "Session": "raft_engine.api.session",
     "SessionExpired": "raft_engine.errors",
-    "SessionTable": "raft_engine.runtime.exactly_once",
+    "SessionTable": "raft_engine.api.exactly_once",
     "SnapshotDeferred": "raft_engine.errors",
     "SnapshotStorage": "raft_engine.storage.interface",
     "StateMachine": "raft_engine.storage.interface",
@@ -109,7 +109,7 @@ _HOMES = {
     "TriggerOutcome": "raft_engine.types.outcomes",
     "WaitTimeout": "raft_engine.errors",
     "WriteOutcome": "raft_engine.types.outcomes",
-    "initialize": "raft_engine.runtime.initialize",
+    "initialize": "raft_engine.api.initialize",
     "is_compiled": "raft_engine.build",
     "new_cluster": "raft_engine.service.new_cluster",
     "open_raft": "raft_engine.service.opening",

@@ -36,7 +36,7 @@ from raft_engine.management.access import (
     why_tokens_exposed,
 )
 from raft_engine.node_settings import keys_of
-from raft_engine.storage.misplaced_data import holds_data
+from raft_engine.storage.directory.misplaced_data import holds_data
 from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress

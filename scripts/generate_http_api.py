@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from raft_engine.management.openapi import description
 from raft_engine.management.problems import PROBLEMS
+from raft_engine.management.routes.openapi import description
 from scripts.generated_blocks import filled, table
 
 PAGE: Final = Path("docs/http-api.md")

@@ -10,7 +10,7 @@ from typing import Final
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.tls import Credentials
 from raft_engine.management.context import Context
-from raft_engine.management.prometheus import exposition
+from raft_engine.management.routes.prometheus import exposition
 from raft_engine.management.store_reads import Counts
 from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.tls_settings import TlsSettings

@@ -16,15 +16,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from raft_engine.certificate_watch import load_or_refuse
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.serve import load
 from raft_engine.commands.wipe import add_directory, not_confirmed, said_yes, whose
 from raft_engine.errors import WouldLose
-from raft_engine.runtime.copy_evidence import Evidence, gather
-from raft_engine.storage.contact import load_contact
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.lifecycle.copy_evidence import Evidence, gather
+from raft_engine.server.certificate_watch import load_or_refuse
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.identity import Identity
 from raft_engine.transport.bootstrap import bootstrap_call

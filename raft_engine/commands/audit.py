@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from raft_engine.storage.audit_file import FILE_NAME, AuditFile
+from raft_engine.storage.directory.audit_file import FILE_NAME, AuditFile
 from raft_engine.types.ids import NodeId
 
 

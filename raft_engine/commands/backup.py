@@ -20,9 +20,9 @@ from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.inspect import check_data_directory, check_new_file
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.errors import DirectoryLocked, NoSuchDirectory
-from raft_engine.runtime.offline_backup import save_offline
+from raft_engine.lifecycle.offline_backup import save_offline
 from raft_engine.storage.files import storage_failed
-from raft_engine.storage.lock_holder import holder_of
+from raft_engine.storage.inspect.lock_holder import holder_of
 
 SUMMARY: Final = "Save the keys in a stopped node's directory, or in data that wipe moved aside, as a backup."
 

@@ -7,10 +7,10 @@ import tempfile
 from pathlib import Path
 
 from raft_engine.node_config import NodeConfig
+from raft_engine.storage.directory.misplaced_data import data_elsewhere, holds_data
+from raft_engine.storage.directory.private_directory import check_private
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.identity import check_belongs, load_identity
-from raft_engine.storage.misplaced_data import data_elsewhere, holds_data
-from raft_engine.storage.private_directory import check_private
 
 
 def check_usable(config: NodeConfig) -> None:

@@ -27,10 +27,10 @@ from raft_engine.commands.progress import ProgressBar
 from raft_engine.commands.text import entry_line, report_lines
 from raft_engine.errors import Damaged, NoSuchDirectory, WouldLose
 from raft_engine.kv.inspection import describe_state_machine
-from raft_engine.storage.data_dir import STATE_MACHINE_DIRECTORY
+from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.files import FILE_MODE, storage_failed
-from raft_engine.storage.inspection import bytes_to_verify, data_directories_near, describe, is_data_directory
-from raft_engine.storage.lock_holder import Progress, fingerprint
+from raft_engine.storage.inspect.lock_holder import Progress, fingerprint
+from raft_engine.storage.inspect.report import bytes_to_verify, data_directories_near, describe, is_data_directory
 from raft_engine.storage.log_reading import entries_in
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import LogIndex

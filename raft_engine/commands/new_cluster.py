@@ -20,15 +20,14 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
-from raft_engine.certificate_watch import load_or_refuse
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.commands.serve import load
 from raft_engine.commands.wipe import not_confirmed, said_yes
 from raft_engine.errors import WouldLose
-from raft_engine.runtime.joining import members_of
-from raft_engine.runtime.new_cluster import (
+from raft_engine.lifecycle.joining import members_of
+from raft_engine.lifecycle.new_cluster import (
     Site,
     begin_with_backup,
     check_plan,
@@ -39,6 +38,7 @@ from raft_engine.runtime.new_cluster import (
     locked,
     opened,
 )
+from raft_engine.server.certificate_watch import load_or_refuse
 from raft_engine.transport.credentials import NodeTls
 
 if TYPE_CHECKING:

@@ -91,11 +91,11 @@ def run_check(options: argparse.Namespace) -> int:
     """Run the checks of a start, with the same messages and exit codes. An address in use is only a
     warning, as this node may be running.
     """
-    from raft_engine.certificate_watch import CertificateWatch, load_or_refuse, why_misnamed
     from raft_engine.commands.addresses import check_apart, why_not
     from raft_engine.commands.directory import check_usable, why_not_new
     from raft_engine.commands.exposure import exposure
     from raft_engine.node_config import why_not_reached
+    from raft_engine.server.certificate_watch import CertificateWatch, load_or_refuse, why_misnamed
     from raft_engine.transport.credentials import NodeTls
 
     config = load(options.config)
@@ -142,8 +142,8 @@ def load(path: Path) -> NodeConfig:
 
 async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
     """Run the node until it ends. Return whether it ended because its engine failed."""
-    from raft_engine.node import Node
-    from raft_engine.settings_file import SettingsFile
+    from raft_engine.server.node import Node
+    from raft_engine.server.settings_file import SettingsFile
 
     ending = asyncio.Event()
     loop = asyncio.get_running_loop()

@@ -16,9 +16,9 @@ from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.wipe import whose
 from raft_engine.errors import ConfigError
 from raft_engine.node_config import check_address
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.address_file import read_moved, write_moved
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
-from raft_engine.storage.moved_members import read_moved, write_moved
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 

@@ -25,12 +25,12 @@ from raft_engine.commands.exit_codes import DONE, SAID_NO, USAGE
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.serve import load
 from raft_engine.errors import DirectoryLocked, ExpectationFailed, NoSuchDirectory, WouldLose
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.wipe import check_barrier
+from raft_engine.storage.directory.wipe_plans import PARTS
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import load_identity
-from raft_engine.storage.lock_holder import holder_of
-from raft_engine.storage.wipe import check_barrier
-from raft_engine.storage.wipe_plans import PARTS
+from raft_engine.storage.inspect.lock_holder import holder_of
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId
 

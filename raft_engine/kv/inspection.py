@@ -1,7 +1,7 @@
 """Inspect the state machine's directory of a node, and the commands in its log. Writes nothing, and
 works beside a running node.
 
-Source: as `storage/inspection.py`, which inspects the rest of the data directory.
+Source: as `storage/inspect/report.py`, which inspects the rest of the data directory.
 """
 
 from __future__ import annotations

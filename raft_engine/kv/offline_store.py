@@ -8,7 +8,7 @@ from typing import Final
 
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.stream import STATE_MACHINE, as_of, encode_state
-from raft_engine.storage.new_cluster import StateKind
+from raft_engine.storage.directory.new_cluster import StateKind
 
 
 class OfflineStore(DiskStore):

@@ -18,8 +18,8 @@ from heapq import nsmallest
 from operator import itemgetter
 from typing import Final, Protocol
 
-from raft_engine.management.exchange import Message, Receive
 from raft_engine.management.problems import ProblemError
+from raft_engine.management.request_response import Message, Receive
 from raft_engine.types.outcomes import RefusalCode
 
 CONNECTIONS_MAX: Final = 4096

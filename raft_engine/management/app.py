@@ -24,7 +24,9 @@ from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import Call, Endpoint
 from raft_engine.management.events import EventLog
-from raft_engine.management.exchange import (
+from raft_engine.management.page import PAGE
+from raft_engine.management.problems import ProblemError, as_problem, leader_body, left_unanswered, malformed
+from raft_engine.management.request_response import (
     AFTER_REDIRECT,
     JSON_BODY_BYTES_MAX,
     PLAIN_HEADERS,
@@ -49,11 +51,9 @@ from raft_engine.management.exchange import (
     send_stream,
     wants_redirect,
 )
-from raft_engine.management.kv_routes import KeyValueRoutes
-from raft_engine.management.openapi import DESCRIPTION
-from raft_engine.management.page import PAGE
-from raft_engine.management.problems import ProblemError, as_problem, leader_body, left_unanswered, malformed
-from raft_engine.management.routes import ENDPOINTS
+from raft_engine.management.routes.kv import KeyValueRoutes
+from raft_engine.management.routes.openapi import DESCRIPTION
+from raft_engine.management.routes.table import ENDPOINTS
 from raft_engine.types.outcomes import RefusalCode
 
 _WHOLE_SERVER: Final = (b"/", b"*")

@@ -20,9 +20,9 @@ import msgspec
 
 from raft_engine.management.access import Security
 from raft_engine.management.authentication import Caller
-from raft_engine.management.exchange import Fields, Reply, Scope
 from raft_engine.management.problems import ProblemError
-from raft_engine.storage.audit_file import FILE_NAME, AuditFile
+from raft_engine.management.request_response import Fields, Reply, Scope
+from raft_engine.storage.directory.audit_file import FILE_NAME, AuditFile
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.unreadable import UNREADABLE

@@ -19,8 +19,8 @@ import msgspec
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.networks import network_of
 from raft_engine.management.access import Role, Security
-from raft_engine.management.exchange import AFTER_REDIRECT
 from raft_engine.management.problems import ProblemError
+from raft_engine.management.request_response import AFTER_REDIRECT
 
 FREE_GUESSES: Final = 10
 SECONDS_PER_GUESS: Final = 2.0

@@ -12,8 +12,8 @@ from typing import Final
 import msgspec
 
 from raft_engine.kv.commands import REVISION_MAX, Condition
-from raft_engine.management.exchange import Fields
 from raft_engine.management.problems import ProblemError, malformed
+from raft_engine.management.request_response import Fields
 from raft_engine.types.outcomes import RefusalCode
 
 _ELEMENT: Final = re.compile(rb'[ \t,]*(?:(W/)?"([\x21\x23-\x7e\x80-\xff]*)"|([0-9a-f][0-9a-f-]*))[ \t]*(?:,|$)')

@@ -11,18 +11,18 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
 from raft_engine.management.access import Role
 from raft_engine.management.admission import Bodies
 from raft_engine.management.authentication import NOBODY, Authentication, Caller
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import expectation_of, metrics_of, unmet_expectation
-from raft_engine.management.exchange import Fields, HeaderList, Scope, standing_headers
 from raft_engine.management.idempotency import Replays
 from raft_engine.management.kept_backups import KeptBackups
 from raft_engine.management.problems import ProblemError
+from raft_engine.management.request_response import Fields, HeaderList, Scope, standing_headers
 from raft_engine.management.schema import ExpectBody
-from raft_engine.runtime.raft import Raft
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import RefusalCode

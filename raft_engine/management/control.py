@@ -2,7 +2,7 @@
 node.
 
 The node belongs to a higher layer, so the endpoint defines this interface, which
-`raft_engine.node.Node` implements.
+`raft_engine.server.node.Node` implements.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
+from raft_engine.api.raft import Raft
 from raft_engine.kv.store import KeyValueStore
+from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
-from raft_engine.runtime.raft import Raft
-from raft_engine.runtime.uploaded_backup import Part, Received
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.ids import Incarnation, NodeId, PeerId

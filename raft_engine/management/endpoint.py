@@ -12,8 +12,8 @@ from raft_engine.management.access import Role
 from raft_engine.management.context import Context
 from raft_engine.management.convert import action_reply, metrics_of
 from raft_engine.management.events import EventLog
-from raft_engine.management.exchange import DEFAULT_WAIT_S, Fields, Reply, json_reply
 from raft_engine.management.problems import malformed
+from raft_engine.management.request_response import DEFAULT_WAIT_S, Fields, Reply, json_reply
 from raft_engine.types.outcomes import TriggerOutcome
 
 ACTED: Final[dict[int, type[msgspec.Struct] | str]] = {200: schema.ActionReply, 202: schema.ActionReply}

@@ -13,9 +13,9 @@ import secrets
 from collections.abc import AsyncIterator
 from typing import Final
 
+from raft_engine.api.backup import PIECE_BYTES, Backup
+from raft_engine.api.raft import Raft
 from raft_engine.management.problems import ProblemError
-from raft_engine.runtime.backup import PIECE_BYTES, Backup
-from raft_engine.runtime.raft import Raft
 
 KEPT_S: Final = 600.0
 """How long a backup is kept after the last request for it."""

@@ -11,9 +11,9 @@ from urllib.parse import quote
 
 from raft_engine.management.access import is_loopback
 from raft_engine.management.app import ManagementApp
-from raft_engine.management.exchange import PLAIN_HEADERS, Receive, Scope, Send, problem_reply, send_reply
 from raft_engine.management.problems import ProblemError
-from raft_engine.runtime.other_loops import Home
+from raft_engine.management.request_response import PLAIN_HEADERS, Receive, Scope, Send, problem_reply, send_reply
+from raft_engine.runtime.cross_thread import Home
 
 _PASSED_ON: Final = ("type", "asgi", "http_version", "method", "scheme", "query_string", "headers", "client", "server")
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from raft_engine.management.access import Role
 from raft_engine.management.endpoint import Call, Endpoint
-from raft_engine.management.exchange import Reply
+from raft_engine.management.request_response import Reply
 
 _FILES: Final = Path(__file__).parent / "page_files"
 

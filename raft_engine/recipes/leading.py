@@ -9,8 +9,8 @@ from inspect import iscoroutinefunction
 from queue import SimpleQueue
 from typing import Any, overload
 
+from raft_engine.api.raft import Raft
 from raft_engine.errors import Fatal
-from raft_engine.runtime.raft import Raft
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.sync import SyncRaft
 from raft_engine.types.ids import Term

@@ -1,7 +1,7 @@
 """Writes the commands of one process so that each is carried out once, although it is repeated
 until its result arrives.
 
-The commands are the numbered writes of a session (runtime/session.py). A member of an earlier
+The commands are the numbered writes of a session (api/session.py). A member of an earlier
 version cannot apply these, so there is a session only when every member has reported that it knows
 them. Until then a command is written once, and its outcome may remain unknown.
 """
@@ -12,10 +12,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from raft_engine.api.exactly_once import RESULTS_MAX
+from raft_engine.api.pending_write import not_taken
+from raft_engine.api.session import Session
 from raft_engine.errors import ForwardToLeader, OutcomeUnknown, Overloaded, SessionExpired, WaitTimeout
-from raft_engine.runtime.exactly_once import RESULTS_MAX
-from raft_engine.runtime.pending_write import not_taken
-from raft_engine.runtime.session import Session
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.types.outcomes import Refusal, RefusalCode
 

@@ -35,10 +35,10 @@ from typing import Any, ClassVar, Final, Protocol, get_origin, get_type_hints
 
 import msgspec
 
+from raft_engine.api.exactly_once import OPEN, Expired, SessionTable, split, split_data
 from raft_engine.errors import Damaged, OutcomeUnknown, RaftError
 from raft_engine.recipes.encoding import encode, encode_in_slices
 from raft_engine.recipes.once import OnceWriter
-from raft_engine.runtime.exactly_once import OPEN, Expired, SessionTable, split, split_data
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.outcomes import Refusal, RefusalCode

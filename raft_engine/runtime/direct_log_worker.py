@@ -1,7 +1,7 @@
 """Writes the log of the compiled build: for a plain append, its thread runs no Python.
 
 A thread that does needs the interpreter's lock four times for a batch, and each time it or the
-event loop may be put to sleep. Here the loop encodes the batch (`storage/segment_tail.py`), and the
+event loop may be put to sleep. Here the loop encodes the batch (`storage/log/tail.py`), and the
 thread only makes system calls (`storage/_appender.c`). It returns to Python for all other commands.
 
 One batch is in progress at a time, so the log has one owner: the loop while it holds the tail,
@@ -21,8 +21,8 @@ from importlib.util import find_spec
 
 from raft_engine.core.commands import AppendEntries
 from raft_engine.runtime.log_worker import LogCommand, perform
-from raft_engine.storage.segment_log import SegmentLog
-from raft_engine.storage.segment_tail import Tail
+from raft_engine.storage.log.segment_log import SegmentLog
+from raft_engine.storage.log.tail import Tail
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import IoId
 

@@ -41,19 +41,19 @@ from raft_engine.errors import Fatal
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.batching import Batching
 from raft_engine.runtime.busy_polling import BusyPolling
+from raft_engine.runtime.cross_thread import Home
 from raft_engine.runtime.direct_log_worker import DirectLogWorker, has_appender
 from raft_engine.runtime.dispatcher import Dispatcher
-from raft_engine.runtime.ending import as_fatal, needs_traceback
 from raft_engine.runtime.entry_cache import EntryCache
+from raft_engine.runtime.fatal_error import as_fatal, needs_traceback
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.log_worker import LogWorker
 from raft_engine.runtime.metrics_watch import MetricsWatch
-from raft_engine.runtime.other_loops import Home
 from raft_engine.runtime.ticker import Ticker, now_ms
 from raft_engine.runtime.tickets import NO_TICKET, Done, Tickets, WriteDone
 from raft_engine.runtime.waiting_writes import WaitingWrites
 from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine, WorksBeside
-from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
 from raft_engine.types.ids import Incarnation, IoId, Millis, NodeId, PeerId, Term, Ticket

@@ -15,7 +15,7 @@ from typing import Protocol
 import msgspec
 
 from raft_engine.errors import Stopped
-from raft_engine.runtime.other_loops import Home
+from raft_engine.runtime.cross_thread import Home
 from raft_engine.types.ids import Millis
 from raft_engine.types.metrics import RaftMetrics
 

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 
 import msgspec
 
+from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
-from raft_engine.runtime.raft import Raft
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, RaftMetrics

@@ -10,8 +10,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from threading import Thread
 from typing import Any, ParamSpec, TypeVar
 
+from raft_engine.runtime.cross_thread import result_of
 from raft_engine.runtime.io_threads import Workers
-from raft_engine.runtime.other_loops import result_of
 
 LAST_WORD_S = 0.5
 WORKERS = 16

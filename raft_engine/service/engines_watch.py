@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 import msgspec
 
+from raft_engine.runtime.cross_thread import Home
 from raft_engine.runtime.metrics_watch import MetricsWatch
-from raft_engine.runtime.other_loops import Home
 from raft_engine.types.metrics import RaftMetrics, ServerState
 
 LOOK_S = 1.0

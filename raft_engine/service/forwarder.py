@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from raft_engine.api.pending_write import timed_out
+from raft_engine.api.raft import Raft
 from raft_engine.errors import (
     ForwardToLeader,
     NotAdmitted,
@@ -17,8 +19,6 @@ from raft_engine.errors import (
     TransportError,
     refused,
 )
-from raft_engine.runtime.pending_write import timed_out
-from raft_engine.runtime.raft import Raft
 from raft_engine.service.local_results import UNKNOWN, LocalResults
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection

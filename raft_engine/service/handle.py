@@ -10,15 +10,15 @@ from collections.abc import Awaitable, Callable, Coroutine
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from raft_engine.api.leader_watch import Progresses
+from raft_engine.api.pending_write import timed_out
+from raft_engine.api.raft import Raft
+from raft_engine.api.session import Session
+from raft_engine.api.trigger import Trigger
 from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, refused
-from raft_engine.runtime.leader_watch import Progresses
-from raft_engine.runtime.pending_write import timed_out
-from raft_engine.runtime.raft import Raft
-from raft_engine.runtime.session import Session
-from raft_engine.runtime.trigger import Trigger
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.engines_watch import EnginesWatch
-from raft_engine.service.handed_over import HandedOverWrites
+from raft_engine.service.write_queue import HandedOverWrites
 from raft_engine.storage.interface import StateMachine
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import Alarm, RaftMetrics, ReplicationState, ServerState

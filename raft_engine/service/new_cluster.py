@@ -13,11 +13,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import nullcontext
 from pathlib import Path
 
+from raft_engine.api.backup import kind_of
 from raft_engine.errors import ConfigError
 from raft_engine.kv.operator_keys import MARK
 from raft_engine.kv.stream import as_of
-from raft_engine.runtime.backup import kind_of
-from raft_engine.runtime.new_cluster import (
+from raft_engine.lifecycle.new_cluster import (
     Site,
     begin_with_backup,
     check_plan,
@@ -28,8 +28,8 @@ from raft_engine.runtime.new_cluster import (
     opened,
 )
 from raft_engine.service.state_machine import MachineMaker
+from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.interface import StateMachine
-from raft_engine.storage.new_cluster import StateKind
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError, Rejected
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.management.access import Token
 from raft_engine.node_config import NodeConfig
-from raft_engine.operated_node import OperatedNode
-from raft_engine.runtime.other_loops import Home
-from raft_engine.runtime.raft import Raft
+from raft_engine.runtime.cross_thread import Home
+from raft_engine.server.operated_node import OperatedNode
 from raft_engine.service.addresses import differing_addresses
 from raft_engine.service.forwarder import Forwarder
 from raft_engine.service.handle import ServiceRaft
@@ -26,14 +26,14 @@ from raft_engine.service.local_results import LocalResults
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.state_machine import MachineMaker, MachineSource, ServiceMachine
 from raft_engine.service.token_file import TokenFile
-from raft_engine.storage.data_dir import DataDir
-from raft_engine.storage.new_cluster import StateKind
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.transport.credentials import LoadedTls
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 if TYPE_CHECKING:
-    from raft_engine.management.server import ManagementServer
+    from raft_engine.management.http.server import ManagementServer
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -107,7 +107,7 @@ class ServiceNode(OperatedNode):
         if self.tls.loaded is not None:
             self._watching.append(asyncio.create_task(self._certificates.watch(), name="raft-certificates"))
         if listen_management is not None:
-            from raft_engine.management.server import ManagementServer
+            from raft_engine.management.http.server import ManagementServer
 
             host, _, port = listen_management.rpartition(":")
             self._server = ManagementServer(self)

@@ -13,13 +13,13 @@ from typing import Any
 
 import msgspec
 
-from raft_engine.certificate_watch import load_or_refuse
 from raft_engine.common.paths import expand
 from raft_engine.common.tls import default_domain
 from raft_engine.config import Config
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import host_name, is_loopback
 from raft_engine.node_config import NodeConfig, check_address, parse_node_config
+from raft_engine.server.certificate_watch import load_or_refuse
 from raft_engine.service.addresses import add_management_addresses, log_differing_addresses
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.handle import ServiceRaft

@@ -1,6 +1,6 @@
 /* The system calls of an append, made without the interpreter's lock: write, sync, report, seal.
  *
- * It knows no format and no rule: `segment_tail.py` makes the bytes. `_appender.pyi` describes the
+ * It knows no format and no rule: `log/tail.py` makes the bytes. `_appender.pyi` describes the
  * methods. One thread begins and finishes writes, one at a time; another one serves them.
  */
 #include <Python.h>

@@ -21,9 +21,9 @@ import msgspec
 from raft_engine.errors import Damaged
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.hard_state import Generations, HardStateFile, read_generations
-from raft_engine.storage.log_checks import MARKS_NAME
+from raft_engine.storage.log.checks import MARKS_NAME
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
-from raft_engine.storage.segment_log import LOG_DIRECTORY
 
 GENERATION_NAME: Final = "generation"
 NOTE_NAME: Final = "retired.json"

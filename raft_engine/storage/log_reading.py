@@ -15,9 +15,9 @@ from typing import Final
 
 from raft_engine.errors import Damaged
 from raft_engine.storage.files import Files
-from raft_engine.storage.log_checks import MARKS_MAGIC, MARKS_NAME, Marks, decode_marks, load_segment, segment_paths
-from raft_engine.storage.segment_format import Scan, SegmentHeader, decode_segment_header, scan_segment
-from raft_engine.storage.segment_log import LOG_DIRECTORY
+from raft_engine.storage.log.checks import MARKS_MAGIC, MARKS_NAME, Marks, decode_marks, load_segment, segment_paths
+from raft_engine.storage.log.format import Scan, SegmentHeader, decode_segment_header, scan_segment
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX
 from raft_engine.storage.snapshot_format import read_chunks, read_meta
 from raft_engine.storage.two_slots import newest_slot, read_slots

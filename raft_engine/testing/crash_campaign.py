@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
-from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.crash_points import QUICK, THOROUGH, CrashPointFailure, Effort, Report, Script, Subject, explore
 from raft_engine.testing.log_scripts import LOG_SCRIPTS, SEGMENT_BYTES, log_subject, mixed_script

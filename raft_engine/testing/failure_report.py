@@ -25,11 +25,11 @@ from typing import Final
 
 from raft_engine.core.commands import Command
 from raft_engine.testing.minimising import Minimised, Runner, Schedule, failure_of, minimise
-from raft_engine.testing.sequence_chart import ROWS, WIDTH, Recorder, chart
+from raft_engine.testing.sim.event_text import plain
 from raft_engine.testing.sim.failure import SimulationFailed
 from raft_engine.testing.sim.faults import AllBut, Happened
 from raft_engine.testing.sim.node import Notice, SimNode
-from raft_engine.testing.sim.words import plain
+from raft_engine.testing.sim.sequence_chart import ROWS, WIDTH, Recorder, chart
 from raft_engine.types.ids import NodeId
 
 BUDGET_S: Final = 60.0

@@ -19,30 +19,30 @@ from raft_engine.errors import StorageError, TransportError
 from raft_engine.kv.commands import Check, Condition, Delete, Put, decode_command, encode_operations, encode_put
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.stream import decode_state
-from raft_engine.management.exchange import Fields, decode_json
 from raft_engine.management.problems import ProblemError
-from raft_engine.management.routes import ENDPOINTS
+from raft_engine.management.request_response import Fields, decode_json
+from raft_engine.management.routes.table import ENDPOINTS
 from raft_engine.management.schema import OperationsRequest
 from raft_engine.storage.backup_format import BackupChecksum, BackupDescription, BackupReader, encode_backup
-from raft_engine.storage.damage_note import DamageNote, decode_note, encode_note
+from raft_engine.storage.directory.replacement import decode_replacement
+from raft_engine.storage.directory.wipe_plans import Restore, Wipe, decode_plan
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import HARD_STATE_MAGIC, read_hard_state
 from raft_engine.storage.identity import Identity, decode_identity, encode_identity
-from raft_engine.storage.log_checks import MARKS_MAGIC, Marks, decode_marks, load_segment
-from raft_engine.storage.replacement import decode_replacement
-from raft_engine.storage.segment_format import (
+from raft_engine.storage.log.checks import MARKS_MAGIC, Marks, decode_marks, load_segment
+from raft_engine.storage.log.damage_note import DamageNote, decode_note, encode_note
+from raft_engine.storage.log.format import (
     SEGMENT_HEADER_BYTES,
     SegmentHeader,
     decode_segment_header,
     encode_segment_header,
     scan_segment,
 )
-from raft_engine.storage.segment_format import VERSION as SEGMENT_VERSION
-from raft_engine.storage.segment_index import encode_index, make_index, read_index, read_table
-from raft_engine.storage.segment_seal import Seals, checksums_in, checksums_of
+from raft_engine.storage.log.format import VERSION as SEGMENT_VERSION
+from raft_engine.storage.log.index import encode_index, make_index, read_index, read_table
+from raft_engine.storage.log.seal import Seals, checksums_in, checksums_of
 from raft_engine.storage.snapshot_format import check_snapshot, encode_snapshot, read_chunks, read_meta
 from raft_engine.storage.two_slots import SLOT_BYTES, Slot, encode_slot, newest_slot, read_slots
-from raft_engine.storage.wipe_plans import Restore, Wipe, decode_plan
 from raft_engine.testing.fuzz import Target
 from raft_engine.testing.storage_cases.given import entry, log_id, membership, membership_entry, stored
 from raft_engine.transport.codec import FrameReader, FrameWriter

@@ -18,9 +18,9 @@ from raft_engine.errors import StorageError
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import REASON_CHARACTERS_MAX
 from raft_engine.storage.interface import LogState, LogStorage
+from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES
+from raft_engine.storage.log.seal import BATCH_SEAL_BYTES, SEAL_BYTES
 from raft_engine.storage.memory import MemoryLog
-from raft_engine.storage.segment_format import SEGMENT_HEADER_BYTES
-from raft_engine.storage.segment_seal import BATCH_SEAL_BYTES, SEAL_BYTES
 from raft_engine.testing.crash_scripts import DATA, Call, Script, Subject
 from raft_engine.testing.sim.disk import SECTOR_BYTES
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, membership_entry, read

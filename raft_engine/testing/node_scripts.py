@@ -20,17 +20,17 @@ import msgspec
 
 from raft_engine.errors import StorageError
 from raft_engine.runtime.startup_recovery import restore_node
-from raft_engine.storage.data_dir import STATE_MACHINE_DIRECTORY, DataDir
+from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY, DataDir
+from raft_engine.storage.directory.replacement import INCOMING_NAME, REPLACED_NAME, REPLACEMENT_NAME
+from raft_engine.storage.directory.wipe_plans import PLAN_NAMES, RETIRED_PATTERN, WIPE_NAME
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.generations import GENERATION_NAME, NOTE_NAME
 from raft_engine.storage.hard_state import Generations, HardStateFile
 from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
 from raft_engine.storage.identity import Identity
 from raft_engine.storage.interface import LogState
-from raft_engine.storage.replacement import INCOMING_NAME, REPLACED_NAME, REPLACEMENT_NAME
-from raft_engine.storage.segment_index import INDEX_SUFFIX
-from raft_engine.storage.segment_log import LOG_DIRECTORY
-from raft_engine.storage.wipe_plans import PLAN_NAMES, RETIRED_PATTERN, WIPE_NAME
+from raft_engine.storage.log.index import INDEX_SUFFIX
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.testing import log_scripts, snapshot_scripts
 from raft_engine.testing.crash_scripts import DATA, Call, Script, Subject
 from raft_engine.testing.log_scripts import SEGMENT_BYTES, LogView, Op, large

@@ -11,11 +11,11 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.storage.directory.new_cluster import begin_cluster, join_cluster
+from raft_engine.storage.directory.replacement import finish_replacement
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.identity import DirectoryLock, Identity
 from raft_engine.storage.interface import LogState
-from raft_engine.storage.new_cluster import begin_cluster, join_cluster
-from raft_engine.storage.replacement import finish_replacement
 from raft_engine.testing import log_scripts
 from raft_engine.testing.crash_scripts import DATA, Script
 from raft_engine.testing.log_scripts import LogView

@@ -22,15 +22,15 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import count
 
-from raft_engine.testing.campaign import Setting, Tally, missing, progress, repeat, report, tallies, tally_of
 from raft_engine.testing.failure_report import BUDGET_S, explain, parse_numbers, selection
 from raft_engine.testing.minimising import Runner, Schedule
-from raft_engine.testing.sequence_chart import ROWS
+from raft_engine.testing.sim.campaign import Setting, Tally, missing, progress, repeat, report, tallies, tally_of
 from raft_engine.testing.sim.failure import SimulationFailed
+from raft_engine.testing.sim.fault_profile import WEATHERS, simulate
 from raft_engine.testing.sim.faults import AllBut
 from raft_engine.testing.sim.node import Watch
-from raft_engine.testing.sim.returns import WAYS
-from raft_engine.testing.sim.weather import WEATHERS, simulate
+from raft_engine.testing.sim.rejoin_tracking import WAYS
+from raft_engine.testing.sim.sequence_chart import ROWS
 from raft_engine.testing.simulator import Simulation
 
 _PROGRAM = "python -m raft_engine.testing.simulate"

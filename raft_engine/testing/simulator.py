@@ -36,7 +36,7 @@ from raft_engine.testing.sim.nemesis import Nemesis
 from raft_engine.testing.sim.network import SimNetwork
 from raft_engine.testing.sim.node import Died, Notice, SimNode, Watch
 from raft_engine.testing.sim.operators import Operators
-from raft_engine.testing.sim.returns import Returns
+from raft_engine.testing.sim.rejoin_tracking import Returns
 from raft_engine.testing.sim_workload import Users, Workload, WorkloadUsers
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import Lineage, NodeId, PeerId

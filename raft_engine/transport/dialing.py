@@ -21,7 +21,7 @@ from raft_engine.transport.connection import Connection
 from raft_engine.transport.credentials import LoadedTls
 from raft_engine.transport.handshake import HELLO_BYTES_MAX, Identity, Refused, Welcome, decode_reply, encode_greeting
 from raft_engine.transport.interface import TransportEvents
-from raft_engine.transport.succession import Succession
+from raft_engine.transport.replaced_cluster import Succession
 from raft_engine.types.ids import Boot, PeerId
 
 CONNECT_TIMEOUT_S: Final = 2.0

@@ -32,8 +32,8 @@ from raft_engine.transport.handshake import (
     encode_greeting,
 )
 from raft_engine.transport.member_status import STATUS_BYTES_MAX, StatusSource, why_not_told
+from raft_engine.transport.replaced_cluster import Succession
 from raft_engine.transport.reporting import LogOnce, Reporter
-from raft_engine.transport.succession import Succession
 from raft_engine.transport.tls_port import TlsPort
 from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest
 from raft_engine.types.ids import Boot, Lineage, PeerId

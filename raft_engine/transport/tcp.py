@@ -27,9 +27,9 @@ from raft_engine.transport.interface import TransportEvents
 from raft_engine.transport.listener import BootstrapHandler, HelloWatcher, Listener
 from raft_engine.transport.member_status import StatusSource
 from raft_engine.transport.renewal import Renewal
+from raft_engine.transport.replaced_cluster import Succession
 from raft_engine.transport.reporting import LogOnce, Reporter
 from raft_engine.transport.rollback_detection import Boots
-from raft_engine.transport.succession import Succession
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import Boot, NodeId, PeerId
 from raft_engine.types.membership import NodeAddress

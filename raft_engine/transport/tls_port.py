@@ -2,7 +2,7 @@
 
 The first bytes show whether a client speaks TLS. A handshake takes milliseconds of processor time,
 and an election timeout may be 150 ms. So each turn of the event loop does one step of one
-handshake; `handshake_turns.py` decides which.
+handshake; `handshake_scheduler.py` decides which.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final, cast
 import msgspec
 
 from raft_engine.common.networks import network_of
-from raft_engine.transport.handshake_turns import SILENT_S, HandshakeTurns
+from raft_engine.transport.handshake_scheduler import SILENT_S, HandshakeTurns
 from raft_engine.transport.tls import TlsLayer, end_sending
 
 ARRIVALS_MAX: Final = 256

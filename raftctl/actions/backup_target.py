@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from raft_engine.common.durable import sync, sync_directory
-from raft_engine.common.rests import REST_MAX_S, STEP_BYTES, Rests
+from raft_engine.common.throttle import REST_MAX_S, STEP_BYTES, Rests
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupReader, file_name, file_stem
 from raftctl.actions.backup_retention import Retention, Stored

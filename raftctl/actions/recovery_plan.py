@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.first_numbers import first_numbers
 from raft_engine.common.recovery_plan import EntryId, Lost, Member, RecoveryPlan, Start, Survivor, encode_plan
+from raft_engine.common.start_position import first_numbers
 from raftctl.checks.findings import refusal, with_overrides
 from raftctl.checks.recovery import Choice, Report, choose, read_report, rules
 from raftctl.cluster.models import LogId

@@ -38,9 +38,9 @@ def examine(facts: DoctorInput) -> Report:
     """Check every rule; the worst findings come first."""
     rules: Mapping[str, Rule] = {**doctor_cluster_rules.RULES, **doctor_tls_rules.RULES, **doctor_node_rules.RULES}
     if facts.now.is_etcd:
-        from raftctl.checks import doctor_etcd_rules
+        from raftctl.checks.etcd import doctor as etcd_rules
 
-        rules = doctor_etcd_rules.RULES
+        rules = etcd_rules.RULES
     found = [msgspec.structs.replace(one, rule=name) for name, rule in rules.items() for one in rule(facts)]
     if _is_given_up(facts):
         found = [one for one in found if one.rule == "alarms"]

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from raftctl.cluster.belonging import formed_and_valid
+from raftctl.cluster.foreign_nodes import formed_and_valid
 from raftctl.cluster.models import NodeStatus
 from raftctl.config.known_clusters import KnownCluster, recall, remember
 from raftctl.errors import CtlError

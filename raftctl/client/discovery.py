@@ -17,7 +17,7 @@ from raftctl.client.http_types import Reply
 from raftctl.client.parallel import ParallelCalls, call_all
 from raftctl.client.replies import cluster_id_of, converted, decoded, failure, problem_of
 from raftctl.cluster import models
-from raftctl.cluster.belonging import SupersededError, misplaced
+from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation
 from raftctl.config.endpoint_url import host_and_port

@@ -71,7 +71,7 @@ def restore(
 
 
 def _grow(session: Session, cluster_id: str, first: int, members: dict[int, Address]) -> None:
-    from raftctl.runbook.grow_cluster import FinishRecovery, GrowParams
+    from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
     from raftctl.runbook.runner import start
 
     start(

@@ -34,7 +34,7 @@ def compact(
     upto: Annotated[int, typer.Option("--upto", min=1, metavar="REVISION", help="Oldest revision to keep.")],
 ) -> None:
     """Delete the history of etcd's keys before a revision."""
-    from raftctl.actions import etcd_space
+    from raftctl.actions.etcd import space as etcd_space
     from raftctl.actions.perform import perform
 
     client = client_of(session, "raftctl purge-log deletes log entries that a snapshot covers")
@@ -53,7 +53,7 @@ def defragment(
 
     A member serves no requests while it is defragmented.
     """
-    from raftctl.actions import etcd_space
+    from raftctl.actions.etcd import space as etcd_space
     from raftctl.actions.perform import perform
     from raftctl.cluster.observation import ALL_NODES
 
@@ -66,7 +66,7 @@ def clear_alarms(session: Session) -> None:
 
     If the database was full, run compact and defragment first.
     """
-    from raftctl.actions import etcd_space
+    from raftctl.actions.etcd import space as etcd_space
     from raftctl.actions.perform import perform
 
     client = client_of(session, "alarms end with their cause; see: raftctl doctor")
@@ -85,7 +85,7 @@ def save_snapshot(
     ] = None,
 ) -> None:
     """Save and verify an etcd snapshot, by default from a follower."""
-    from raftctl.actions.etcd_snapshot import save, snapshot_path
+    from raftctl.actions.etcd.snapshot import save, snapshot_path
     from raftctl.actions.triggers import reachable_status
     from raftctl.text import human_bytes, printable
 

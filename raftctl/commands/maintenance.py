@@ -31,7 +31,7 @@ def drain(
     On etcd nothing keeps it from leading again.
     """
     if session.settings.engine is Engine.ETCD:
-        from raftctl.actions import etcd_members
+        from raftctl.actions.etcd import members as etcd_members
         from raftctl.actions.perform import perform
 
         if undo:
@@ -39,7 +39,7 @@ def drain(
         perform(session, [etcd_members.drain(session, session.observe_with_leader(), node)])
         session.output.note(f"nothing keeps node {node} from leading again; stop it soon")
         return
-    from raftctl.runbook.drain import Drain, DrainParams
+    from raftctl.runbook.builtin.drain import Drain, DrainParams
     from raftctl.runbook.runner import start
 
     start(session, Drain(DrainParams(node=node, undo=undo)))
@@ -67,12 +67,12 @@ def rolling_restart(
     The next node is restarted once the previous one is back. Changes to node.toml are applied;
     for a new version the processes must be restarted: see --driver.
     """
-    from raftctl.runbook.rolling_restart import RestartParams, RollingRestart, restart_order
+    from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestart, restart_order
     from raftctl.runbook.runner import start
 
     if session.settings.engine is Engine.ETCD:
-        from raftctl.runbook.etcd_driver import member_driver
-        from raftctl.runbook.etcd_restart import EtcdRestart, EtcdRestartParams
+        from raftctl.runbook.etcd.driver import member_driver
+        from raftctl.runbook.etcd.restart import EtcdRestart, EtcdRestartParams
 
         chosen = [session.node_id(text) for text in only or []]
         drivers = {
@@ -80,7 +80,7 @@ def rolling_restart(
         }
         start(session, EtcdRestart(EtcdRestartParams(only=chosen, drivers=drivers, timeout_s=session.timeout_s)))
         return
-    from raftctl.runbook.driver_selection import driver_name
+    from raftctl.runbook.drivers.selection import driver_name
 
     nodes = [_node_id(text) for text in only or []]
     drivers = {node: driver_name(session, node, driver) for node in restart_order(session.observe(), nodes)}
@@ -107,13 +107,13 @@ def replace_node(
     On etcd: --with NAME=PEER-URL; you are asked to start the new member.
     """
     if session.settings.engine is Engine.ETCD:
-        from raftctl.runbook.etcd_replace import EtcdReplace, EtcdReplaceParams
+        from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
         from raftctl.runbook.runner import start
 
         start(session, EtcdReplace(EtcdReplaceParams(old=old, new=new, timeout_s=session.timeout_s)))
         return
     from raftctl.commands.cluster_setup import parse_member
-    from raftctl.runbook.replace_node import ReplaceNode, ReplaceParams
+    from raftctl.runbook.builtin.replace_node import ReplaceNode, ReplaceParams
     from raftctl.runbook.runner import start
 
     node, address = parse_member(new)

@@ -26,7 +26,7 @@ def add(
     from raftctl.actions.perform import perform
 
     if session.settings.engine is Engine.ETCD:
-        from raftctl.actions import etcd_members
+        from raftctl.actions.etcd import members as etcd_members
         from raftctl.commands.etcd import client_of
 
         perform(session, [etcd_members.add(client_of(session, ""), session.observe_with_leader(), member)])

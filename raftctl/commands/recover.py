@@ -64,7 +64,7 @@ def finish(
     """
     from raftctl.cluster.models import Address
     from raftctl.commands.cluster_setup import parse_member
-    from raftctl.runbook.grow_cluster import FinishRecovery, GrowParams
+    from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
     from raftctl.runbook.runner import start
 
     recovery = read_plan(plan_file)

@@ -49,9 +49,9 @@ def rejoin_node(
         return
     if backup is not None:
         raise usage("--backup is for members of etcd", "to save a backup: raftctl backup save FILE")
-    from raftctl.runbook.driver_selection import driver_name
-    from raftctl.runbook.rejoin import Rejoin, RejoinParams
-    from raftctl.runbook.rejoin_blank import RejoinBlank
+    from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams
+    from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
+    from raftctl.runbook.drivers.selection import driver_name
     from raftctl.runbook.runner import start
 
     _check_known(session.observe(), node)
@@ -66,9 +66,9 @@ def rejoin_node(
 
 def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, backup: str | None) -> None:
     """Raises: CtlError: config, there is no context: the numbers of the members are kept there."""
-    from raftctl.actions.etcd_snapshot import snapshot_path
-    from raftctl.runbook.etcd_driver import member_driver
-    from raftctl.runbook.etcd_rejoin import EtcdRejoin, EtcdRejoinParams
+    from raftctl.actions.etcd.snapshot import snapshot_path
+    from raftctl.runbook.etcd.driver import member_driver
+    from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
     from raftctl.runbook.runner import start
 
     if session.settings.context is None:

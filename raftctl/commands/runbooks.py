@@ -13,7 +13,7 @@ from raftctl.session import Session
 if TYPE_CHECKING:
     import typer
 
-    from raftctl.runbook.toml_format import RunbookFile
+    from raftctl.runbook.toml.format import RunbookFile
 
 _TIMEOUT_S: Final = 120.0
 """For each step without a time limit of its own."""
@@ -23,7 +23,7 @@ _BUILT_IN: Final = ("rejoin-node", "replace-node", "rolling-restart", "drain")
 def list_runbooks(session: Session) -> None:
     """List the built-in runbooks, and those in the runbook directory."""
     from raftctl.output.tables import Column, Table
-    from raftctl.runbook.toml_format import parse, read_text
+    from raftctl.runbook.toml.format import parse, read_text
 
     rows: list[dict[str, str]] = [{"name": name, "kind": "command", "about": f"raftctl {name} --help"} for name in _BUILT_IN]
     for path in sorted(_directory().glob("*.toml")):
@@ -44,7 +44,7 @@ def show(
 ) -> None:
     """Show the parameters and steps of a runbook."""
     path, text, book = _load(file)
-    from raftctl.runbook.toml_format import digest_of
+    from raftctl.runbook.toml.format import digest_of
 
     view = [f"{book.name}: {book.about or 'no description'}", ""]
     view += [f"  --set {name}={entry.default or '…'}   {entry.about}" for name, entry in book.parameters.items()]
@@ -80,8 +80,8 @@ def run(
     resume` continues it.
     """
     from raftctl.runbook.runner import start
-    from raftctl.runbook.toml_format import values_of
-    from raftctl.runbook.toml_runbook import FileParams, FileRunbook
+    from raftctl.runbook.toml.format import values_of
+    from raftctl.runbook.toml.runbook import FileParams, FileRunbook
 
     path, text, book = _load(file)
     membership = session.observe().membership
@@ -99,7 +99,7 @@ def run(
 def _load(file: str) -> tuple[Path, str, RunbookFile]:
     from raftctl.config.paths import path_of
     from raftctl.config.reading import STANDARD_INPUT
-    from raftctl.runbook.toml_format import parse, read_text
+    from raftctl.runbook.toml.format import parse, read_text
 
     path = path_of(file, "FILE", code="usage")
     if (

@@ -1,7 +1,7 @@
 """Runbooks: operations of several steps that are journalled, resumed after a crash, and undone if
 they fail.
 
-How to write one (`runbook/rejoin.py` is an example):
+How to write one (`runbook/builtin/rejoin.py` is an example):
 
     class Drain(Runbook):      # one class per runbook, in a module of its own
         name = "drain"         # the command; add it to `runbook/registry.py`

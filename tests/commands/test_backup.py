@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from raft_engine.__main__ import main
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.types.ids import NodeId
 from raftctl.actions.backup_file import BackupFile, Row
 from tests.commands.directories import LAST, contents, damage, first_segment

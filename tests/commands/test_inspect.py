@@ -15,7 +15,7 @@ import pytest
 from raft_engine.__main__ import main
 from raft_engine.commands.progress import FIRST_AFTER_S, ProgressBar
 from raft_engine.kv.disk_store import DiskStore
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.testing.storage_cases.given import stored, write
 from raft_engine.types.ids import NodeId
 from tests.commands.directories import ENTRIES, LAST, contents, damage, entry, first_segment

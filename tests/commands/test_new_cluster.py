@@ -19,7 +19,7 @@ from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.storage.backup_format import BackupDescription, encode_backup
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import load_identity
 from raft_engine.storage.log_reading import last_readable

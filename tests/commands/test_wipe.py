@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.__main__ import main
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import read_hard_state
 from raft_engine.testing.storage_cases.given import log_id

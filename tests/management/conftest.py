@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from raft_engine.management.app import ManagementApp
-from raft_engine.management.server import ManagementServer
+from raft_engine.management.http.server import ManagementServer
 from tests.management.fakes import FakeNode
 from tests.management.wire import Endpoint
 

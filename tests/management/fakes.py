@@ -9,14 +9,14 @@ from types import SimpleNamespace
 
 import msgspec
 
+from raft_engine.api.backup import Backup
 from raft_engine.errors import Stopped, TransportError
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE
+from raft_engine.lifecycle.uploaded_backup import Received
 from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
-from raft_engine.runtime.backup import Backup
-from raft_engine.runtime.uploaded_backup import Received
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.memory import MemorySnapshots
 from raft_engine.transport.credentials import NodeTls

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 
-from raft_engine.management.server import ManagementServer
+from raft_engine.management.http.server import ManagementServer
 
 INTERIM = b"HTTP/1.1 100 Continue\r\n\r\n"
 DATE = re.compile(rb"date: [^\r]*\r\n")

@@ -8,9 +8,9 @@ import pytest
 
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import Role, Security, Token, allowed_hosts, hash_token, host_name, load_tokens
-from raft_engine.management.kv_table import KV_ENDPOINTS
-from raft_engine.management.openapi import DESCRIPTION
-from raft_engine.management.routes import ENDPOINTS
+from raft_engine.management.routes.kv_table import KV_ENDPOINTS
+from raft_engine.management.routes.openapi import DESCRIPTION
+from raft_engine.management.routes.table import ENDPOINTS
 
 TOKENS = {role: str(role)[0] * 32 for role in Role if role is not Role.OPEN}
 

@@ -14,7 +14,7 @@ from raft_engine.commands.logs import JsonFormatter
 from raft_engine.errors import InitializeError
 from raft_engine.management import audit
 from raft_engine.management.access import Role, Security, Token
-from raft_engine.management.routes import ENDPOINTS
+from raft_engine.management.routes.table import ENDPOINTS
 from tests.management.test_access import TOKENS, secured
 
 WIPE = {"confirm_node": 1, "confirm_cluster": "demo", "recover_until": {"term": 7, "node_id": 1, "index": 13}}

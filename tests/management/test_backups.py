@@ -12,15 +12,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from raft_engine.api.backup import PIECE_BYTES
 from raft_engine.errors import Refused
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.stream import decode_state
 from raft_engine.management import kept_backups
 from raft_engine.management.access import Role, Security, Token
-from raft_engine.management.exchange import Fields
 from raft_engine.management.problems import ProblemError
-from raft_engine.management.ranges import wanted_range
-from raft_engine.runtime.backup import PIECE_BYTES
+from raft_engine.management.request_response import Fields
+from raft_engine.management.routes.ranges import wanted_range
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import refused

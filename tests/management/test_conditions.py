@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from raft_engine.kv.commands import encode_put
 from raft_engine.management.conditions import read_preconditions
-from raft_engine.management.exchange import Fields
 from raft_engine.management.problems import ProblemError
+from raft_engine.management.request_response import Fields
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import refused
 

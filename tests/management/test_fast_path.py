@@ -12,12 +12,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raft_engine.management import connection, fast_path
 from raft_engine.management.access import Role, Security, Token
 from raft_engine.management.context import Context
-from raft_engine.management.fast_path import MORE, FastPath, Request
-from raft_engine.management.kv_table import ITEM
-from raft_engine.management.server import ManagementServer
+from raft_engine.management.http import connection, fast_path
+from raft_engine.management.http.fast_path import MORE, FastPath, Request
+from raft_engine.management.http.server import ManagementServer
+from raft_engine.management.routes.kv_table import ITEM
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import FakeNode, refused
 from tests.properties import examples

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raft_engine.management.server import ManagementServer
+from raft_engine.management.http.server import ManagementServer
 from tests.management.fakes import FakeNode
 from tests.management.piped import converse
 from tests.properties import examples

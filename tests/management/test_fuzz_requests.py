@@ -8,9 +8,16 @@ import httptools
 import pytest
 
 from raft_engine.management.context import Context
-from raft_engine.management.exchange import parse_count, parse_duration, parse_text, read_query, unescape, wants_redirect
-from raft_engine.management.fast_path import MORE, FastPath
+from raft_engine.management.http.fast_path import MORE, FastPath
 from raft_engine.management.problems import ProblemError
+from raft_engine.management.request_response import (
+    parse_count,
+    parse_duration,
+    parse_text,
+    read_query,
+    unescape,
+    wants_redirect,
+)
 from raft_engine.testing.fuzz import Target, fuzz
 
 INPUTS = 10_000

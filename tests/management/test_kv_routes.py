@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raft_engine.management import kv_replies
+from raft_engine.management.routes import kv_replies
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.hard_state import Recovery
 from raft_engine.types.ids import NodeId

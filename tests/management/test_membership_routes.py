@@ -1,4 +1,4 @@
-"""Changing members over HTTP: raft_engine/management/membership_routes.py."""
+"""Changing members over HTTP: raft_engine/management/routes/membership.py."""
 
 from __future__ import annotations
 

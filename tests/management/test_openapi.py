@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
-from raft_engine.management.kv_table import KV_ENDPOINTS
-from raft_engine.management.openapi import DESCRIPTION, description
 from raft_engine.management.page import PAGE
 from raft_engine.management.problems import PROBLEMS
-from raft_engine.management.routes import ENDPOINTS
+from raft_engine.management.routes.kv_table import KV_ENDPOINTS
+from raft_engine.management.routes.openapi import DESCRIPTION, description
+from raft_engine.management.routes.table import ENDPOINTS
 
 ROWS = [PAGE, *ENDPOINTS, DESCRIPTION, *KV_ENDPOINTS]
 

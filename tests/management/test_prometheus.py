@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import get_args
 
 import raft_engine.core
-from raft_engine.management.prometheus import _MESSAGES
+from raft_engine.management.routes.prometheus import _MESSAGES
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.messages import AppendRequest, Message
 from raft_engine.types.metrics import Alarm, ReplicationMetrics, ReplicationState, RestoringMetrics

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from raft_engine.management.access import Role, Security, Token
-from raft_engine.management.server import ManagementServer
+from raft_engine.management.http.server import ManagementServer
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import ServerState

@@ -12,8 +12,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raft_engine.errors import TransportError
-from raft_engine.management import admission, connection
-from raft_engine.management.server import ManagementServer
+from raft_engine.management import admission
+from raft_engine.management.http import connection
+from raft_engine.management.http.server import ManagementServer
 from tests.management.fakes import FakeNode
 from tests.management.wire import problem_of, request, status_of
 from tests.properties import examples

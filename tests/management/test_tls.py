@@ -16,7 +16,7 @@ import pytest_asyncio
 
 from raft_engine.common.tls import client_context, read_credentials
 from raft_engine.management.access import Role, Security, Token
-from raft_engine.management.server import ManagementServer
+from raft_engine.management.http.server import ManagementServer
 from raft_engine.transport.credentials import NodeTls, TlsSettings, load_tls
 from tests.certificates import Authority
 from tests.management.fakes import FakeNode

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
-from raft_engine.management.server import ManagementServer
+from raft_engine.management.http.server import ManagementServer
 from tests.management.fakes import FakeNode
 
 WAIT_S = 120

@@ -17,7 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft_engine.common.backup_record import BackupRecord, RecordedLogId, decode_record, encode_record
-from raft_engine.common.rests import STEP_BYTES
+from raft_engine.common.throttle import STEP_BYTES
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.backup_format import encode_backup, file_name

@@ -17,8 +17,9 @@ from raftctl.client import event_watch
 from raftctl.commands import doctor as command
 from raftctl.credentials import certificates
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node
-from raftctl.runbook import digest_proof, lock
+from raftctl.runbook import lock
 from raftctl.runbook.drivers.command import CommandDriver
+from raftctl.runbook.steps import digest_proof
 from tests.raftctl.fake_cluster import log_id, url
 from tests.raftctl.killing import Clock, Killed, Killer
 from tests.raftctl.literal_operator import FAR, REFUSED, Operator, World, certificate_bodies, world_of

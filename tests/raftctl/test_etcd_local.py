@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftctl.errors import CtlError
-from raftctl.runbook.drivers.etcd_local import MemberProcess, joining, process_of
+from raftctl.runbook.etcd.local_driver import MemberProcess, joining, process_of
 from tests.properties import examples
 
 NAMES = st.from_regex(r"[a-z][a-z-]{0,12}", fullmatch=True)

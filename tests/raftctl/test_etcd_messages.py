@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftctl.actions.etcd_snapshot import save
+from raftctl.actions.etcd.snapshot import save
 from raftctl.client.etcd.alarms import alarms_of, code_of
 from raftctl.client.etcd.messages import Member, header_of, members_of, status_of
 from raftctl.client.etcd.numbering import Numbering

@@ -10,8 +10,10 @@ import httpx
 import pytest
 
 from raftctl import deadline
-from raftctl.runbook import catch_up, digest_proof, lock, replace_node
+from raftctl.runbook import lock
+from raftctl.runbook.builtin import replace_node
 from raftctl.runbook.journal import read_runs
+from raftctl.runbook.steps import catch_up, digest_proof
 from tests.raftctl.fake_cluster import Json, log_id, problem
 from tests.raftctl.killing import Clock, Killed, Killer
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster, mocked

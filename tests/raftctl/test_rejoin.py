@@ -13,8 +13,10 @@ from raftctl import deadline
 from raftctl.client import socket_transport
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
-from raftctl.runbook import catch_up, rejoin_blank, runner
+from raftctl.runbook import runner
+from raftctl.runbook.builtin import rejoin_blank
 from raftctl.runbook.journal import read_runs
+from raftctl.runbook.steps import catch_up
 from tests.raftctl.fake_cluster import DIGEST, log_id, problem, url
 from tests.raftctl.killing import Clock
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster, mocked

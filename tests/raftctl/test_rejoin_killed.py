@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from raftctl import deadline
-from raftctl.runbook import catch_up, digest_proof, lock
+from raftctl.runbook import lock
 from raftctl.runbook.journal import read_runs
+from raftctl.runbook.steps import catch_up, digest_proof
 from tests.raftctl.fake_cluster import url
 from tests.raftctl.killing import Clock, Killed, Killer
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster, mocked

@@ -10,7 +10,7 @@ import pytest
 from raftctl import deadline
 from raftctl.runbook import lock
 from raftctl.runbook.journal import read_runs
-from raftctl.runbook.toml_format import parse
+from raftctl.runbook.toml.format import parse
 from tests.raftctl.killing import Clock, Killed, Killer
 from tests.raftctl.maintenance_cluster import mocked
 

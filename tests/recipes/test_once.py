@@ -10,8 +10,8 @@ import pytest
 from msgspec import ValidationError
 
 from raft_engine import ExactlyOnce, Fatal, OutcomeUnknown, Overloaded, StorageFailed
+from raft_engine.api.exactly_once import OPEN, Expired, write_data
 from raft_engine.recipes import Replicated, Shared, command, once
-from raft_engine.runtime.exactly_once import OPEN, Expired, write_data
 from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection
 from raft_engine.types.outcomes import RefusalCode
 from tests.core.builder import at, entry

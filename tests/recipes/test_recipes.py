@@ -10,10 +10,10 @@ import pytest
 from msgspec import ValidationError
 
 from raft_engine import Rejected
+from raft_engine.api.exactly_once import OPEN, write_data
 from raft_engine.errors import Damaged
 from raft_engine.recipes import NotYetSupported, Replicated, Shared, command, while_leading
 from raft_engine.recipes.replicated import UnknownCall
-from raft_engine.runtime.exactly_once import OPEN, write_data
 from raft_engine.sync import open_raft
 from raft_engine.testing.simulator import Faults, Simulation
 from tests.core.builder import at, entry

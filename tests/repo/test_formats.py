@@ -14,7 +14,7 @@ import pytest
 from raft_engine.kv.database import TABLES
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.identity import Identity
-from raft_engine.storage.segment_index import SegmentIndex
+from raft_engine.storage.log.index import SegmentIndex
 from raft_engine.transport.codec import _KINDS
 from raft_engine.transport.handshake import (
     Answer,

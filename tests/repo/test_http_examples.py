@@ -8,10 +8,10 @@ import shlex
 import msgspec
 import pytest
 
-from raft_engine.management.kv_table import KV_ENDPOINTS
-from raft_engine.management.openapi import DESCRIPTION
 from raft_engine.management.page import PAGE
-from raft_engine.management.routes import ENDPOINTS
+from raft_engine.management.routes.kv_table import KV_ENDPOINTS
+from raft_engine.management.routes.openapi import DESCRIPTION
+from raft_engine.management.routes.table import ENDPOINTS
 from scripts.generate_http_api import EXAMPLES
 
 ROUTES = {f"{row.method} {row.path}": row for row in [PAGE, *ENDPOINTS, DESCRIPTION, *KV_ENDPOINTS]}

@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 def test_nothing_that_counts_time_reads_the_wall_clock():
     """A clock that is set back must not hold an election up nor lengthen a lease."""
-    packages = [ROOT / "raft_engine" / name for name in ("core", "runtime", "transport", "storage")]
+    packages = [ROOT / "raft_engine" / name for name in ("core", "runtime", "api", "lifecycle", "transport", "storage")]
     wall = re.compile(r"\btime\.time\(|datetime\.now\(|time\.localtime\(|loop\.call_at\(")
     found = [path for package in packages for path in package.rglob("*.py") if wall.search(path.read_text("utf-8"))]
     named = {"files.py"}  # for people: the name of a retired directory

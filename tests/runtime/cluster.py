@@ -8,8 +8,8 @@ import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
+from raft_engine.api.raft import Raft
 from raft_engine.config import Config
-from raft_engine.runtime.raft import Raft
 from raft_engine.storage.interface import LogStorage, StateMachine
 from raft_engine.storage.memory import MemoryLog, MemorySnapshots
 from raft_engine.transport.local import LocalNetwork, LocalTransport

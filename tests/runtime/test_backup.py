@@ -9,10 +9,10 @@ import threading
 
 import pytest
 
-from raft_engine.common.rests import STEP_BYTES, Rests
+from raft_engine.api import backup as backup_module
+from raft_engine.api.backup import PIECE_BYTES
+from raft_engine.common.throttle import STEP_BYTES, Rests
 from raft_engine.errors import Refused, SnapshotDeferred, Stopped, StorageError
-from raft_engine.runtime import backup as backup_module
-from raft_engine.runtime.backup import PIECE_BYTES
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.outcomes import RefusalCode
 from tests.runtime.cluster import Cluster, Words

@@ -1,5 +1,5 @@
 """The bootstrap of a cluster, with interruptions and repetitions:
-raft_engine/runtime/bootstrap.py.
+raft_engine/lifecycle/bootstrap.py.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ import asyncio
 import pytest
 
 from raft_engine.errors import InitializeError, TransportError
-from raft_engine.runtime import bootstrap
-from raft_engine.runtime.bootstrap import BootstrapResponder
+from raft_engine.lifecycle import bootstrap
+from raft_engine.lifecycle.bootstrap import BootstrapResponder
 from raft_engine.storage.identity import Identity
 from raft_engine.types.bootstrap import (
     BootstrapAbort,

@@ -1,5 +1,5 @@
 """Copied, moved and restored directories, with real engines:
-raft_engine/runtime/copied_directory.py.
+raft_engine/lifecycle/copied_directory.py.
 """
 
 from __future__ import annotations

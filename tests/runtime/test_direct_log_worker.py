@@ -1,5 +1,5 @@
 """The log writer of the compiled build: raft_engine/runtime/direct_log_worker.py,
-storage/segment_tail.py, storage/_appender.c.
+storage/log/tail.py, storage/_appender.c.
 
 The crash points are explored on the log's own `append`. They hold here too because the files are
 the same after every batch. tests/acceptance/test_storage_errors.py fails its system calls.
@@ -24,7 +24,7 @@ from raft_engine.runtime.direct_log_worker import DirectLogWorker
 from raft_engine.runtime.log_worker import perform
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import Generations
-from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import entry, log_id, membership_entry, write
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.vote import Vote

@@ -9,8 +9,8 @@ from concurrent.futures import Future
 import pytest
 
 from raft_engine.errors import Stopped
+from raft_engine.runtime.cross_thread import Home, result_of
 from raft_engine.runtime.metrics_watch import MetricsWatch
-from raft_engine.runtime.other_loops import Home, result_of
 from raft_engine.types.ids import PeerId
 from raft_engine.types.metrics import RaftMetrics, ServerState
 

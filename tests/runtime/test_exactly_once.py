@@ -1,4 +1,4 @@
-"""Each write is done once, however often it is sent: raft_engine/runtime/exactly_once.py,
+"""Each write is done once, however often it is sent: raft_engine/api/exactly_once.py,
 session.py.
 """
 
@@ -9,9 +9,9 @@ import random
 
 import pytest
 
+from raft_engine.api.exactly_once import MARK, OPEN, ExactlyOnce, Expired, SessionTable, write_data
+from raft_engine.api.session import Session
 from raft_engine.errors import Damaged, ForwardToLeader, OutcomeUnknown, Overloaded, SessionExpired, Stopped
-from raft_engine.runtime.exactly_once import MARK, OPEN, ExactlyOnce, Expired, SessionTable, write_data
-from raft_engine.runtime.session import Session
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
@@ -239,7 +239,7 @@ def lost() -> OutcomeUnknown:
 
 @pytest.fixture(autouse=True)
 def at_once(monkeypatch):
-    monkeypatch.setattr("raft_engine.runtime.session.RETRY_S", 0.0)
+    monkeypatch.setattr("raft_engine.api.session.RETRY_S", 0.0)
 
 
 async def test_a_write_whose_answer_is_lost_is_sent_again_and_done_once():
@@ -299,7 +299,7 @@ async def test_a_write_that_may_have_been_done_is_not_called_undone_later():
 
 
 async def test_an_attempt_that_gets_no_answer_is_followed_by_another(monkeypatch):
-    monkeypatch.setattr("raft_engine.runtime.session.ATTEMPT_S", 0.01)
+    monkeypatch.setattr("raft_engine.api.session.ATTEMPT_S", 0.01)
     line, sent = Line(), 0
 
     async def send(data: bytes) -> WriteOutcome:

@@ -1,13 +1,13 @@
 """The first entry of a cluster whose members have their own stores:
-raft_engine/runtime/initialize.py.
+raft_engine/api/initialize.py.
 """
 
 from __future__ import annotations
 
 import pytest
 
+from raft_engine.api.initialize import initialize
 from raft_engine.errors import NotAllowed, NotInMembers
-from raft_engine.runtime.initialize import initialize
 from raft_engine.storage.memory import MemoryLog
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import NodeId, Term

@@ -1,5 +1,5 @@
 """The record of when a node last held all entries of its leader:
-raft_engine/runtime/last_contact.py.
+raft_engine/lifecycle/last_contact.py.
 """
 
 from __future__ import annotations
@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 from datetime import UTC, datetime
 
-from raft_engine.storage.contact import Contact, load_contact, save_contact
+from raft_engine.storage.directory.last_contact import Contact, load_contact, save_contact
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_suite import log_id
 from raft_engine.types.ids import NodeId, Term

@@ -1,5 +1,5 @@
 """Notification of an engine's progress and of leader changes:
-raft_engine/runtime/leader_watch.py.
+raft_engine/api/leader_watch.py.
 """
 
 from __future__ import annotations
@@ -8,8 +8,8 @@ import asyncio
 
 import pytest
 
+from raft_engine.api.leader_watch import LeaderChange, LeadershipWatch, Progresses, leader_changes
 from raft_engine.errors import Stopped, WaitTimeout
-from raft_engine.runtime.leader_watch import LeaderChange, LeadershipWatch, Progresses, leader_changes
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.metrics import ServerState
 from raft_engine.types.vote import Vote

@@ -1,4 +1,4 @@
-"""The output and exit codes of raft-engine: raft_engine/__main__.py, node.py, runtime/member.py."""
+"""The output and exit codes of raft-engine: raft_engine/__main__.py, node.py, lifecycle/member.py."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ import pytest
 
 import raft_engine
 from raft_engine.__main__ import main
+from raft_engine.api.raft import Raft
 from raft_engine.errors import InitializeError, StorageFailed
 from raft_engine.management.access import hash_token
-from raft_engine.node import Node
 from raft_engine.node_config import load_node_config
-from raft_engine.runtime.raft import Raft
-from raft_engine.settings_file import SettingsFile
+from raft_engine.server.node import Node
+from raft_engine.server.settings_file import SettingsFile
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -280,7 +280,7 @@ async def test_a_node_that_is_served_stopped_shows_its_vote_and_can_be_wiped(tmp
 
 @pytest.mark.parametrize("replaced", [False, True])
 async def test_a_node_whose_directory_is_gone_stops_and_says_so(replaced, tmp_path, monkeypatch):
-    monkeypatch.setattr("raft_engine.runtime.member.DIRECTORY_LOOK_S", 0.01)
+    monkeypatch.setattr("raft_engine.lifecycle.member.DIRECTORY_LOOK_S", 0.01)
     files = Files(tmp_path)
     async with running(files, 1) as (node,), httpx.AsyncClient(base_url=files.addresses[1].management) as client:
         await node.init(files.addresses)
@@ -416,7 +416,7 @@ async def test_the_alarm_is_that_of_the_latest_content_of_the_file(tmp_path, mon
                 read.set()
                 corrected.wait(20)
 
-    monkeypatch.setattr("raft_engine.settings_file.load_node_config", slowly)
+    monkeypatch.setattr("raft_engine.server.settings_file.load_node_config", slowly)
     path.write_text("clutser = 1\n")
     checking = asyncio.ensure_future(file.check())
     await asyncio.to_thread(read.wait, 20)
@@ -431,8 +431,8 @@ async def test_the_alarm_is_that_of_the_latest_content_of_the_file(tmp_path, mon
 
 async def test_a_file_that_the_next_start_would_refuse_is_an_alarm_before_it(tmp_path, monkeypatch):
     warned = asyncio.Event()
-    monkeypatch.setattr("raft_engine.settings_file.LOOK_S", 0.01)
-    monkeypatch.setattr("raft_engine.settings_file.logger.warning", lambda *_: warned.set())
+    monkeypatch.setattr("raft_engine.server.settings_file.LOOK_S", 0.01)
+    monkeypatch.setattr("raft_engine.server.settings_file.logger.warning", lambda *_: warned.set())
     files = Files(tmp_path)
     async with running(files, 1) as (node,):
         warned.clear()

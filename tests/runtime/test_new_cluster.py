@@ -12,11 +12,11 @@ import pytest
 
 from raft_engine import new_cluster
 from raft_engine.errors import ConfigError, RaftError, WouldLose
-from raft_engine.runtime.joining import members_of
+from raft_engine.lifecycle.joining import members_of
+from raft_engine.storage.directory.new_cluster import begin_cluster, replay
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Identity, load_identity, new_incarnation
 from raft_engine.storage.log_reading import last_readable
-from raft_engine.storage.new_cluster import begin_cluster, replay
 from raft_engine.testing.storage_suite import log_id
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.membership import NodeAddress

@@ -9,10 +9,10 @@ import pytest
 
 import raft_engine
 from raft_engine import errors
-from raft_engine.runtime.pending_write import PendingWrite
-from raft_engine.runtime.raft import Raft
-from raft_engine.runtime.trigger import Trigger
-from raft_engine.runtime.wait import Wait
+from raft_engine.api.pending_write import PendingWrite
+from raft_engine.api.raft import Raft
+from raft_engine.api.trigger import Trigger
+from raft_engine.api.wait import Wait
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "coming-from-openraft.md").read_text("utf-8")
 ROWS = [line.split("|")[1:-1] for line in PAGE.splitlines() if line.startswith("| ") and "---" not in line]

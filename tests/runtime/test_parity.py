@@ -8,6 +8,7 @@ from collections.abc import Awaitable
 import msgspec
 import pytest
 
+from raft_engine.api.raft import Raft
 from raft_engine.errors import (
     ForwardToLeader,
     LastLogIdMismatch,
@@ -21,7 +22,6 @@ from raft_engine.errors import (
     TermMismatch,
     WaitTimeout,
 )
-from raft_engine.runtime.raft import Raft
 from raft_engine.storage.memory import MemoryLog, MemorySnapshots
 from raft_engine.transport.local import LocalTransport
 from raft_engine.types.ids import NodeId, PeerId

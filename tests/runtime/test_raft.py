@@ -1,4 +1,4 @@
-"""Three engines in one process, driven through the public handle: raft_engine/runtime/raft.py,
+"""Three engines in one process, driven through the public handle: raft_engine/api/raft.py,
 trigger.py, wait.py.
 """
 

@@ -8,8 +8,8 @@ import pytest
 
 from raft_engine.errors import Damaged
 from raft_engine.runtime.startup_recovery import membership_at, restore_node
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.memory import MemoryLog, MemorySnapshots
-from raft_engine.storage.segment_log import SegmentLog
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId

@@ -9,11 +9,11 @@ import time
 import pytest
 
 from raft_engine.__main__ import main
-from raft_engine.certificate_watch import CertificateWatch, load_or_refuse
 from raft_engine.common.certificates import read_certificates
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import Role, hash_token
 from raft_engine.node_config import load_node_config
+from raft_engine.server.certificate_watch import CertificateWatch, load_or_refuse
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import NodeId
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_node
@@ -167,7 +167,7 @@ async def test_new_files_are_used_and_wrong_ones_are_not(tmp_path, monkeypatch):
     (tmp_path / "node-1.key").write_text("nothing")
     await watch.check()
     assert (watch.alarms, watch._tls.loaded) == ((), second), "the other file may follow"
-    monkeypatch.setattr("raft_engine.certificate_watch.ALARM_AFTER_S", 0.0)
+    monkeypatch.setattr("raft_engine.server.certificate_watch.ALARM_AFTER_S", 0.0)
     await watch.check()
     assert [alarm.code for alarm in watch.alarms] == ["certificates_not_loaded"]
     assert "holds no private key" in watch.alarms[0].detail

@@ -1,5 +1,5 @@
 """A running node receives a backup in parts and begins a new cluster:
-raft_engine/runtime/uploaded_backup.py.
+raft_engine/lifecycle/uploaded_backup.py.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import Damaged, NotAllowed, WouldLose
-from raft_engine.node import Node
+from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.node_config import load_node_config
-from raft_engine.runtime.uploaded_backup import Part, Received
+from raft_engine.server.node import Node
 from raft_engine.types.bootstrap import BootstrapState
 from tests.commands.test_new_cluster import expected_store, write_backup
 from tests.ports import free_ports

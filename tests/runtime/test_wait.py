@@ -1,4 +1,4 @@
-"""Waiting for a condition of an engine: raft_engine/runtime/wait.py."""
+"""Waiting for a condition of an engine: raft_engine/api/wait.py."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import asyncio
 import msgspec
 import pytest
 
+from raft_engine.api.wait import Wait
 from raft_engine.errors import WaitTimeout
 from raft_engine.runtime.metrics_watch import MetricsWatch
-from raft_engine.runtime.wait import Wait
 from raft_engine.types.hard_state import Recovery
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import Membership, StoredMembership

@@ -19,8 +19,8 @@ from collections import Counter
 from pathlib import Path
 from types import CodeType
 
-from raft_engine.node import Node
 from raft_engine.node_config import parse_node_config
+from raft_engine.server.node import Node
 from raft_engine.types.metrics import ServerState
 from tests.ports import free_ports
 

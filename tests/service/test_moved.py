@@ -1,12 +1,12 @@
 """Members that moved: raft-engine set-address, raftctl member set-address,
-raft_engine/runtime/moved_members.py.
+raft_engine/lifecycle/moved_members.py.
 """
 
 from __future__ import annotations
 
 from raft_engine import Member
 from raft_engine.__main__ import main
-from raft_engine.storage.moved_members import NAME
+from raft_engine.storage.directory.address_file import NAME
 from tests.ports import free_ports
 from tests.service.services import Services
 

@@ -1,13 +1,13 @@
 """An engine on a data directory, over TCP, in one call: raft_engine/service/opening.py,
-runtime/member.py.
+lifecycle/member.py.
 """
 
 from __future__ import annotations
 
 import shutil
 
-from raft_engine.runtime.member import Member
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.lifecycle.member import Member
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import ReplicationState

@@ -11,9 +11,9 @@ import httpx
 import pytest
 
 from raft_engine import Member
-from raft_engine.operated_node import OperatedNode
+from raft_engine.lifecycle.copied_directory import SUPERSEDED_HINT
 from raft_engine.recipes import Shared
-from raft_engine.runtime.copied_directory import SUPERSEDED_HINT
+from raft_engine.server.operated_node import OperatedNode
 from raft_engine.types.metrics import Alarm
 from tests.service.services import Counter, Services
 

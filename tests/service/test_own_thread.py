@@ -1,4 +1,4 @@
-"""An engine with a thread of its own: raft_engine/service/engine_thread.py, handed_over.py."""
+"""An engine with a thread of its own: raft_engine/service/engine_thread.py, write_queue.py."""
 
 from __future__ import annotations
 

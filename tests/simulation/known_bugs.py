@@ -649,7 +649,7 @@ STORAGE = (
     bug(
         "sync_of_the_log_does_nothing",
         "seeds 10",
-        "storage.segment_log",
+        "storage.log.segment_log",
         "            self._files.fdatasync(_open_file(active))\n            active.durable = active.end\n",
         "            active.durable = active.end\n",
         "the power fails and what was acknowledged is gone",
@@ -689,7 +689,7 @@ STORAGE = (
     bug(
         "new_segment_without_directory_sync",
         "seeds 10",
-        "storage.spare_segment",
+        "storage.log.spare_segment",
         "            self._files.fsync_dir(target.parent)\n",
         "",
         "a segment with acknowledged entries is not in its directory after a power cut",
@@ -705,7 +705,7 @@ STORAGE = (
     bug(
         "truncates_at_a_bad_checksum_in_the_middle",
         "test tests/storage/test_segment_log.py::test_a_durable_entry_overwritten_with_zeros_is_rot",
-        "storage.log_checks",
+        "storage.log.checks",
         "    if problem is not None and (problem.is_rot or is_short or not is_newest):\n",
         "    if problem is not None and not is_newest:\n",
         "rot is taken for a write cut short, and acknowledged entries are dropped in silence",
@@ -713,7 +713,7 @@ STORAGE = (
     bug(
         "writes_again_after_a_failed_sync",
         "test tests/storage/test_failing_disk.py::test_after_a_failure_every_write_fails_even_if_the_disk_works_again",
-        "storage.segment_log",
+        "storage.log.segment_log",
         '            self.failure = storage_failed(error, f"log {action}", self.directory)\n            raise self.failure from error\n',
         '            raise storage_failed(error, f"log {action}", self.directory) from error\n',
         "fsyncgate: the second sync succeeds, and the pages were dropped",
@@ -721,7 +721,7 @@ STORAGE = (
     bug(
         "entry_before_the_vote_it_rests_on",
         "test tests/storage/test_segment_log.py::test_an_entry_waits_for_the_vote_before_it",
-        "storage.segment_log",
+        "storage.log.segment_log",
         "        self._hard_state.sync()\n        while entries:",
         "        while entries:",
         "order of vote and append: after a crash the log is later than the term",
@@ -729,7 +729,7 @@ STORAGE = (
     bug(
         "unsynced_leftovers_count_at_the_start",
         "seeds 60",
-        "storage.segment_log",
+        "storage.log.segment_log",
         "        self._files.fdatasync(descriptor)\n        segment.durable = segment.end\n        self._write_seal(segment)\n        if self._marks",
         "        segment.durable = segment.end\n        self._write_seal(segment)\n        if self._marks",
         "a killed process's entries are acknowledged and lost with the power",

@@ -532,7 +532,7 @@ COPIES = (
     bug(
         "copied_directory_takes_part_at_once",
         "copies 20",
-        "runtime.copied_directory",
+        "lifecycle.copied_directory",
         "        if identity.copied is Copied.NO:\n            return",
         "        if identity.copied is not None:\n            return",
         "a voter has forgotten votes and acknowledged entries, and counts",

@@ -11,16 +11,16 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from raft_engine.common.first_numbers import COUNTED_SINCE, first_numbers
+from raft_engine.common.start_position import COUNTED_SINCE, first_numbers
 from raft_engine.config import Config
 from raft_engine.errors import RaftError
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.stream import as_of
 from raft_engine.runtime.startup_recovery import restore_node
+from raft_engine.storage.directory.new_cluster import begin_cluster, replay
 from raft_engine.storage.identity import new_incarnation
-from raft_engine.storage.new_cluster import begin_cluster, replay
+from raft_engine.testing.sim.fault_profile import quiet, weather_of
 from raft_engine.testing.sim.node import DATA, SimNode
-from raft_engine.testing.sim.weather import quiet, weather_of
 from raft_engine.testing.simulator import CALM, Simulation
 from raft_engine.types.entry import Entry, EntryKind, decode_record, make_entry
 from raft_engine.types.ids import NOBODY, LogIndex, Term

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import StorageFailed
-from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.sim.disk import Change, SimDisk, SimFiles, Write
 from raft_engine.testing.storage_cases.given import entry, log_id, read, write
 from raft_engine.types.hard_state import HardState

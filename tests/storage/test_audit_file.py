@@ -1,4 +1,4 @@
-"""The files of the audit log: raft_engine/storage/audit_file.py."""
+"""The files of the audit log: raft_engine/storage/directory/audit_file.py."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import stat
 
 import pytest
 
-from raft_engine.storage.audit_file import AuditFile, is_audit_file
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.audit_file import AuditFile, is_audit_file
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.files import Files
-from raft_engine.storage.private_directory import prepare_directory
 
 
 def lines(path) -> list[bytes]:

@@ -17,10 +17,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raft_engine.storage import data_dir, log_checks, segment_log
+from raft_engine.storage.directory import data_dir
 from raft_engine.storage.files import Files
-from raft_engine.storage.segment_log import SegmentLog
-from raft_engine.storage.segment_seal import Before, Seals
+from raft_engine.storage.log import checks as log_checks
+from raft_engine.storage.log import segment_log
+from raft_engine.storage.log.seal import Before, Seals
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.storage.two_slots import TwoSlots
 from raft_engine.testing.crash_campaign import SCRIPTS, explored
@@ -365,7 +367,7 @@ def test_rot_taken_for_a_torn_write_is_found(monkeypatch):
         return msgspec.structs.replace(decode(value, path), durable=LogIndex(0))
 
     monkeypatch.setattr(Seals, "behind", lambda _self, _data, since: Before(0, since))
-    monkeypatch.setattr("raft_engine.storage.segment_log.decode_marks", knows_nothing)
+    monkeypatch.setattr("raft_engine.storage.log.segment_log.decode_marks", knows_nothing)
     assert found_in("log: entries of a sector")
 
 

@@ -14,8 +14,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.memory import MemoryLog
-from raft_engine.storage.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, membership_entry, read
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import LogIndex, NodeId, Term

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from raft_engine.errors import Damaged, DirectoryLocked, StorageError, StorageFailed, WrongDirectory
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_cases.given import blanks, log_id, membership, read, stored, write
 from raft_engine.types.bootstrap import BootstrapState

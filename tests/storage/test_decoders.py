@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from raft_engine.errors import Damaged, NewerFormat, StorageError
 from raft_engine.storage.identity import decode_identity
-from raft_engine.storage.log_checks import Marks, decode_marks, load_segment
-from raft_engine.storage.segment_format import (
+from raft_engine.storage.log.checks import Marks, decode_marks, load_segment
+from raft_engine.storage.log.format import (
     SEGMENT_HEADER_BYTES,
     SegmentHeader,
     decode_segment_header,

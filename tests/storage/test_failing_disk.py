@@ -10,7 +10,7 @@ import pytest
 
 from raft_engine.errors import Fatal, StorageFailed
 from raft_engine.storage.files import Files, storage_failed
-from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.storage_cases.given import blanks, log_id, read, stored, write
 from raft_engine.types.hard_state import HardState

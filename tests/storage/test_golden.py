@@ -19,12 +19,12 @@ from raft_engine.kv.inspection import describe_state_machine
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.service.state_machine import KEYS_FILE, ServiceMachine
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.address_file import read_moved
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
-from raft_engine.storage.inspection import describe
-from raft_engine.storage.moved_members import read_moved
-from raft_engine.storage.segment_format import decode_segment_header
-from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.inspect.report import describe
+from raft_engine.storage.log.format import decode_segment_header
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import blanks, log_id, membership, read, stored, write
 from raft_engine.transport.codec import FrameReader
 from raft_engine.transport.handshake import decode_hello, decode_reply

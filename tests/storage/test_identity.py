@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from raft_engine.errors import Damaged, DirectoryLocked, NewerFormat, StorageFailed, WrongDirectory
+from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import (
     DirectoryLock,
@@ -18,7 +19,6 @@ from raft_engine.storage.identity import (
     open_or_create,
     save_identity,
 )
-from raft_engine.storage.private_directory import prepare_directory
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.ids import NodeId
 

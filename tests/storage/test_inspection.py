@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import Damaged
-from raft_engine.storage.damage_note import NOTE_NAME, note_damage
 from raft_engine.storage.files import Files
-from raft_engine.storage.inspection import bytes_to_verify, describe, is_data_directory
-from raft_engine.storage.lock_holder import ATTEMPTS_MAX, fingerprint, holder_of
+from raft_engine.storage.inspect.lock_holder import ATTEMPTS_MAX, fingerprint, holder_of
+from raft_engine.storage.inspect.report import bytes_to_verify, describe, is_data_directory
+from raft_engine.storage.log.damage_note import NOTE_NAME, note_damage
 from raft_engine.testing.storage_cases.given import blanks, log_id, membership_entry, stored, write
 from tests.storage.test_data_dir import BARRIER, open_dir, remove, used
 
@@ -347,7 +347,7 @@ def test_a_difference_that_is_gone_at_the_second_read_was_a_write_in_progress(di
                 segment.write_bytes(sound)
         return fingerprint(path)
 
-    monkeypatch.setattr("raft_engine.storage.inspection.fingerprint", repaired)
+    monkeypatch.setattr("raft_engine.storage.inspect.report.fingerprint", repaired)
     report = describe(directory)
     assert report["problems"] == []
     assert report["log"]["last"]["index"] == 50
@@ -362,7 +362,7 @@ def test_damage_stays_damage_while_the_log_is_written(directory, segment, monkey
         looks.append(path)
         return (str(len(looks)), 0, 0)
 
-    monkeypatch.setattr("raft_engine.storage.inspection.fingerprint", busy)
+    monkeypatch.setattr("raft_engine.storage.inspect.report.fingerprint", busy)
     report = describe(directory)
     assert kinds(report) == [("log", "lost_entries")]
     assert looks.count(directory / "log") == 2 * ATTEMPTS_MAX

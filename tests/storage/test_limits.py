@@ -14,7 +14,7 @@ import pytest
 from raft_engine.errors import StorageFailed
 from raft_engine.kv.database import Database
 from raft_engine.storage.files import storage_failed
-from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id
 
 LIMIT_BYTES = 100_000

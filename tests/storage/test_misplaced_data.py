@@ -1,4 +1,4 @@
-"""Finding the data of a node whose directory is empty: raft_engine/storage/misplaced_data.py."""
+"""Finding the data of a node whose directory is empty: raft_engine/storage/directory/misplaced_data.py."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.storage.misplaced_data import data_elsewhere
+from raft_engine.storage.directory.misplaced_data import data_elsewhere
 from raft_engine.types.ids import NodeId
 from tests.storage.test_data_dir import open_dir, used
 

@@ -1,4 +1,4 @@
-"""Only the owner can use a data directory: raft_engine/storage/private_directory.py."""
+"""Only the owner can use a data directory: raft_engine/storage/directory/private_directory.py."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import WrongDirectory
+from raft_engine.storage.directory.private_directory import check_private, prepare_directory
 from raft_engine.storage.files import Files
-from raft_engine.storage.private_directory import check_private, prepare_directory
 from tests.storage.test_data_dir import open_dir
 
 FILES = Files()

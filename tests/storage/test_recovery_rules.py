@@ -18,10 +18,10 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import Damaged, NewerFormat, StorageError, StorageFailed, WrongDirectory
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
+from raft_engine.storage.log.format import VERSION
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT, REBUILD_NODE_HINT
-from raft_engine.storage.segment_format import VERSION
 from raft_engine.storage.two_slots import SLOT_BYTES
 from raft_engine.testing.sim.disk import SimDisk, SimFiles
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, read, write

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import Damaged, StorageError, WouldLose
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.storage.generations import read_generation
 from raft_engine.storage.hard_state import HardStateFile, read_generations
-from raft_engine.storage.inspection import describe
+from raft_engine.storage.inspect.report import describe
 from raft_engine.testing.storage_cases.given import blanks, log_id, write
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.log_id import BEFORE_LOG, LogId

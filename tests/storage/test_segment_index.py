@@ -17,12 +17,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raft_engine.errors import Damaged
-from raft_engine.storage import segment_reader
-from raft_engine.storage.damage_note import NOTE_NAME
 from raft_engine.storage.files import Files
-from raft_engine.storage.segment_format import SEGMENT_HEADER_BYTES
-from raft_engine.storage.segment_index import SegmentIndex, encode_index, index_path, read_index, read_table
-from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.log import reader as segment_reader
+from raft_engine.storage.log.damage_note import NOTE_NAME
+from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES
+from raft_engine.storage.log.index import SegmentIndex, encode_index, index_path, read_index, read_table
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import entry, log_id, membership_entry, read, write
 from raft_engine.types.ids import LogIndex
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.storage import segment_removal
 from raft_engine.storage.files import Files
-from raft_engine.storage.segment_log import SegmentLog
-from raft_engine.storage.spare_segment import OLD_MAX
+from raft_engine.storage.log import removal as segment_removal
+from raft_engine.storage.log.segment_log import SegmentLog
+from raft_engine.storage.log.spare_segment import OLD_MAX
 from raft_engine.testing.storage_cases.given import entry, log_id, read
 
 SEGMENT_BYTES = 4096

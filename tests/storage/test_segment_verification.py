@@ -11,11 +11,11 @@ import msgspec
 import pytest
 
 from raft_engine.errors import Damaged, NewerFormat, RaftError
-from raft_engine.storage.damage_note import NOTE_NAME, encode_note, load_note
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import WorksBeside
-from raft_engine.storage.segment_index import encode_index, index_path, read_index, read_table
-from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.log.damage_note import NOTE_NAME, encode_note, load_note
+from raft_engine.storage.log.index import encode_index, index_path, read_index, read_table
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import entry, log_id, read, write
 from tests.storage.disks import FailingFiles
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import pytest
 
-from raft_engine.storage import spare_segment
 from raft_engine.storage.files import Files
-from raft_engine.storage.spare_segment import PIECE_BYTES, SpareSegment
+from raft_engine.storage.log import spare_segment
+from raft_engine.storage.log.spare_segment import PIECE_BYTES, SpareSegment
 
 SIZE = 3 * PIECE_BYTES + 4096
 

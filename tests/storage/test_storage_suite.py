@@ -16,8 +16,8 @@ from raft_engine.kv.commands import encode_put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.interface import LogStorage, SnapshotStorage
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.memory import MemoryLog, MemorySnapshots
-from raft_engine.storage.segment_log import SegmentLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.storage_cases.snapshots import check_a_snapshot_goes_from_one_store_to_another
 from raft_engine.testing.storage_suite import (

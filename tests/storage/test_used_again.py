@@ -12,18 +12,18 @@ import pytest
 
 from raft_engine.errors import Damaged
 from raft_engine.storage.files import Files
-from raft_engine.storage.inspection import describe
-from raft_engine.storage.segment_format import (
+from raft_engine.storage.inspect.report import describe
+from raft_engine.storage.log.format import (
     SEGMENT_HEADER_BYTES,
     SegmentHeader,
     decode_segment_header,
     encode_segment_header,
     scan_segment,
 )
-from raft_engine.storage.segment_index import index_path
-from raft_engine.storage.segment_log import SegmentLog
-from raft_engine.storage.segment_seal import BATCH_SEAL_BYTES
-from raft_engine.storage.spare_segment import OLD_MAX
+from raft_engine.storage.log.index import index_path
+from raft_engine.storage.log.seal import BATCH_SEAL_BYTES
+from raft_engine.storage.log.segment_log import SegmentLog
+from raft_engine.storage.log.spare_segment import OLD_MAX
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, read, write
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import LogIndex

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from raft_engine.errors import Damaged, StorageError
+from raft_engine.storage.directory.wipe_plans import Wipe, decode_plan
 from raft_engine.storage.identity import decode_identity
-from raft_engine.storage.segment_format import SEGMENT_HEADER_BYTES
-from raft_engine.storage.segment_seal import SEAL_BYTES
-from raft_engine.storage.wipe_plans import Wipe, decode_plan
+from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES
+from raft_engine.storage.log.seal import SEAL_BYTES
 from raft_engine.testing import fuzz as harness
 from raft_engine.testing.fuzz import FuzzFailure, Target, fuzz, input_of
 from raft_engine.testing.fuzz_targets import TARGETS

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raft_engine.testing.linearizability import History, Operation, StaleRead, check, check_stale
+from raft_engine.testing.sim.linearizability import History, Operation, StaleRead, check, check_stale
 from tests.properties import examples
 
 

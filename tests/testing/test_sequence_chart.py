@@ -6,9 +6,9 @@ from __future__ import annotations
 
 import pytest
 
-from raft_engine.testing.sequence_chart import Recorder, chart
+from raft_engine.testing.sim.event_text import plain
 from raft_engine.testing.sim.faults import Faults
-from raft_engine.testing.sim.words import plain
+from raft_engine.testing.sim.sequence_chart import Recorder, chart
 from raft_engine.testing.simulator import CALM, Simulation
 
 

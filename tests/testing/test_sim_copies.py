@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from raft_engine.testing.sim.copies import WorstMoment
-from raft_engine.testing.sim.memory import put_leader_back
+from raft_engine.testing.sim.fault_profile import copies_weather_of
+from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.node import DATA
-from raft_engine.testing.sim.weather import copies_weather_of
 from raft_engine.testing.simulator import CALM, Simulation
 
 RARE = 1e-9

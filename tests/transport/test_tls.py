@@ -14,7 +14,7 @@ import pytest
 import pytest_asyncio
 
 from raft_engine.common.tls import client_context, explain, read_credentials, server_context
-from raft_engine.transport import handshake_turns
+from raft_engine.transport import handshake_scheduler
 from raft_engine.transport.accept_loop import Acceptor
 from raft_engine.transport.tls import TlsLayer
 from raft_engine.transport.tls_port import PortTls, TlsPort, speaks_tls
@@ -255,14 +255,14 @@ async def test_stalled_handshakes_do_not_keep_others_waiting_for_ever(listening,
 
 async def test_a_crowd_gets_few_handshakes_at_first(listening, authority, monkeypatch):
     """Its program would complete all of them before it sends a request."""
-    monkeypatch.setattr(handshake_turns, "SILENT_S", math.inf)
-    monkeypatch.setattr(handshake_turns, "STALLED_S", math.inf)
+    monkeypatch.setattr(handshake_scheduler, "SILENT_S", math.inf)
+    monkeypatch.setattr(handshake_scheduler, "STALLED_S", math.inf)
     port = await listening()
     crowd = [await say_hello(port, context_of(authority)) for _ in range(20)]
-    await asyncio.gather(*(client.news.wait() for client in crowd[: handshake_turns.FIRST]))
+    await asyncio.gather(*(client.news.wait() for client in crowd[: handshake_scheduler.FIRST]))
     for _ in range(100):  # turns of the event loop, in which the port could begin others
         await asyncio.sleep(0)
-    assert [bool(client.received) for client in crowd].count(True) == handshake_turns.FIRST
+    assert [bool(client.received) for client in crowd].count(True) == handshake_scheduler.FIRST
     for client in crowd:
         client.transport.abort()
 

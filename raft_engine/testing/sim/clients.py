@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, cast
 from raft_engine.core.events import ClientWrite, ClientWritesRequested, ReadsRequested
 from raft_engine.kv.commands import Applied, Condition, ConditionFailed, encode_delete, encode_put
 from raft_engine.kv.memory_store import MemoryStore
-from raft_engine.testing.linearizability import Action, Operation, StaleRead, check, check_stale
+from raft_engine.testing.sim.linearizability import Action, Operation, StaleRead, check, check_stale
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome

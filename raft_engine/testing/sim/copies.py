@@ -30,10 +30,10 @@ from typing import TYPE_CHECKING, Final
 
 from raft_engine.errors import RaftError
 from raft_engine.storage.hard_state import read_hard_state
-from raft_engine.testing.sim.memory import put_leader_back
+from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SavedDisk, SimNode, Wiped
-from raft_engine.testing.sim.returns import COPIED
+from raft_engine.testing.sim.rejoin_tracking import COPIED
 from raft_engine.types.ids import NodeId
 
 if TYPE_CHECKING:

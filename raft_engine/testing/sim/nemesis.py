@@ -31,15 +31,15 @@ from raft_engine.core.events import (
     TransferLeaderRequested,
 )
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
-from raft_engine.storage.log_checks import MARKS_NAME
-from raft_engine.storage.segment_format import SEGMENT_HEADER_BYTES, decode_segment_header
-from raft_engine.storage.segment_log import LOG_DIRECTORY
+from raft_engine.storage.log.checks import MARKS_NAME
+from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES, decode_segment_header
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.two_slots import SLOT_BYTES
 from raft_engine.testing.sim.disk import Tree
 from raft_engine.testing.sim.faults import slot_of
 from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import DATA, SimNode, Wiped
-from raft_engine.testing.sim.returns import OLDER_COPY
+from raft_engine.testing.sim.rejoin_tracking import OLDER_COPY
 from raft_engine.types.ids import LogIndex, NodeId, Ticket
 from raft_engine.types.outcomes import Outcome
 

@@ -35,14 +35,14 @@ from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.log_worker import LogCommand, LogWorker, perform
 from raft_engine.runtime.startup_recovery import membership_at, restore_node
 from raft_engine.runtime.tickets import Tickets
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.interface import StateMachine
-from raft_engine.storage.segment_log import LOG_DIRECTORY
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.testing.scenarios.disk import DiskImage
-from raft_engine.testing.sim.confirming import Confirming
+from raft_engine.testing.sim.copy_confirmation import Confirming
 from raft_engine.testing.sim.descriptors import Descriptors
 from raft_engine.testing.sim.disk import ROOT, SECTOR_BYTES, Change, SimDisk, SimFiles, Write
-from raft_engine.testing.sim.greeting import Greeter
+from raft_engine.testing.sim.handshake import Greeter
 from raft_engine.transport.interface import Transport, TransportEvents
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.entry import Entry

@@ -28,7 +28,7 @@ from raft_engine.errors import RaftError
 from raft_engine.storage.hard_state import read_hard_state
 from raft_engine.testing.sim.disk import SimDisk
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SimNode, Wiped
-from raft_engine.testing.sim.returns import BLANK, BY_HAND, PLANNED
+from raft_engine.testing.sim.rejoin_tracking import BLANK, BY_HAND, PLANNED
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import NodeId, Ticket
 from raft_engine.types.log_id import LogId

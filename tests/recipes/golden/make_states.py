@@ -11,8 +11,8 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+from raft_engine.api.exactly_once import OPEN, write_data
 from raft_engine.recipes import Shared
-from raft_engine.runtime.exactly_once import OPEN, write_data
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.ids import LogIndex, NodeId, Term
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.operator_keys import MARK
 from raft_engine.service.state_machine import KEYS_FILE, ServiceMachine
+from raft_engine.storage.directory.address_file import write_moved
 from raft_engine.storage.files import Files
-from raft_engine.storage.moved_members import write_moved
 from raft_engine.testing.storage_suite import log_id
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.ids import LogIndex, NodeId, Term

@@ -11,7 +11,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from raft_engine.storage.segment_log import SegmentLog
+from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import entry, log_id
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import LogIndex

@@ -11,10 +11,10 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.new_cluster import begin_cluster
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Identity
-from raft_engine.storage.new_cluster import begin_cluster
 from raft_engine.testing.storage_suite import log_id
 from raft_engine.types.ids import Boot, Incarnation, NodeId
 from raft_engine.types.membership import NodeAddress

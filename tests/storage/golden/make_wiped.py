@@ -12,7 +12,7 @@ import sys
 from datetime import UTC, datetime
 from pathlib import Path
 
-from raft_engine.storage.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_cases.given import blanks, log_id, write
 from raft_engine.types.hard_state import HardState

@@ -1,0 +1,1 @@
+"""The `Raft` handle that applications call: writes, reads, triggers and waits."""

@@ -1,0 +1,242 @@
+"""Backups of a running engine: a verified snapshot that covers every acknowledged write, kept while
+it is read.
+
+A backup is a file of `storage.backup_format`. Only its header and end are in memory; the snapshot
+is read from disk.
+Source: own design; etcd's `snapshot save` for the checksum after the data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
+from types import TracebackType
+from typing import Final, NamedTuple, Self
+
+from raft_engine import __version__
+from raft_engine.common.throttle import Rests
+from raft_engine.errors import Refused, Stopped, StorageError
+from raft_engine.storage.backup_format import BackupChecksum, BackupDescription, encode_header
+from raft_engine.storage.files import Files
+from raft_engine.storage.interface import HeldSnapshot, HoldsSnapshots, SnapshotStorage, StateMachine
+from raft_engine.storage.snapshot_format import read_chunks
+from raft_engine.types.ids import PeerId
+from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
+from raft_engine.types.snapshot import SnapshotMeta
+
+PIECE_BYTES: Final = 128 * 1024
+"""As the smallest chunks of a snapshot that is sent: the event loop is occupied while it sends
+one."""
+SNAPSHOT_WAIT_S: Final = 86400.0
+"""Effectively unlimited: the wait ends when the caller stops waiting for the backup."""
+_HOLDS_MAX: Final = 10
+
+
+class ClusterNames(NamedTuple):
+    """The cluster of an engine. Empty if the engine does not use a data directory of this
+    package.
+    """
+
+    cluster: str = ""
+    cluster_id: str = ""
+
+
+class Backup:
+    """One backup, readable from any offset and in any thread, until it is closed or its engine
+    ends.
+
+        with await raft.backup() as backup:
+            for piece in backup:
+                file.write(piece)
+    """
+
+    def __init__(
+        self, description: BackupDescription, snapshot: HeldSnapshot, size_bytes: int, abandoned: threading.Event
+    ) -> None:
+        """Read and verify the whole snapshot. Blocks. Raises: Damaged, StorageError; Stopped:
+        `abandoned` was set.
+        """
+        self.description = description
+        self.is_closed = False
+        self._snapshot = snapshot
+        self._header = encode_header(description)
+        self._end_at = len(self._header) + size_bytes
+        checksum = BackupChecksum()
+        checksum.update(self._header)
+        rests = Rests()
+
+        def read_at(offset: int, count: int) -> bytes:
+            if abandoned.is_set():
+                raise Stopped("the backup was abandoned")
+            piece = snapshot.read(offset, count)
+            checksum.update(piece)
+            rests.after(len(piece))
+            return piece
+
+        for _chunk in read_chunks(read_at, size_bytes, "the snapshot"):
+            pass
+        assert checksum.size_bytes == self._end_at, "every byte was read once"
+        self._end = checksum.end()
+        self.size_bytes = checksum.size_bytes
+        self.sha256 = checksum.sha256
+        """The checksum of the whole file, in hexadecimal."""
+
+    def read(self, offset: int, count: int) -> bytes:
+        """Return `count` bytes from `offset`, fewer only at the end. Blocks. Raises: StorageError:
+        the backup was closed.
+        """
+        pieces = [self._header[offset : offset + count]]
+        begin, end = max(offset, len(self._header)), min(offset + count, self._end_at)
+        if begin < end:
+            piece = self._snapshot.read(begin - len(self._header), end - begin)
+            if len(piece) != end - begin:
+                raise StorageError("the snapshot of the backup became shorter", path="the snapshot")
+            pieces.append(piece)
+        if offset + count > self._end_at:
+            pieces.append(self._end[max(0, offset - self._end_at) : offset + count - self._end_at])
+        return b"".join(pieces)
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Yield the whole file in pieces. Blocks. Raises: StorageError: the backup was closed."""
+        for offset in range(0, self.size_bytes, PIECE_BYTES):
+            yield self.read(offset, PIECE_BYTES)
+
+    def close(self) -> None:
+        """Let the node remove the snapshot. Blocks. May be called repeatedly."""
+        self.is_closed = True
+        self._snapshot.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self.close()
+
+
+class _ShippedSnapshot:
+    """A snapshot of a store without `hold`. It is readable until the store replaces it."""
+
+    def __init__(self, snapshots: SnapshotStorage, meta: SnapshotMeta) -> None:
+        self.read: Callable[[int, int], bytes] = partial(snapshots.read_chunk, meta)
+
+    def close(self) -> None:
+        """Do nothing, as nothing is held."""
+
+
+class BackupMaker:
+    """Creates the backups of one engine, and closes them when it ends."""
+
+    def __init__(
+        self, me: PeerId, snapshots: SnapshotStorage, state_machine: StateMachine, names: Callable[[], ClusterNames]
+    ) -> None:
+        self._me = me
+        self._snapshots = snapshots
+        self._state_machine = state_machine
+        self._names = names
+        self._open: list[Backup] = []
+        self._over = threading.Event()
+
+    async def make(
+        self,
+        *,
+        backup_id: str,
+        confirm: Callable[[], Awaitable[object]] | None,
+        cover: Callable[[], Awaitable[TriggerOutcome]],
+    ) -> Backup:
+        """Return a backup of the acknowledged state.
+
+        Args:
+            confirm: returns when every write acknowledged before the call is applied here; None:
+                the backup may lack some of them.
+            cover: returns when a snapshot covers everything applied.
+        """
+        taken_at = Files().utc_now().isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        if confirm is not None:
+            await confirm()
+        outcome = await cover()
+        if not outcome.observed:
+            raise Refused(Refusal(RefusalCode.TIMED_OUT, outcome.detail, hint="try again: the snapshot is being built"))
+        names = self._names()
+        abandoned = threading.Event()
+
+        def work() -> Backup:
+            meta, snapshot = self._hold_newest()
+            description = BackupDescription(
+                cluster=names.cluster,
+                cluster_id=names.cluster_id,
+                node_id=self._me.node_id,
+                incarnation=self._me.incarnation,
+                taken_at=taken_at,
+                last_log_id=meta.last_log_id,
+                current=confirm is not None,
+                id=backup_id,
+                membership=meta.membership,
+                state_machine=kind_of(self._state_machine),
+                program=f"raft_engine {__version__}",
+            )
+            try:
+                return Backup(description, snapshot, meta.size_bytes, abandoned)
+            except BaseException:
+                snapshot.close()
+                raise
+
+        backup = await _in_thread(work, abandoned)
+        self._open = [backup, *(other for other in self._open if not other.is_closed)]
+        if self._over.is_set():
+            await asyncio.to_thread(backup.close)
+            raise Stopped("the engine has ended; the backup was abandoned")
+        return backup
+
+    def close(self) -> None:
+        """Close every backup, as the engine has ended and its directory must have no readers.
+        Blocks.
+        """
+        self._over.set()
+        for backup in self._open:
+            backup.close()
+
+    def _hold_newest(self) -> tuple[SnapshotMeta, HeldSnapshot]:
+        """Return the newest snapshot, held. Retry if it is replaced before it is held."""
+        for _ in range(_HOLDS_MAX):
+            meta = self._snapshots.newest()
+            if meta is None:
+                break
+            if not isinstance(self._snapshots, HoldsSnapshots):
+                return meta, _ShippedSnapshot(self._snapshots, meta)
+            try:
+                return meta, self._snapshots.hold(meta)
+            except StorageError:
+                if self._snapshots.newest() == meta:
+                    raise
+        raise StorageError("the snapshot was removed while the backup began", path="the snapshot")
+
+
+def kind_of(state_machine: StateMachine) -> str:
+    """Return the name of this kind of state: its `backup_kind`, or the application's class inside
+    wrappers of the engine.
+    """
+    found: object = state_machine
+    while type(found).__module__.startswith("raft_engine.") and hasattr(found, "inner"):
+        found = found.inner
+    kind = type(found)
+    return str(getattr(found, "backup_kind", f"{kind.__module__}.{kind.__qualname__}"))
+
+
+async def _in_thread(work: Callable[[], Backup], abandoned: threading.Event) -> Backup:
+    """Return the result of `work`. If the caller is cancelled, set `abandoned` and close the
+    result.
+    """
+    making = asyncio.ensure_future(asyncio.to_thread(work))
+    try:
+        return await asyncio.shield(making)
+    except asyncio.CancelledError:
+        abandoned.set()
+        making.add_done_callback(_close_unwanted)
+        raise
+
+
+def _close_unwanted(making: asyncio.Future[Backup]) -> None:
+    if not making.cancelled() and making.exception() is None:
+        making.result().close()

@@ -1,0 +1,188 @@
+"""Watches the progress and the leader of an engine.
+
+The metrics are read at most every few milliseconds. A value that changes and changes back in
+between is missed; the final value never is. Every watch ends with the engine.
+Source: openraft `raft/mod.rs` (`watch_*_progress`, `on_cluster_leader_change`, `on_leader_change`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Generic, TypeVar
+
+import msgspec
+
+from raft_engine.api.wait import Wait
+from raft_engine.runtime.metrics_watch import Watch
+from raft_engine.types.ids import NodeId, Term
+from raft_engine.types.log_id import LogId
+from raft_engine.types.metrics import RaftMetrics, ServerState
+from raft_engine.types.vote import Vote
+
+logger = logging.getLogger("raft_engine.runtime.leader_watch")
+
+LONG_S = 3600.0
+Seen = TypeVar("Seen")
+
+
+class Progress(Generic[Seen]):
+    """A rising value of an engine: `await raft.progress.applied.wait_until_ge(1200)`."""
+
+    def __init__(
+        self, watch: Watch, name: str, read: Callable[[RaftMetrics], Seen], rank: Callable[[Seen], tuple[int, int]]
+    ) -> None:
+        """
+        Args:
+            rank: returns the sort key of a value, the term first.
+        """
+        self._watch = watch
+        self._name = name
+        self._read = read
+        self._rank = rank
+
+    def get(self) -> Seen:
+        """Return the current value."""
+        return self._read(self._watch.current())
+
+    async def wait_until_ge(self, value: Seen | int, *, timeout_s: float = 10.0) -> Seen:
+        """Return the value once it is at least `value` (a number means the index, or the term of a
+        vote).
+
+        Raises: WaitTimeout. Stopped: the engine ended first.
+        """
+
+        def reached(metrics: RaftMetrics) -> bool:
+            seen = self._read(metrics)
+            if isinstance(value, int):
+                return (seen.index if isinstance(seen, LogId) else self._rank(seen)[0]) >= value
+            return self._rank(seen) >= self._rank(value)
+
+        return self._read(await Wait(self._watch, timeout_s).metrics(reached, f"{self._name} >= {value}"))
+
+    async def __aiter__(self) -> AsyncIterator[Seen]:
+        """Yield the current value, and the new value after each change."""
+        async for metrics in _changes(self._watch, self._read):
+            yield self._read(metrics)
+
+
+class Progresses:
+    """All watchable values."""
+
+    def __init__(self, watch: Watch) -> None:
+        self.log = _pointer(watch, "log", lambda seen: seen.last_log)
+        """The last entry, durable or not."""
+        self.vote: Progress[Vote] = Progress(watch, "vote", lambda seen: seen.vote, lambda vote: (vote.term, vote.committed))
+        self.committed = _pointer(watch, "committed", lambda seen: seen.committed)
+        self.applied = _pointer(watch, "applied", lambda seen: seen.applied)
+        self.snapshot = _pointer(watch, "snapshot", lambda seen: seen.snapshot)
+        self.purged = _pointer(watch, "purged", lambda seen: seen.purged)
+
+
+def _pointer(watch: Watch, name: str, read: Callable[[RaftMetrics], LogId]) -> Progress[LogId]:
+    return Progress(watch, name, read, lambda log_id: (log_id.term, log_id.index))
+
+
+async def _changes(watch: Watch, key: Callable[[RaftMetrics], object]) -> AsyncIterator[RaftMetrics]:
+    """Yield the current metrics, and new ones each time `key` of them changes, until the engine
+    ends.
+    """
+    # The version is read first: an engine in another thread may change between the two, and a
+    # version that is later than the metrics would hide that change.
+    version, metrics = watch.version, watch.current()
+    yield metrics
+    last = key(metrics)
+    while metrics.state is not ServerState.SHUTDOWN:
+        await watch.wait_change(version, LONG_S)
+        version, metrics = watch.version, watch.current()
+        if key(metrics) != last:
+            last = key(metrics)
+            yield metrics
+
+
+# -- leadership ------------------------------------------------------------------------------------
+
+
+class LeaderChange(msgspec.Struct, frozen=True):
+    """The leader that this node knows; None: it knows none."""
+
+    term: Term
+    leader: NodeId | None
+
+
+async def leader_changes(watch: Watch) -> AsyncIterator[LeaderChange]:
+    """Yield the current leader, and every change of it. The last one, when the engine ends, is
+    None.
+    """
+
+    def leads(metrics: RaftMetrics) -> LeaderChange:
+        return LeaderChange(metrics.term, metrics.leader)
+
+    async for metrics in _changes(watch, leads):
+        yield leads(metrics)
+
+
+LeadershipCallback = Callable[[Term], Awaitable[None] | None]
+
+
+def leads_since(metrics: RaftMetrics) -> Term | None:
+    """Return the term that this node leads, once everything acknowledged in earlier terms is
+    applied here; otherwise None.
+    """
+    is_ready = metrics.state is ServerState.LEADER and metrics.applied.term == metrics.term
+    return metrics.term if is_ready else None
+
+
+class LeadershipWatch:
+    """Calls `start` when this node leads a term and has caught up, and `stop` when it no longer
+    does. Calls are paired.
+
+    If a `start` is still running when the term ends, it is cancelled before `stop` is called.
+    """
+
+    def __init__(self, watch: Watch, start: LeadershipCallback, stop: LeadershipCallback) -> None:
+        self._start = start
+        self._stop = stop
+        self._leading: tuple[Term, asyncio.Task[None]] | None = None
+        self._task = asyncio.create_task(self._follow(watch), name="raft-leadership-watch")
+
+    async def close(self) -> None:
+        """Stop watching and cancel a running callback. A pending `stop` is not called."""
+        self._task.cancel()
+        await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _follow(self, watch: Watch) -> None:
+        try:
+            async for metrics in _changes(watch, leads_since):
+                await self._change(leads_since(metrics))
+        finally:
+            if self._leading is not None:
+                await _cancel(self._leading[1])
+
+    async def _change(self, now: Term | None) -> None:
+        if self._leading is not None and self._leading[0] != now:
+            term, work = self._leading
+            await _cancel(work)
+            self._leading = None
+            await _call(self._stop, term)
+        if now is not None and self._leading is None:
+            self._leading = now, asyncio.create_task(_call(self._start, now), name=f"raft-leading-{now}")
+            # lets a callback that does not wait finish before the next change
+            await asyncio.sleep(0)
+
+
+async def _cancel(work: asyncio.Task[None]) -> None:
+    work.cancel()
+    await asyncio.wait([work])
+
+
+async def _call(callback: LeadershipCallback, term: Term) -> None:
+    """Call a callback and log its exception, which does not end the watch."""
+    try:
+        result = callback(term)
+        if inspect.isawaitable(result):
+            await result
+    except Exception:
+        logger.exception("a callback for leadership of term %s failed", term)

@@ -1,0 +1,115 @@
+"""A client whose writes are applied once: it numbers them, and repeats each until it is answered.
+
+The application chooses how a write reaches the leader: `send` may be `raft.client_write` of this
+process's node, or a call to the leader's process. A repetition has the same data, so it may go to
+any node. A `send` that can reach several nodes should turn the end of one of them (`Fatal`) into
+`OutcomeUnknown`, as `Fatal` ends the attempts.
+Source: dissertation 6.3; api/exactly_once.py is the counterpart.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from raft_engine.api.exactly_once import OPEN, Expired, write_data
+from raft_engine.api.pending_write import timed_out
+from raft_engine.errors import ForwardToLeader, OutcomeUnknown, Overloaded, RaftError, SessionExpired
+from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
+
+RETRY_S = 0.05
+"""The delay between two attempts: a fraction of an election."""
+ATTEMPT_S = 1.0
+"""How long the first attempt waits for an answer; each further one waits twice as long. A leader
+that was suspended or cut off never answers, and the next one is elected within a second."""
+
+Send = Callable[[bytes], Awaitable[WriteOutcome]]
+SendWithin = Callable[[bytes, float], Awaitable[WriteOutcome]]
+"""Sends data within some seconds. Afterwards it says whether a leader may have accepted it."""
+
+
+class Session:
+    """Created by `open`. Writes may run concurrently; they are applied in any order, each once."""
+
+    def __init__(self, session: int, send: SendWithin, cause: Callable[[], str]) -> None:
+        self.id = session
+        self._send = send
+        self._cause = cause
+        self._last = 0
+        self._unanswered: set[int] = set()
+
+    @classmethod
+    async def open(cls, send: Send, *, timeout_s: float = 10) -> Session:
+        """Open a session. If the answer is lost, an unused session remains until it is dropped.
+
+        Raises: OutcomeUnknown, ForwardToLeader, Overloaded: not within `timeout_s`. Fatal.
+        """
+
+        async def send_within(data: bytes, limit_s: float) -> WriteOutcome:
+            async with asyncio.timeout(limit_s):
+                return await send(data)
+
+        return await cls.open_within(send_within, timeout_s, lambda: "")
+
+    @classmethod
+    async def open_within(cls, send: SendWithin, timeout_s: float, cause: Callable[[], str]) -> Session:
+        """As `open`.
+
+        Args:
+            cause: returns why no answer may come, as far as it is known, for error messages.
+        """
+        outcome, _ = await _until_answered(send, OPEN, timeout_s, cause)
+        assert isinstance(outcome.result, int), f"the state machine is not an ExactlyOnce: {outcome.result!r}"
+        return cls(outcome.result, send, cause)
+
+    async def write(self, data: bytes, *, timeout_s: float = 10) -> WriteOutcome:
+        """Apply `data` once. The write is repeated if its answer is lost or there is no leader.
+
+        Raises: SessionExpired: it was not applied; open a new session. ForwardToLeader, Overloaded:
+        not within `timeout_s`, and it was not applied. OutcomeUnknown: it may have been applied.
+        Fatal.
+        """
+        self._last += 1
+        serial = self._last
+        self._unanswered.add(serial)
+        try:
+            request = write_data(self.id, serial, min(self._unanswered), data)
+            outcome, may_be_repeated = await _until_answered(self._send, request, timeout_s, self._cause)
+        finally:
+            self._unanswered.discard(serial)
+        if not isinstance(outcome.result, Expired):
+            return outcome
+        detail = f"session {self.id} or its write {serial} is no longer known"
+        if may_be_repeated:
+            hint = "read before you retry, in a new session"
+            raise OutcomeUnknown(
+                Refusal(RefusalCode.OUTCOME_UNKNOWN, f"{detail}; it may have been applied before", hint=hint)
+            )
+        raise SessionExpired(f"{detail}; the write was not applied")
+
+
+async def _until_answered(
+    send: SendWithin, data: bytes, timeout_s: float, cause: Callable[[], str]
+) -> tuple[WriteOutcome, bool]:
+    """Return the answer, and whether an earlier attempt may have been applied. When the time is up,
+    raise the last refusal, or the last `OutcomeUnknown` if there was one.
+    """
+    now = asyncio.get_running_loop().time
+    deadline = now() + timeout_s
+    attempt_s = ATTEMPT_S
+    unknown: OutcomeUnknown | None = None
+    while True:
+        trouble: RaftError
+        try:
+            return await send(data, min(deadline - now(), attempt_s)), unknown is not None
+        except (TimeoutError, OutcomeUnknown) as error:
+            attempt_s *= 2
+            if isinstance(error, TimeoutError) or error.code is RefusalCode.TIMED_OUT:
+                trouble = unknown = OutcomeUnknown(timed_out(timeout_s, cause()))
+            else:
+                trouble = unknown = error
+        except (ForwardToLeader, Overloaded) as error:
+            trouble = unknown or error
+        if now() + RETRY_S >= deadline:
+            raise trouble
+        await asyncio.sleep(RETRY_S)

@@ -1,0 +1,214 @@
+"""The writes of `Raft`: one or many, with a callback, a future, or without an answer."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Sequence
+from threading import get_ident
+
+from raft_engine.api.pending_write import PendingWrite, not_taken, timed_out
+from raft_engine.api.requests import Requests
+from raft_engine.errors import Overloaded, Rejected, refused
+from raft_engine.runtime.loop import EngineLoop
+from raft_engine.runtime.tickets import NO_TICKET, Done, WriteDone, resolve
+from raft_engine.storage.interface import ChecksWrites, StateMachine
+from raft_engine.types.entry import DATA_BYTES_MAX
+from raft_engine.types.ids import Ticket
+from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Outcome, Refusal, RefusalCode, WriteOutcome
+
+
+class Writes(Requests):
+    """Submits writes to a running engine."""
+
+    def __init__(self, loop: EngineLoop, state_machine: StateMachine) -> None:
+        super().__init__(loop)
+        self._thread = self._home.thread
+        self._check = state_machine.check if isinstance(state_machine, ChecksWrites) else None
+        self._write_unchecked = loop.write_from_loop
+        """For the endpoint of the key-value store, which has checked the data itself."""
+
+    def submit_write(self, data: bytes, done: WriteDone) -> Ticket:
+        """Commit and apply `data`. `done` is called once with the result, after this returns.
+
+        Creates no future and no task. Raises: Fatal: the engine has ended. TypeError, ValueError,
+        Rejected: nothing was written.
+        """
+        if self._loop.is_over:
+            raise self._stopped()
+        if get_ident() != self._thread:
+            self._home.check("await raft.client_write(data)")
+        if not isinstance(data, bytes) or len(data) > DATA_BYTES_MAX or self._check is not None:
+            self._check_data(data)
+        return self._loop.write(data, done)
+
+    def submit_forwarded(self, data: bytes, done: WriteDone) -> Ticket:
+        """As `submit_write`, for a caller that waits until a follower has applied the entry: the
+        followers learn of its commit at once, instead of with the next message.
+        """
+        loop = self._loop
+
+        def announce(outcome: WriteOutcome | Refusal) -> None:
+            loop.announce_commit()
+            done(outcome)
+
+        return self.submit_write(data, announce)
+
+    def submit_marker(self, marker: bytes, done: WriteDone) -> Ticket:
+        """As `submit_write`, with a blank entry whose data is `marker`. No application mistakes it
+        for one of its commands.
+        """
+        if self._loop.is_over:
+            raise self._stopped()
+        return self._loop.mark(marker, done)
+
+    def _check_data(self, data: bytes) -> None:
+        """Refuse data that must not enter the log, as every node would have to apply it.
+
+        Raises: TypeError, ValueError: it is not bytes, or too long. Rejected: by the state machine.
+        """
+        if not isinstance(data, bytes):
+            raise TypeError(f"a write's data must be bytes, not {type(data).__name__}; encode it first")
+        if len(data) > DATA_BYTES_MAX:
+            raise ValueError(f"a write has {len(data)} bytes; at most {DATA_BYTES_MAX} are allowed, so split it")
+        if self._check is not None:
+            try:
+                self._check(data)
+            except Exception as error:
+                raise Rejected(f"the state machine refuses the write: {str(error) or type(error).__name__}") from error
+
+    async def client_write(
+        self, data: bytes, *, timeout_s: float | None = 10, expect: Expectation = NOTHING_EXPECTED
+    ) -> WriteOutcome:
+        """Return once `data` is durable on a quorum and applied here.
+
+        Args:
+            expect: write only if term, leader, membership or the end of the log have these values.
+
+        Raises: ForwardToLeader, Overloaded, PreconditionFailed, Rejected: nothing was written.
+        OutcomeUnknown: the write may still be committed. Fatal.
+        """
+        loop = asyncio.get_running_loop()
+        if loop is not self._home.loop:
+            return await self._home.run(lambda: self.client_write(data, timeout_s=timeout_s, expect=expect))
+        if expect is not NOTHING_EXPECTED:
+            return await self.write(data, expect=expect).applied(timeout_s=timeout_s)
+        answer: asyncio.Future[Outcome] = loop.create_future()
+        ticket = self.submit_write(data, resolve(answer))
+        deadlines, tickets = self._home.deadlines, self._loop.tickets
+        try:
+            deadlines.begin(answer, timeout_s)
+            outcome = await answer
+        except TimeoutError:
+            outcome = self._give_up(ticket, timeout_s)
+        finally:
+            deadlines.end(answer, timeout_s)
+            tickets.drop(ticket)
+        if isinstance(outcome, WriteOutcome):
+            return outcome
+        assert isinstance(outcome, Refusal), outcome
+        raise self._error(outcome, refused)
+
+    def write(self, data: bytes, *, expect: Expectation = NOTHING_EXPECTED) -> PendingWrite:
+        """Begin a write and return at once. Writes keep the order in which they are submitted.
+
+        Its `committed` and `applied` may be awaited. Raises: Fatal: the engine has ended.
+        TypeError, ValueError, Rejected.
+        """
+        self._check_data(data)
+        return self._begin(data, expect)
+
+    def write_blank(self, *, expect: Expectation = NOTHING_EXPECTED) -> PendingWrite:
+        """Begin to write an entry without data. Its commit proves that this node leads, and commits
+        all entries before it.
+        """
+        return self._begin(None, expect)
+
+    def _begin(self, data: bytes | None, expect: Expectation) -> PendingWrite:
+        self._check_running()
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            self._home.check("await raft.client_write(data), or raft_engine.sync")
+            raise
+        committed: asyncio.Future[Outcome] = loop.create_future()
+        applied: asyncio.Future[Outcome] = loop.create_future()
+        if loop is self._home.loop:
+            self._loop.write_on_conditions(data, expect, resolve(committed), resolve(applied))
+        else:
+            there = _resolve_on(loop, committed), _resolve_on(loop, applied)
+            self._home.loop.call_soon_threadsafe(lambda: self._loop.write_on_conditions(data, expect, *there))
+        return PendingWrite(
+            committed, applied, as_error=lambda refusal: self._error(refusal, refused), cause=self.why_not_committed
+        )
+
+    def client_write_ff(self, data: bytes) -> None:
+        """Write `data` without waiting for the result. It is committed if this node leads and
+        remains the leader.
+
+        Raises: Overloaded: too many requests are waiting, nothing was written. Fatal.
+        """
+        if not self._home.is_here:
+            self._check_data(data)
+            self._home.loop.call_soon_threadsafe(self._loop.write, data, _ignore)
+        elif self.submit_write(data, _ignore) == NO_TICKET:
+            raise Overloaded(
+                Refusal(
+                    RefusalCode.OVERLOADED, "too many requests are waiting; nothing was accepted", hint="try again later"
+                )
+            )
+
+    async def client_write_many(
+        self, datas: Sequence[bytes], *, timeout_s: float | None = 10
+    ) -> list[WriteOutcome | Refusal]:
+        """Submit all of `datas` at once, in order; return the outcome of each.
+
+        Raises: Fatal: the engine has ended. TypeError, ValueError, Rejected: one of them is
+        invalid; nothing was written.
+        """
+        if not self._home.is_current:
+            return await self._home.run(lambda: self.client_write_many(datas, timeout_s=timeout_s))
+        self._check_running()
+        for data in datas:
+            self._check_data(data)
+        outcomes: list[WriteOutcome | Refusal | None] = [None] * len(datas)
+        left = len(datas)
+        all_done = asyncio.Event()
+
+        def keep(position: int, outcome: WriteOutcome | Refusal) -> None:
+            nonlocal left
+            outcomes[position] = outcome
+            left -= 1
+            if left == 0:
+                all_done.set()
+
+        tickets = [self._loop.write(data, functools.partial(keep, position)) for position, data in enumerate(datas)]
+        try:
+            if datas:
+                async with asyncio.timeout(timeout_s):
+                    await all_done.wait()
+        except TimeoutError:
+            pass
+        finally:
+            not_begun = [self._loop.withdraw(ticket) for ticket in tickets]
+        return [
+            outcome
+            if outcome is not None
+            else not_taken(timeout_s)
+            if is_waiting
+            else timed_out(timeout_s, self.why_not_committed())
+            for outcome, is_waiting in zip(outcomes, not_begun, strict=True)
+        ]
+
+
+def _resolve_on(loop: asyncio.AbstractEventLoop, future: asyncio.Future[Outcome]) -> Done:
+    """Return a callable for another thread that gives its outcome to a future of `loop`."""
+
+    def done(outcome: Outcome) -> None:
+        loop.call_soon_threadsafe(lambda: resolve(future)(outcome))
+
+    return done
+
+
+def _ignore(_: object) -> None:
+    """Ignore the result."""

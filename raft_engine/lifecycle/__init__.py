@@ -1,0 +1,1 @@
+"""A node's life cycle: first start, joining, restarts, restores and recoveries."""

@@ -1,0 +1,232 @@
+"""Keeps a node on a copied data directory from taking part until the other voters have confirmed
+its state.
+
+    moved or copied        it asks the other voters (`core/copy_confirmation`), then takes part
+    an older copy          it is fenced permanently: only a new incarnation can rejoin
+    the cluster was replaced by another one: the same
+
+Source: docs/decisions, 17.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from shlex import quote
+from typing import Final
+
+from raft_engine.api.raft import Raft
+from raft_engine.core.copy_confirmation import Known, Verdict, judge, others_to_tell, voters_to_ask
+from raft_engine.errors import RaftError
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.identity import Copied
+from raft_engine.transport.rollback_detection import Boots
+from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, Recollection
+from raft_engine.types.hard_state import HardState
+from raft_engine.types.ids import Boot, PeerId
+from raft_engine.types.membership import NodeAddress, StoredMembership
+from raft_engine.types.metrics import Alarm, RaftMetrics
+
+logger = logging.getLogger("raft_engine.node")
+
+ASK_AGAIN_S: Final = 0.25
+ALONE_S: Final = 3.0
+"""How long a copy that knows no other voter waits for a connection from one. Members reconnect at
+least every second."""
+OLDER_COPY_HINT: Final = (
+    "stop this node and restore the directory that it last ran on (a leader that fenced it does so until raftctl "
+    "transfer-leader); if that is lost, bring up a quorum of the other voters, move this data directory away, start it with an "
+    "empty one, then raftctl rejoin-node {node} --blank; without such a quorum: raftctl recover plan"
+)
+DISPLACED_HINT: Final = (
+    "run one process for each node: stop this one, or correct the address of node {node} in the membership"
+)
+COPIED_HINT: Final = (
+    "start the named nodes; if one is lost permanently and this is the newest copy: stop this node, then "
+    "raft-engine accept-copy {path}"
+)
+
+SUPERSEDED_HINT: Final = (
+    "its data is kept; to bring this machine into that cluster, stop the node, then "
+    "raft-engine new-cluster --config node.toml --join {}"
+)
+
+Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]
+
+
+class CopiedDirectory:
+    """Excludes one member while its directory may lack votes or entries that it acknowledged."""
+
+    def __init__(self, data_dir: DataDir, boots: Boots, ask: Ask) -> None:
+        self._data_dir = data_dir
+        self._boots = boots
+        self._ask = ask
+        self._waits_for = ""
+        self._greeted_by: set[PeerId] = set()
+        self._greeted = asyncio.Event()
+
+    @property
+    def me(self) -> PeerId:
+        identity = self._data_dir.identity
+        return PeerId(identity.node_id, identity.incarnation)
+
+    @property
+    def excluded(self) -> str:
+        """Why the node is excluded; empty: it takes part."""
+        identity = self._data_dir.identity
+        if identity.superseded_by:
+            return identity.fenced
+        if identity.fenced:
+            return f"it runs on an older copy of its data directory ({identity.fenced})"
+        if identity.copied is Copied.NO:
+            return ""
+        return "its data directory was copied" + (" from a running node" if identity.copied is Copied.RUNNING else "")
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether the directory is a copy on which the node has not taken part."""
+        return self._data_dir.identity.copied is not Copied.NO
+
+    def alarms(self) -> list[Alarm]:
+        """Return the alarms about the directory."""
+        node_id, identity = self.me.node_id, self._data_dir.identity
+        if identity.superseded_by:
+            return [Alarm("superseded", identity.fenced, SUPERSEDED_HINT.format(identity.superseded_by), node_id)]
+        refusals = [why for _, why in sorted(self._boots.refused_by.items())] or [identity.fenced]
+        if refusals[0]:
+            return [Alarm("older_copy", refusals[0], OLDER_COPY_HINT.format(node=node_id), node_id)]
+        displaced = [why for _, why in sorted(self._boots.displaced_by.items())][:1]
+        alarms = [Alarm("displaced", why, DISPLACED_HINT.format(node=node_id), node_id) for why in displaced]
+        if identity.copied is not Copied.NO and self._waits_for and not alarms:
+            detail = f"node {node_id} is excluded: {self.excluded}; it waits for {self._waits_for}"
+            alarms.append(
+                Alarm("copied_directory", detail, COPIED_HINT.format(path=quote(str(self._data_dir.path))), node_id)
+            )
+        return alarms
+
+    def greeted(self, peer: PeerId) -> None:
+        """Record that a member has connected to this node."""
+        self._greeted_by.add(peer)
+        self._greeted.set()
+
+    def recollect(self, asker: PeerId, seen: RaftMetrics) -> Recollection:
+        """Return what this node knows for a voter on a copied directory."""
+        identity = self._data_dir.identity
+        return Recollection(
+            vote=seen.vote,
+            last=seen.last_log if seen.recovery is None else max(seen.last_log, seen.recovery.until),
+            committed_membership=seen.committed_membership,
+            membership=seen.membership,
+            known=self._boots.known.get(asker),
+            copied="fenced" if identity.fenced else str(identity.copied),
+            took_part=self._boots.took_part.get(asker),
+        )
+
+    async def fence(self, raft: Raft, why: str, superseded_by: str = "") -> None:
+        """Exclude this node permanently: it runs on an older copy, or its cluster was replaced."""
+        raft.exclude(why)
+        logger.critical("this node is excluded permanently: %s", why)
+        try:
+            await asyncio.to_thread(self._data_dir.fence, why, superseded_by)
+        except RaftError as error:
+            raft.fail(error)
+
+    async def confirm(self, raft: Raft, is_running: Callable[[], bool]) -> None:
+        """Ask the other voters until they confirm the state of this copy; then let the engine take
+        part.
+        """
+        since = asyncio.get_running_loop().time()
+        while is_running():
+            verdict = await self._ask_all(raft)
+            waited_s = asyncio.get_running_loop().time() - since
+            if verdict.outdated:
+                await self.fence(raft, verdict.outdated)
+                return
+            if verdict.hard_state is not None and is_running():
+                logger.warning("%s; the other voters have confirmed what it must know", self.excluded)
+                await raft.confirm_copy(verdict.hard_state)
+                await asyncio.to_thread(self._data_dir.confirm_copy)
+                return
+            if verdict.waits_for != self._waits_for and waited_s > ASK_AGAIN_S:
+                self._waits_for = verdict.waits_for
+                logger.warning("this node is excluded: %s; it waits for %s", self.excluded, verdict.waits_for)
+            await asyncio.sleep(ASK_AGAIN_S)
+
+    async def _ask_all(self, raft: Raft) -> Verdict:
+        """Ask the other voters. If their answers suffice, ask again and claim the node's place:
+        from then on they refuse the directory that was copied.
+        """
+        seen = raft.metrics()
+        if not voters_to_ask(self.me, self.known(seen), {}):
+            if await self._is_alone():
+                return self.judge(seen, {})
+            members = ", ".join(str(peer.node_id) for peer in sorted(self._greeted_by))
+            return Verdict(waits_for=f"an operator: this copy does not know the membership of node {members}")
+        verdict = self.judge(seen, await self._answers(seen, None))
+        if verdict.hard_state is not None:
+            seen = raft.metrics()
+            verdict = self.judge(seen, await self._answers(seen, self._data_dir.identity.boots[0]))
+        return verdict
+
+    async def _answers(self, seen: RaftMetrics, claims: Boot | None) -> dict[PeerId, Recollection]:
+        """Ask every voter once that is named in any known configuration; learners, too, if it is a
+        claim. They may become voters later.
+        """
+        known = self.known(seen)
+        addresses = _addresses(known)
+        answers: dict[PeerId, Recollection] = {}
+        asked: set[PeerId] = set()
+        learners = others_to_tell(self.me, known) if claims is not None else set()
+        while whom := (voters_to_ask(self.me, known, answers) | learners) - asked:
+            asked |= whom
+            replies = await asyncio.gather(*(self._ask_one(peer, addresses[peer], claims) for peer in sorted(whom)))
+            answers |= {peer: reply for peer, reply in zip(sorted(whom), replies, strict=True) if reply is not None}
+            for reply in answers.values():
+                addresses = _addresses((reply.committed_membership, reply.membership)) | addresses
+        return answers
+
+    def known(self, seen: RaftMetrics) -> Known:
+        """Return the configurations to begin with. A wiped log has none; then it is the first one
+        of the cluster.
+        """
+        if seen.membership.membership.is_empty:
+            first = StoredMembership(membership=self._data_dir.identity.membership)
+            return first, first
+        return seen.committed_membership, seen.membership
+
+    def judge(self, seen: RaftMetrics, answers: Mapping[PeerId, Recollection]) -> Verdict:
+        """Return the result of a round of questions. `seen`: the metrics of this node when the
+        round began.
+        """
+        identity = self._data_dir.identity
+        return judge(
+            self.me,
+            HardState(seen.vote, seen.recovery),
+            seen.last_log,
+            self.known(seen),
+            identity.boots,
+            answers,
+            was_running=identity.copied is Copied.RUNNING,
+        )
+
+    async def _ask_one(self, peer: PeerId, address: NodeAddress, claims: Boot | None) -> Recollection | None:
+        try:
+            reply = await self._ask(address.raft, BootstrapQuery(self._data_dir.identity.cluster, self.me, claims))
+        except RaftError:
+            return None
+        return reply.recollection if (reply.node_id, reply.incarnation) == peer else None
+
+    async def _is_alone(self) -> bool:
+        """Return whether no member connects to this node, which was the only voter when the copy
+        was taken.
+        """
+        try:
+            await asyncio.wait_for(self._greeted.wait(), ALONE_S)
+        except TimeoutError:
+            return True
+        return False
+
+
+def _addresses(known: Known) -> dict[PeerId, NodeAddress]:
+    return {peer: item.membership.nodes[peer.node_id] for item in known for peer in item.membership.members()}

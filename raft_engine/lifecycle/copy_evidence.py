@@ -1,0 +1,123 @@
+"""Gathers what can be known about a copied data directory while its node is stopped: from the other
+voters, from the address of the node, and from the directories beside it.
+
+An operator decides the rest: `raft-engine accept-copy`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from raft_engine.core.copy_confirmation import judge, voters_to_ask
+from raft_engine.errors import RaftError
+from raft_engine.storage.directory.address_file import read_moved
+from raft_engine.storage.directory.misplaced_data import directories_beside
+from raft_engine.storage.files import Files
+from raft_engine.storage.identity import Identity, load_identity
+from raft_engine.storage.log.outline import memberships_in
+from raft_engine.storage.log_reading import entries_in, last_readable, newest_snapshot
+from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, Recollection
+from raft_engine.types.hard_state import HardState
+from raft_engine.types.ids import NodeId, PeerId
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.membership import StoredMembership
+
+Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]
+
+
+class OtherDirectory(msgspec.Struct, frozen=True):
+    """Another data directory of the same node on this machine."""
+
+    path: Path
+    starts: int
+    last: LogId
+
+
+class Evidence(msgspec.Struct, frozen=True):
+    """`last`: the end of the log in the copy. `silent`: voters that did not answer. `runs_at`:
+    where another process runs as this node. `outdated`: why this is not the newest directory of the
+    node; empty: unknown.
+    """
+
+    last: LogId
+    answers: Mapping[NodeId, Recollection]
+    silent: tuple[NodeId, ...]
+    runs_at: str
+    outdated: str
+    beside: tuple[OtherDirectory, ...]
+
+    @property
+    def on_copies(self) -> tuple[NodeId, ...]:
+        """The voters that answer, but run on copied directories as well."""
+        return tuple(node_id for node_id, answer in sorted(self.answers.items()) if answer.copied)
+
+
+async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
+    """Ask every voter that the directory or an answering node names, once.
+
+    Raises: Damaged, NewerFormat, StorageFailed, OSError.
+    """
+    newest, last = await asyncio.to_thread(_end_of_log, path, identity)
+    moved = await asyncio.to_thread(read_moved, path, Files())
+    me = PeerId(identity.node_id, identity.incarnation)
+    addresses = {known.node_id: known.address for known in identity.known if known.address}
+    addresses |= _addresses(newest) | {node_id: address.raft for node_id, address in moved.items()}
+    request = BootstrapQuery(identity.cluster, me)
+
+    async def reply_of(node_id: NodeId) -> BootstrapReply | None:
+        with suppress(RaftError, OSError):
+            return await ask(addresses[node_id], request) if node_id in addresses else None
+        return None
+
+    own = asyncio.create_task(reply_of(me.node_id))
+    answers: dict[PeerId, Recollection] = {}
+    asked: set[PeerId] = set()
+    while whom := voters_to_ask(me, (newest, newest), answers) - asked:
+        asked |= whom
+        for peer, reply in zip(whom, await asyncio.gather(*(reply_of(peer.node_id) for peer in whom)), strict=True):
+            if reply is not None and reply.recollection is not None and (reply.node_id, reply.incarnation) == peer:
+                answers[peer] = reply.recollection
+        for answer in answers.values():
+            addresses |= _addresses(answer.membership)
+    other = await own
+    verdict = (
+        judge(me, HardState(), last, (newest, newest), identity.boots, answers, was_running=True) if identity.boots else None
+    )
+    return Evidence(
+        last=last,
+        answers={peer.node_id: answer for peer, answer in answers.items()},
+        silent=tuple(sorted(peer.node_id for peer in voters_to_ask(me, (newest, newest), answers) - answers.keys())),
+        runs_at=addresses[me.node_id] if other is not None and other.node_id == me.node_id else "",
+        outdated=verdict.outdated if verdict is not None else "",
+        beside=tuple(await asyncio.to_thread(_beside, path, identity)),
+    )
+
+
+def _addresses(stored: StoredMembership) -> dict[NodeId, str]:
+    return {node_id: address.raft for node_id, address in stored.membership.nodes.items()}
+
+
+def _end_of_log(path: Path, identity: Identity) -> tuple[StoredMembership, LogId]:
+    """Return the newest membership and the last entry."""
+    snapshot = newest_snapshot(path)
+    newest = snapshot[0].membership if snapshot is not None else StoredMembership(membership=identity.membership)
+    last = snapshot[0].last_log_id if snapshot is not None else BEFORE_LOG
+    for entry in entries_in(path):
+        newest = max([newest, *memberships_in([entry])], key=lambda stored: stored.log_id)
+        last = max(last, entry.log_id)
+    return newest, last
+
+
+def _beside(path: Path, identity: Identity) -> list[OtherDirectory]:
+    found = []
+    for other in directories_beside(path, identity.cluster, identity.node_id):
+        with suppress(RaftError, OSError):
+            theirs = load_identity(other, Files())
+            if theirs is not None and theirs.incarnation == identity.incarnation:
+                found.append(OtherDirectory(other, theirs.boot_count, last_readable(other)))
+    return found

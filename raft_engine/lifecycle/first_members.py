@@ -1,0 +1,155 @@
+"""Forms the cluster that the settings of its first members name, as soon as they answer each other,
+or finds that it has started without this node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from typing import Any
+
+from raft_engine.errors import InitializeError
+from raft_engine.lifecycle import bootstrap
+from raft_engine.lifecycle.bootstrap import Ask, bootstrap_state
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.misplaced_data import data_elsewhere
+from raft_engine.storage.identity import Identity
+from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, BootstrapState
+from raft_engine.types.ids import NodeId
+from raft_engine.types.membership import NodeAddress
+from raft_engine.types.metrics import Alarm
+
+logger = logging.getLogger("raft_engine.node")
+
+RETRY_S = 0.25
+"""Between two attempts to form the cluster. Members are usually started within a second of each
+other."""
+LATER_S = 2.0
+"""Between two checks whether a cluster that started without this node has added it."""
+
+
+class FirstMembers:
+    """Call `begin` once. `settled` is set when the cluster is formed, or is found to have started
+    without this node; `alarm` says why the node waits.
+    """
+
+    def __init__(
+        self,
+        data_dir: DataDir,
+        address: Callable[[], NodeAddress],
+        ask: Ask,
+        answer: Callable[[BootstrapRequest], BootstrapReply],
+        init: Callable[[Mapping[NodeId, NodeAddress]], Awaitable[None]],
+        restarted: Callable[[], Awaitable[None]],
+        run: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+    ) -> None:
+        """
+        Args:
+            answer: what this node answers to requests of others.
+            init: forms the cluster. Raises: InitializeError.
+            restarted: returns when the engine runs with the first configuration.
+            run: starts a task, and keeps it.
+        """
+        self.alarm: Alarm | None = None
+        self.settled = asyncio.Event()
+        self.start_requested = asyncio.Event()
+        self._data_dir = data_dir
+        self._address = address
+        self._ask = ask
+        self._answer = answer
+        self._init = init
+        self._restarted = restarted
+        self._run = run
+        self._forming: asyncio.Task[None] | None = None
+
+    @property
+    def _identity(self) -> Identity:
+        return self._data_dir.identity
+
+    def begin(self, members: Mapping[NodeId, NodeAddress]) -> None:
+        """Take part in forming a cluster with exactly these members, unless this node belongs to
+        one. The lowest id initiates it.
+        """
+        if bootstrap_state(self._identity) is BootstrapState.STARTED or bootstrap.waits_to_join(self._identity):
+            self.settled.set()
+        else:
+            self._forming = self._run(self._until_started(dict(members)))
+
+    def cancel(self) -> None:
+        if self._forming is not None:
+            self._forming.cancel()
+
+    async def _until_started(self, members: dict[NodeId, NodeAddress]) -> None:
+        logged = ""
+        while bootstrap_state(self._identity) is not BootstrapState.STARTED:
+            problem = await self._try(members)
+            if problem is not None and str(problem) != logged:
+                logged = str(problem)
+                logger.info("waiting for the other first members: %s", problem)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LATER_S if self.alarm is not None else RETRY_S):
+                    await self.start_requested.wait()
+        self.alarm = None
+        await self._restarted()
+        self.settled.set()
+
+    async def _try(self, members: dict[NodeId, NodeAddress]) -> InitializeError | None:
+        """Form the cluster, or check the progress of the initiator. Return the obstacle, if any."""
+        if self._identity.node_id == min(members):
+            try:
+                await self._init(members)
+            except InitializeError as error:
+                if error.hint == bootstrap.ELSEWHERE_HINT:
+                    self._wait_with(Alarm("data_elsewhere", error.detail, error.hint, self._identity.node_id))
+                elif error.code == "already_initialized":
+                    self._wait_to_be_admitted(error.detail)
+                return error
+        else:
+            started, is_new = await self._started_without_me(members)
+            if started:
+                self._wait_to_be_admitted(f"{bootstrap.names(started)} already in a started cluster", is_new=is_new)
+        return None
+
+    async def _started_without_me(self, members: dict[NodeId, NodeAddress]) -> tuple[list[NodeId], bool]:
+        """Return the members of a started cluster whose first configuration does not name this
+        incarnation of the node, and whether it names no incarnation of it.
+        """
+        request = BootstrapQuery(self._identity.cluster)
+        replies = await asyncio.gather(
+            *(self._ask(address.raft, request) for address in members.values()), return_exceptions=True
+        )
+        known = {
+            node_id: reply for node_id, reply in zip(members, replies, strict=True) if isinstance(reply, BootstrapReply)
+        }
+        started = bootstrap.started_without(self._answer(request), known)
+        first = [membership for node_id in started if (membership := known[node_id].membership) is not None]
+        return started, bool(first) and not any(membership.names(self._identity.node_id) for membership in first)
+
+    def data_elsewhere(self) -> str:
+        return data_elsewhere(self._data_dir.path, self._identity.cluster, self._identity.node_id)
+
+    def _wait_to_be_admitted(self, why: str, *, is_new: bool = False) -> None:
+        """Raise an alarm and wait to be added: the cluster has started without this incarnation of
+        the node.
+
+        Args:
+            is_new: the cluster was formed without any node of this id.
+        """
+        me = self._identity.node_id
+        detail = (
+            f"this node is blank and was not admitted: {why}; it does not vote until it is admitted "
+            f"(if another process is node {me}, correct the node_id of this one instead)"
+        )
+        hint = f"raftctl rejoin-node {me} --blank"
+        if is_new:
+            address = self._address()
+            hint = f"raftctl member add {me}={address.raft},{address.management}; if it was a member: {hint}"
+        self._wait_with(Alarm("not_admitted", detail, hint, me))
+
+    def _wait_with(self, alarm: Alarm) -> None:
+        if self.alarm is None:
+            logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
+        self.alarm = alarm
+        self.settled.set()

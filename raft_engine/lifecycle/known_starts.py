@@ -1,0 +1,61 @@
+"""Stores the starts that this node knows of its peers, beside the running engine."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from raft_engine.errors import RaftError
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.transport.rollback_detection import Boots
+from raft_engine.types.ids import Boot, PeerId
+
+logger = logging.getLogger("raft_engine.node")
+
+Run = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+
+
+class KnownStarts:
+    """`boots` has the known starts. Changes are written by one task at a time."""
+
+    def __init__(self, data_dir: DataDir, run: Run) -> None:
+        """Args: run: starts a task that its owner awaits at the end."""
+        self._data_dir = data_dir
+        self._run = run
+        self._keeping: asyncio.Task[None] | None = None
+        known = data_dir.identity.known
+        self.boots = Boots(
+            lambda: data_dir.identity.boots,
+            {item.peer: item.boot for item in known},
+            self._keep,
+            {item.peer: item.address for item in known if item.address},
+            {item.peer: item.took_part for item in known if item.took_part is not None},
+        )
+
+    async def let_take_part(self, peer: PeerId, start: Boot) -> bool:
+        """Refuse the directory from which this start of `peer` was copied. Return whether that is
+        durable, or the start is not the known one.
+        """
+        self.boots.takes_part(peer, start)
+        await asyncio.wait([self._keep()])
+        return self.boots.known.get(peer) != start or any(
+            (item.peer, item.boot, item.took_part) == (peer, start, None) for item in self._data_dir.identity.known
+        )
+
+    def _keep(self) -> asyncio.Task[None]:
+        if self._keeping is None or self._keeping.done():
+            self._keeping = self._run(self._save())
+        return self._keeping
+
+    async def _save(self) -> None:
+        """Store the known starts until no new ones have arrived meanwhile."""
+        stored: tuple[object, ...] = ()
+        while stored != (now := (self.boots.known, dict(self.boots.addresses), self.boots.took_part)):
+            stored = now
+            try:
+                await asyncio.to_thread(self._data_dir.keep_known_boots, *now)
+            except RaftError as error:
+                logger.warning("the known starts of peers could not be stored: %s", error)
+                return

@@ -1,0 +1,76 @@
+"""Periodically records a time up to which this node holds every acknowledged write.
+
+A follower asks its leader for the end of the log, waits until its own log reaches it, and records
+when it asked. A leader records when a quorum last answered it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from datetime import datetime, timedelta
+from typing import Final
+
+from raft_engine.api.raft import Raft
+from raft_engine.errors import RaftError
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.last_contact import Contact, save_contact
+from raft_engine.storage.files import Files
+from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest
+from raft_engine.types.ids import PeerId
+from raft_engine.types.metrics import RaftMetrics, ServerState
+
+EVERY_S: Final = 10.0
+FIRST_S: Final = 1.0
+"""The delay after a start is shorter, so that a node that is soon lost also has a record."""
+logger = logging.getLogger("raft_engine.node")
+
+Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]
+
+
+async def note_contacts(raft: Raft, data_dir: DataDir, ask: Ask) -> None:
+    """Write a record every few seconds, until the engine ends."""
+    over = asyncio.create_task(raft.wait_over())
+    pause_s = FIRST_S
+    try:
+        while not (await asyncio.wait([over], timeout=pause_s))[0]:
+            pause_s = EVERY_S
+            try:
+                contact = await _contact(raft, data_dir, ask)
+                if contact is not None:
+                    await asyncio.to_thread(save_contact, data_dir.path, contact, Files())
+            except (RaftError, OSError) as error:
+                logger.debug("no note of the last contact: %s", error)
+    finally:
+        over.cancel()
+
+
+async def _contact(raft: Raft, data_dir: DataDir, ask: Ask) -> Contact | None:
+    seen, now = raft.metrics(), Files().utc_now()
+    if seen.leader is None:
+        return None
+    if seen.state is ServerState.LEADER:
+        others = len(seen.membership.membership.voter_ids()) > 1
+        if others and seen.last_quorum_acked_ms_ago is None:
+            return None
+        at = now - timedelta(milliseconds=seen.last_quorum_acked_ms_ago or 0.0)
+        return Contact(_text(at), seen.leader, seen.term, seen.last_log)
+    address = seen.membership.membership.nodes.get(seen.leader)
+    if address is None:
+        return None
+    identity = data_dir.identity
+    reply = await ask(address.raft, BootstrapQuery(identity.cluster, PeerId(identity.node_id, identity.incarnation)))
+    known = reply.recollection
+    if known is None or known.vote.term != seen.term:
+        return None
+
+    def has_caught_up(metrics: RaftMetrics) -> bool:
+        return metrics.term != seen.term or metrics.last_log >= known.last
+
+    reached = await raft.wait(timeout_s=EVERY_S).metrics(has_caught_up, f"a log up to {known.last}")
+    return Contact(_text(now), seen.leader, seen.term, known.last) if reached.term == seen.term else None
+
+
+def _text(moment: datetime) -> str:
+    return f"{moment:%Y-%m-%dT%H:%M:%SZ}"

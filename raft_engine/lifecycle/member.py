@@ -1,0 +1,526 @@
+"""One member of a cluster on one data directory: bootstrap, and starting, stopping and wiping the
+engine.
+
+The engine is restarted when the cluster is formed (the log then has its first entry), after a wipe,
+and at an operator's request. The directory stays locked meanwhile. The engine of a blank member is
+passive: it answers bootstrap requests, and follows a leader that adds the member.
+Source: docs/decisions/0009-incarnations-and-bootstrap.md; docs/rejoin.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+from collections.abc import Callable, Coroutine, Mapping
+from typing import Any
+
+import msgspec
+
+from raft_engine.api.backup import ClusterNames
+from raft_engine.api.raft import Raft
+from raft_engine.config import Config
+from raft_engine.errors import RaftError
+from raft_engine.lifecycle import bootstrap
+from raft_engine.lifecycle.bootstrap import BootstrapResponder, bootstrap_state
+from raft_engine.lifecycle.copied_directory import CopiedDirectory
+from raft_engine.lifecycle.first_members import LATER_S, FirstMembers
+from raft_engine.lifecycle.known_starts import KnownStarts
+from raft_engine.lifecycle.last_contact import note_contacts
+from raft_engine.lifecycle.moved_members import write_down
+from raft_engine.lifecycle.replaced_clusters import ReplacedClusters
+from raft_engine.lifecycle.stopped_status import StoppedStatus
+from raft_engine.storage.directory.address_file import read_moved
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.files import Files
+from raft_engine.storage.identity import Identity
+from raft_engine.storage.interface import StateMachine
+from raft_engine.transport.bootstrap import ClosedError, bootstrap_call
+from raft_engine.transport.codec import WIRE_VERSION
+from raft_engine.transport.credentials import NodeTls
+from raft_engine.transport.forwarding import Submit
+from raft_engine.transport.handshake import StatusHello
+from raft_engine.transport.member_status import StatusSource, member_status
+from raft_engine.transport.tcp import TcpTransport
+from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, BootstrapState
+from raft_engine.types.hard_state import Recovery
+from raft_engine.types.ids import NodeId, PeerId
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.membership import NodeAddress, StoredMembership
+from raft_engine.types.metrics import Alarm, RaftMetrics, ServerState
+
+logger = logging.getLogger("raft_engine.node")
+
+ASK_TIMEOUT_S = 2.0
+DIRECTORY_LOOK_S = 1.0
+"""Between two checks of the data directory, which limits how long a node acknowledges writes after
+its directory is gone."""
+INTRODUCTION_S = 1.0
+"""How long a start waits for a member that does not even refuse."""
+REPLY_FLUSH_S = 0.05
+"""Time for the answer to "start" to leave over the transport, which is closed for the restart."""
+
+
+class OlderMemberError(RaftError):
+    """A member runs a version that does not send its status to other members."""
+
+    def __init__(self, peer: PeerId) -> None:
+        super().__init__(f"node {peer.node_id} runs an earlier version, which sends no status to members")
+        self.peer = peer
+
+
+class Member:
+    """Owns an open `DataDir`. Call `start_raft` first and `close` at the end."""
+
+    def __init__(
+        self,
+        data_dir: DataDir,
+        config: Config,
+        *,
+        listen_raft: str,
+        address: NodeAddress,
+        make_state_machine: Callable[[], StateMachine],
+        release_state_machine: Callable[[], None] = lambda: None,
+        on_failure: Callable[[], None] = lambda: None,
+        started: Callable[[Raft], None] = lambda _raft: None,
+        forwarded: Submit | None = None,
+        tls: NodeTls | None = None,
+        status: StatusSource | None = None,
+    ) -> None:
+        """
+        Args:
+            on_failure: called when the engine has failed and the next start is possible.
+            make_state_machine: called each time the engine starts.
+            forwarded: carries out writes that other nodes pass on; None: they are refused.
+            started: called with each engine that has started.
+            status: returns the status of this node for other members; None: they are refused.
+            release_state_machine: called in a thread when that engine has ended or could not start.
+        """
+        self.raft: Raft | None = None
+        self.last_metrics: RaftMetrics | None = None
+        """The last metrics of a stopped engine."""
+        self.failure: str | None = None
+        """Why the engine failed."""
+        self.engine_starts = 0
+        """The number of engine starts in this process."""
+        self.data_dir = data_dir
+        self._config = config
+        self._listen_raft = listen_raft
+        self._address = address
+        self._make_state_machine = make_state_machine
+        self._release_state_machine = release_state_machine
+        self._on_failure = on_failure
+        self._started = started
+        self._forwarded = forwarded
+        self._tls = tls or NodeTls()
+        self._status = status
+        self._moved: Mapping[NodeId, NodeAddress] = {}
+        self._lock = asyncio.Lock()
+        self._stopped = StoppedStatus(
+            lambda: TcpTransport(
+                self.identity.cluster,
+                lambda: self.identity.cluster_id,
+                self.me,
+                self._listen_raft,
+                status=self._status,
+                tls=self._tls,
+                tells_only_status=True,
+            )
+        )
+        self._responder = BootstrapResponder(lambda: data_dir.identity, data_dir.save_identity, self._on_start_request)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._restart: asyncio.Task[None] | None = None
+        self._first = FirstMembers(
+            data_dir, lambda: self._address, self._ask, self._responder.answer, self.init, self._restarted, self._run
+        )
+        self._starts = KnownStarts(data_dir, self._run)
+        self._boots = self._starts.boots
+        self._copy = CopiedDirectory(data_dir, self._boots, self._ask)
+        self._boots.is_muted = lambda: bool(self._copy.excluded)
+        self._boots.is_unconfirmed = lambda: self._copy.is_unconfirmed
+        self._boots.on_refused = lambda _peer, why: self._fence(why)
+        self._replaced = ReplacedClusters(data_dir, self._run, self._supersede)
+        self._is_closing = False
+        self._is_boot_named = False
+        self._cluster_ids: dict[NodeId, str] = {}
+        """The cluster ids reported by peers while this node had none."""
+
+    @property
+    def identity(self) -> Identity:
+        return self.data_dir.identity
+
+    @property
+    def me(self) -> PeerId:
+        return PeerId(self.identity.node_id, self.identity.incarnation)
+
+    @property
+    def bootstrap_state(self) -> BootstrapState:
+        return bootstrap_state(self.identity)
+
+    @property
+    def alarms(self) -> tuple[Alarm, ...]:
+        waits = self._first.alarm is not None and self.bootstrap_state is not BootstrapState.STARTED
+        alarms = (self._first.alarm,) if waits and self._first.alarm is not None else ()
+        if bootstrap.waits_to_join(self.identity):
+            alarms = (self._not_added(),)
+        return (*alarms, *self._replaced.alarms(), *self._copy.alarms())
+
+    def _not_added(self) -> Alarm:
+        detail = f"this node is empty, and waits to be added to cluster {self.identity.cluster_id}"
+        address = f"{self.me.node_id}={self._address.raft},{self._address.management}"
+        return Alarm("not_added", detail, f"on a node of that cluster: raftctl member add {address}", self.me.node_id)
+
+    # -- the engine --------------------------------------------------------------------------------
+
+    def use(self, config: Config, listen_raft: str, address: NodeAddress) -> None:
+        """Use other settings from the next start of the engine."""
+        self._config, self._listen_raft, self._address = config, listen_raft, address
+
+    async def start_raft(self) -> None:
+        """Start the engine unless it runs. Raises: RaftError: the directory or the address cannot
+        be used.
+        """
+        async with self._lock:
+            await self._start()
+
+    async def stay_stopped(self) -> None:
+        """Read the metrics of a member from its hard state, instead of starting its engine.
+
+        Raises: Damaged, NewerFormat, StorageFailed.
+        """
+        stored = await asyncio.to_thread(self.data_dir.stored_hard_state)
+        self.last_metrics = RaftMetrics(
+            self.me, ServerState.SHUTDOWN, stored.vote.term, stored.vote, recovery=stored.recovery
+        )
+        await self._stopped.open()
+
+    async def stop_raft(self) -> None:
+        """Stop the engine, if it runs, and answer every waiting caller."""
+        async with self._lock:
+            if self.raft is not None:
+                await self._stop("the engine was stopped")
+                await self._stopped.open()
+
+    async def wipe(self, recover_until: LogId, reason: str) -> str:
+        """Move log, snapshots and state machine to a directory and return its name. The vote is
+        kept.
+
+        Raises: WouldLose: the barrier is older than the stop of the engine; StorageFailed.
+        """
+        async with self._lock:
+            assert self.raft is None, "only a stopped engine can be wiped"
+            await asyncio.to_thread(self.data_dir.check_in_place)
+            await asyncio.to_thread(self.data_dir.check_barrier, recover_until)
+            retired_to = await asyncio.to_thread(self.data_dir.wipe, recover_until, reason)
+        if self.last_metrics is not None:
+            self.last_metrics = msgspec.structs.replace(
+                self.last_metrics,
+                recovery=await self._stored_recovery(),
+                last_log=BEFORE_LOG,
+                committed=BEFORE_LOG,
+                applied=BEFORE_LOG,
+                snapshot=BEFORE_LOG,
+                purged=BEFORE_LOG,
+                membership=StoredMembership(),
+                committed_membership=StoredMembership(),
+            )
+        return retired_to
+
+    async def restore(self, retired: str) -> str:
+        """Undo a wipe. Return the name of the directory with the data written since."""
+        async with self._lock:
+            assert self.raft is None, "only a stopped engine's data can be restored"
+            await asyncio.to_thread(self.data_dir.check_in_place)
+            aside = await asyncio.to_thread(self.data_dir.restore_retired, retired)
+        if self.last_metrics is not None:
+            self.last_metrics = msgspec.structs.replace(self.last_metrics, recovery=await self._stored_recovery())
+        return aside
+
+    async def replace_data(self, replace: Callable[[], None]) -> None:
+        """Stop the engine, run `replace` in a thread to replace the data, and start with the new
+        data.
+        """
+        async with self._lock:
+            await self._stop("the data of this node is replaced")
+            try:
+                await asyncio.to_thread(replace)
+            finally:
+                await asyncio.to_thread(self.data_dir.start_anew)
+                self._is_boot_named = False
+                await self._start()
+
+    async def _stored_recovery(self) -> Recovery | None:
+        """Return the entry that the node has to recover up to, which is the latest barrier of all
+        wipes.
+        """
+        return (await asyncio.to_thread(self.data_dir.stored_hard_state)).recovery
+
+    async def close(self) -> None:
+        """Stop everything and release the directory."""
+        self._is_closing = True
+        self._first.cancel()
+        await self._restarted()
+        async with self._lock:
+            await self._stop("the node was shut down")
+            await self._stopped.close()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.to_thread(self.close_directory)
+
+    def close_directory(self) -> None:
+        """Release the directory. After a run without errors it is marked as cleanly closed, and may
+        be moved. The engine must have ended.
+        """
+        if self.failure is None and (self.raft is None or self.raft.fatal is None):
+            try:
+                self.data_dir.end_in_order()
+            except RaftError as error:
+                logger.warning("the clean shutdown could not be recorded: %s", error)
+        self.data_dir.close()
+
+    async def _start(self) -> None:
+        if self.raft is not None:
+            return
+        was_open = await self._stopped.close()
+        try:
+            await self._start_engine()
+        except RaftError:
+            if was_open:
+                await self._stopped.open()
+            raise
+
+    async def _start_engine(self) -> None:
+        if not self._is_boot_named:
+            await asyncio.to_thread(self.data_dir.name_boot, secrets.token_hex(8))
+            self._is_boot_named = True
+        await asyncio.to_thread(self._open_stores)
+        self._moved = moved = await asyncio.to_thread(read_moved, self.data_dir.path, Files())
+        transport = TcpTransport(
+            self.identity.cluster,
+            lambda: self.identity.cluster_id,
+            self.me,
+            self._listen_raft,
+            bootstrap=self._answer,
+            on_hello=self._on_hello,
+            boots=self._boots,
+            succession=self._replaced.succession,
+            forwarded=self._forwarded,
+            status=self._status,
+            tls=self._tls,
+            moved={node_id: address.raft for node_id, address in moved.items()},
+            backoff_min_ms=self._config.reconnect_backoff_min_ms,
+            backoff_max_ms=self._config.reconnect_backoff_max_ms,
+        )
+        try:
+            if self.identity.cluster_id and self.identity.has_promised and not self.identity.fenced:
+                await transport.introduce(self._other_voters(), INTRODUCTION_S)
+            raft = await Raft.start(
+                self._config,
+                self.me,
+                log=self.data_dir.log,
+                snapshots=self.data_dir.snapshots,
+                state_machine=self._make_state_machine(),
+                transport=transport,
+                excluded=self._copy.excluded,
+                names=lambda: ClusterNames(self.identity.cluster, self.identity.cluster_id),
+            )
+        except BaseException:
+            await asyncio.to_thread(self._close_stores)
+            raise
+        raft.owns(self._close_stores)
+        self.raft = raft
+        self.engine_starts += 1
+        self.failure = None
+        self._started(raft)
+        self._run(self._watch(raft))
+        self._run(self._watch_directory(raft))
+        if moved:
+            self._run(self._write_down_moved(raft, moved))
+        self._run(note_contacts(raft, self.data_dir, self._ask))
+        if not self.identity.cluster_id:
+            self._run(self._join(raft))
+        if self.identity.copied and not self.identity.fenced:
+            self._run(self._confirm_copy(raft))
+
+    async def _write_down_moved(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
+        with contextlib.suppress(RaftError):  # the engine ends: the next start goes on
+            await write_down(raft, self.data_dir.path, moved)
+
+    def _other_voters(self) -> dict[PeerId, str]:
+        """Return the raft addresses of the other voters in the newest stored configuration."""
+        newest, log = self.data_dir.snapshots.newest(), self.data_dir.log.state()
+        known = [self.identity.membership, *([newest.membership.membership] if newest is not None else [])]
+        membership = [*known, *(stored.membership for stored in log.memberships)][-1]
+        return {peer: membership.nodes[peer.node_id].raft for peer in membership.voters() if peer.node_id != self.me.node_id}
+
+    def _open_stores(self) -> None:
+        self.data_dir.check_in_place()
+        self.data_dir.open_stores()
+        try:
+            self.data_dir.ensure_first_entry()
+        except BaseException:
+            self.data_dir.close_stores()
+            raise
+
+    def _close_stores(self) -> None:
+        self._release_state_machine()
+        self.data_dir.close_stores()
+
+    async def _stop(self, reason: str) -> None:
+        raft = self.raft
+        if raft is None:
+            return
+        await raft.shutdown(reason)
+        self.last_metrics = raft.metrics()
+        self.failure = raft.fatal
+        self.raft = None
+
+    async def _watch(self, raft: Raft) -> None:
+        """When the engine has failed, keep the reason and release its resources."""
+        await raft.wait_over()
+        async with self._lock:
+            if self.raft is raft and raft.fatal is not None:
+                await self._stop(raft.fatal)
+                if not self._is_closing:
+                    await self._stopped.open()
+        if raft.is_rolled_back and raft.fatal is not None:
+            await self._copy.fence(raft, raft.fatal)
+        if self.failure is not None and self.raft is None:
+            self._on_failure()
+
+    async def _watch_directory(self, raft: Raft) -> None:
+        """End the engine when its directory is gone: writes to its open files would be lost."""
+        over = asyncio.create_task(raft.wait_over())
+        try:
+            while not (await asyncio.wait([over], timeout=DIRECTORY_LOOK_S))[0]:
+                await asyncio.to_thread(self.data_dir.check_in_place)
+        except RaftError as error:
+            raft.fail(error)
+        finally:
+            over.cancel()
+
+    # -- fencing -----------------------------------------------------------------------------------
+
+    def _supersede(self, cluster_id: str, why: str) -> None:
+        """Fence this node: a process at a member's address reports that the cluster with this id
+        replaced the node's own.
+        """
+        if self.identity.fenced or self._is_closing:
+            return
+        if self.raft is not None:
+            self._run(self._copy.fence(self.raft, why, cluster_id))
+        else:
+            logger.critical("this node is excluded permanently: %s", why)
+            self.data_dir.fence(why, cluster_id)  # before the engine starts
+
+    def _fence(self, why: str) -> None:
+        """Fence this node, as a peer refuses it for running on an older copy of its directory."""
+        if not (self.identity.fenced or self.raft is None or self._is_closing):
+            self._run(self._copy.fence(self.raft, why))
+
+    async def _confirm_copy(self, raft: Raft) -> None:
+        with contextlib.suppress(RaftError):  # the engine has ended; the next start asks again
+            await self._copy.confirm(raft, lambda: self.raft is raft)
+
+    async def _answer(self, request: BootstrapRequest) -> BootstrapReply:
+        if not isinstance(request, BootstrapQuery) or request.asker is None:
+            return self._responder.answer(request)
+        is_settled = request.claims is None or await self._starts.let_take_part(request.asker, request.claims)
+        reply = self._responder.answer(request)
+        if not is_settled or self.raft is None:
+            return reply
+        return msgspec.structs.replace(reply, recollection=self._copy.recollect(request.asker, self.raft.metrics()))
+
+    # -- joining -----------------------------------------------------------------------------------
+
+    def _on_hello(self, peer: PeerId, cluster_id: str) -> None:
+        self._copy.greeted(peer)
+        if cluster_id and not self.identity.cluster_id:
+            self._cluster_ids[peer.node_id] = cluster_id
+
+    async def _join(self, raft: Raft) -> None:
+        """Adopt the id of the cluster whose leader has added this node."""
+        with contextlib.suppress(RaftError):
+            while self.raft is raft and not self.identity.cluster_id:
+                version, seen = raft.version, raft.metrics()
+                cluster_id = self._cluster_ids.get(seen.leader) if seen.leader is not None else None
+                if cluster_id and seen.membership.membership.is_member(self.me):
+                    async with self._lock:
+                        joined = msgspec.structs.replace(self.identity, cluster_id=cluster_id)
+                        await asyncio.to_thread(self.data_dir.save_identity, joined)
+                    self._replaced.store()
+                    return
+                await raft.wait_change(version, LATER_S)
+
+    # -- bootstrap ---------------------------------------------------------------------------------
+
+    async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
+        """Form the cluster with these first members. Raises: InitializeError."""
+        await bootstrap.initialise(self.identity.cluster, self.me.node_id, members, self._ask, self._first.data_elsewhere)
+        await self._restarted()
+
+    async def abort_init(self) -> None:
+        """Discard a preparation that was never started. Raises: InitializeError: it has started."""
+        await bootstrap.abort(self.identity.cluster, self.identity, self._ask)
+
+    async def identify(self, node_id: NodeId, address: str) -> PeerId:
+        """Return the peer that answers at this raft address, with its incarnation. Raises:
+        InitializeError.
+        """
+        return await bootstrap.identify(self.identity.cluster, self.identity.cluster_id, node_id, address, self._ask)
+
+    def begin_bootstrap(self, members: Mapping[NodeId, NodeAddress]) -> None:
+        """Take part in forming a cluster with exactly these members, unless this node belongs to
+        one. The lowest id initiates it.
+        """
+        self._first.begin(members)
+
+    async def settled(self) -> None:
+        """Return when the cluster is formed, or is found to have started without this node."""
+        await self._first.settled.wait()
+
+    async def _ask(self, address: str, request: BootstrapRequest) -> BootstrapReply:
+        if address == self._address.raft:
+            return self._responder.answer(request)
+        return await bootstrap_call(address, self.identity.cluster, request, ASK_TIMEOUT_S, self._tls)
+
+    async def ask_status(self, node_id: NodeId, address: NodeAddress) -> bytes:
+        """Return the status of another member as JSON.
+
+        Raises: TransportError: it does not answer in time. OlderMemberError: it runs an earlier
+        version.
+        """
+        raft_address = self._moved.get(node_id, address).raft
+        hello = StatusHello(WIRE_VERSION, self.identity.cluster, self.identity.cluster_id, *self.me)
+        try:
+            return await member_status(raft_address, hello, ASK_TIMEOUT_S, self._tls, node_id)
+        except ClosedError:
+            reply = await self._ask(raft_address, BootstrapQuery(self.identity.cluster))
+        raise OlderMemberError(PeerId(reply.node_id, reply.incarnation))
+
+    def _on_start_request(self) -> None:
+        self._restart = self._run(self._restart_engine())
+        self._first.start_requested.set()
+
+    async def _restart_engine(self) -> None:
+        await asyncio.sleep(REPLY_FLUSH_S)
+        async with self._lock:
+            if self.raft is None:
+                return
+            await self._stop("the cluster is formed: the engine restarts")
+            try:
+                await self._start()
+            except (RaftError, OSError) as error:
+                self.failure = str(error)
+                logger.critical("the engine could not start after the cluster was formed: %s", error)
+
+    async def _restarted(self) -> None:
+        """Return when the engine runs with the first configuration."""
+        if self._restart is not None:
+            await asyncio.shield(self._restart)
+
+    def _run(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task

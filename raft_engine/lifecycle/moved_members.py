@@ -1,0 +1,45 @@
+"""Updates the cluster's configuration with the new addresses of members that moved while there was
+no leader.
+`raft-engine set-address` stores these addresses: storage/directory/address_file.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Mapping
+from pathlib import Path
+
+from raft_engine.api.raft import Raft
+from raft_engine.errors import RaftError
+from raft_engine.storage.directory.address_file import write_moved
+from raft_engine.storage.files import Files
+from raft_engine.types.ids import NodeId
+from raft_engine.types.membership import NodeAddress
+
+logger = logging.getLogger("raft_engine.node")
+
+RETRY_S = 1.0
+
+
+async def write_down(raft: Raft, directory: Path, moved: Mapping[NodeId, NodeAddress]) -> None:
+    """Return when the committed configuration has all new addresses. The file is then removed.
+
+    Raises: Fatal.
+    """
+    while True:
+        version, seen = raft.version, raft.metrics()
+        nodes = seen.committed_membership.membership.nodes
+        differing: dict[int, NodeAddress] = {
+            node_id: address for node_id, address in moved.items() if nodes.get(node_id, address) != address
+        }
+        if nodes and not differing:
+            await asyncio.to_thread(write_moved, directory, {}, Files())
+            logger.info("the cluster knows the new addresses of node %s", ", ".join(map(str, sorted(moved))))
+            return
+        if raft.is_leader and differing:
+            # another change is in progress, or another leader makes this one
+            with contextlib.suppress(RaftError):
+                await raft.change_membership(set_addresses=differing)
+        await raft.wait_change(version, RETRY_S)

@@ -1,0 +1,258 @@
+"""Begins a cluster with the state of another one: from a backup, or from a node that remains after
+the loss of a majority.
+
+The node must be stopped. It becomes the only voter of a new cluster, and its old data are moved to
+another directory. Other nodes join with empty directories.
+Described in docs/disaster.md.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, Survivor, UnreadablePlanError, decode_plan
+from raft_engine.common.start_position import first_numbers
+from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
+from raft_engine.storage.backup_format import BackupDescription, BackupReader
+from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster, join_cluster, replay
+from raft_engine.storage.directory.private_directory import prepare_directory
+from raft_engine.storage.directory.replacement import finish_replacement, remove_tree
+from raft_engine.storage.directory.wipe import finish_interrupted
+from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.identity import DirectoryLock, Identity, check_belongs, load_identity, new_incarnation
+from raft_engine.storage.log.checks import MARKS_NAME
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
+from raft_engine.storage.log_reading import last_readable
+from raft_engine.types.ids import Boot, Incarnation, LogIndex, NodeId, Term
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.membership import NodeAddress
+from raft_engine.types.replaced import KnownBoot, ReplacedCluster
+
+_FILES = Files()
+CLUSTER_ID_BYTES = 16
+
+
+class Site(NamedTuple):
+    """The node that begins or joins a cluster."""
+
+    directory: Path
+    cluster: str
+    node_id: NodeId
+    address: NodeAddress
+
+
+class Begun(NamedTuple):
+    """`retired`: the name of the directory with the old data. "": there were none."""
+
+    retired: str
+    cluster_id: str
+    description: BackupDescription
+
+
+@contextmanager
+def locked(site: Site, *, joins: str = "") -> Iterator[Identity | None]:
+    """Lock the data directory. Yield its identity, if it has one.
+
+    Args:
+        joins: the id of a cluster that the node is to join, which may need another node id than its
+            old cluster.
+    Raises: StorageError, StorageFailed.
+    """
+    path = site.directory
+    try:
+        prepare_directory(path, _FILES)
+        lock = DirectoryLock(path, _FILES)
+        try:
+            finish_replacement(path, _FILES)
+            identity = load_identity(path, _FILES)
+            if identity is not None:
+                is_renamed = joins not in {"", identity.cluster_id} or (joins != "" and not identity.has_promised)
+                check_belongs(identity, path, site.cluster, identity.node_id if is_renamed else site.node_id)
+            yield identity
+        finally:
+            lock.release()
+    except OSError as error:
+        raise storage_failed(error, "making a new cluster", path) from error
+
+
+@contextmanager
+def opened(backup: Path) -> Iterator[Callable[[int], bytes]]:
+    """Yield a function that reads the file of a backup. Raises: NoSuchDirectory: it cannot be
+    opened.
+    """
+    try:
+        stream = backup.open("rb")
+    except OSError as error:
+        raise NoSuchDirectory(f"the backup cannot be read: {error.strerror}", path=str(backup)) from error
+    with stream:
+        yield stream.read
+
+
+# -- out of a backup -------------------------------------------------------------------------------
+
+
+def begin_with_backup(
+    site: Site,
+    kind: StateKind,
+    read: Callable[[int], bytes],
+    name: str,
+    identity: Identity | None,
+    *,
+    replaces: bool = False,
+    cluster_id: str = "",
+) -> Begun:
+    """Replace a locked directory by that of the only voter of a new cluster with the backup's
+    state.
+
+    Args:
+        replaces: nodes of the old cluster that start again must stop.
+        cluster_id: "": a random one.
+    Raises: Damaged, NewerFormat: the backup cannot be used. WouldLose: it has another kind of
+    state. Nothing was changed.
+    """
+    reader = BackupReader(read, name)
+    found = reader.description
+    if found.state_machine != kind.name:
+        raise WouldLose(
+            f"this is the state of {found.state_machine}, not of {kind.name}; nothing was changed",
+            path=name,
+            hint="restore it with the program that made it",
+        )
+    ends = [found.last_log_id, _last_entry(site.directory)]
+    term, index = first_numbers(max(end.term for end in ends), max(end.index for end in ends), _FILES.utc_now().timestamp())
+    base = LogId(Term(term), site.node_id, LogIndex(index))
+    is_blank = identity is not None and not identity.has_promised
+    if identity is None or not is_blank:
+        new = Identity(site.cluster, site.node_id, new_incarnation(_FILES))
+    else:  # other nodes may know its starts
+        new = msgspec.structs.replace(identity, hard_state_created_at="", ended_in_order=False)
+    new = msgspec.structs.replace(
+        new,
+        cluster_id=cluster_id or secrets.token_hex(CLUSTER_ID_BYTES),
+        replaces=(ReplacedCluster(found.cluster_id, () if identity is None else _starts(identity)),) if replaces else (),
+    )
+    retired = begin_cluster(
+        site.directory, new, site.address, base, lambda _scratch: kind.as_of(base, reader.chunks()), _FILES
+    )
+    if retired and is_blank:
+        remove_tree(site.directory / retired, _FILES)
+        retired = ""
+    return Begun(retired, new.cluster_id, found)
+
+
+def cluster_id_of(backup_end: bytes, incarnation: str) -> str:
+    """Return the id of the cluster that a blank node begins with an uploaded backup. It is always
+    the same, so a caller that missed the reply recognizes the cluster.
+
+    Args:
+        backup_end: the last 32 bytes of the file, its checksum.
+    """
+    return hashlib.sha256(backup_end + incarnation.encode()).hexdigest()[: 2 * CLUSTER_ID_BYTES]
+
+
+def _last_entry(path: Path) -> LogId:
+    """Return the last readable entry in the present directory. It may belong to the same cluster,
+    and be later than the backup.
+    """
+    try:
+        return last_readable(path) if (path / LOG_DIRECTORY / MARKS_NAME).exists() else BEFORE_LOG
+    except Damaged:
+        return BEFORE_LOG
+
+
+# -- out of a survivor -----------------------------------------------------------------------------
+
+
+def load_plan(path: Path) -> RecoveryPlan:
+    """Return the plan in a file. Raises: ConfigError."""
+    try:
+        with path.open("rb") as file:
+            return decode_plan(file.read(PLAN_BYTES_MAX))
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
+    except UnreadablePlanError as error:
+        raise ConfigError(f"{path}: {error}") from error
+
+
+def has_followed(plan: RecoveryPlan, identity: Identity | None) -> bool:
+    """Return whether the node already belongs to the new cluster."""
+    return identity is not None and (identity.cluster, identity.cluster_id) == (plan.cluster, plan.new_cluster_id)
+
+
+def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> None:
+    """Compare a plan with the node's directory.
+
+    Raises: ExpectationFailed: this is another node, or it has changed since its report. WouldLose:
+    the plan gives the node up, but its data exist.
+    """
+    path = str(site.directory)
+    again = "plan again, with a new report of this node: raft-engine inspect DIR -o json, then raftctl recover plan"
+    if plan.cluster != site.cluster:
+        raise ExpectationFailed(f"the plan is for cluster {plan.cluster!r}, this is {site.cluster!r}", path=path)
+    survivor = plan.survivor(site.node_id)
+    if survivor is None:
+        if identity is not None and identity.has_promised:
+            raise WouldLose(
+                f"the plan gives node {site.node_id} up, but its data is here: it may hold writes that the others lack",
+                path=path,
+                hint=again,
+            )
+        return
+    if identity is None or (identity.cluster_id, identity.incarnation) != (plan.old_cluster_id, survivor.incarnation):
+        raise ExpectationFailed("this is not the directory that was reported; nothing was changed", path=path, hint=again)
+    if identity.boot_count != survivor.boot_count:
+        raise ExpectationFailed(
+            f"the node was started since it was reported (boot {identity.boot_count}, not {survivor.boot_count}): it may have gone on; "
+            "nothing was changed",
+            path=path,
+            hint=f"stop it, then {again}",
+        )
+
+
+def _starts(identity: Identity) -> tuple[KnownBoot, ...]:
+    return tuple(KnownBoot(known.node_id, known.incarnation, known.boot) for known in identity.known)
+
+
+def follow_plan(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None) -> str:
+    """Do this node's part of a checked plan. Return the name of the directory with its old data, or
+    "" if it had none.
+    """
+    boots = tuple(
+        KnownBoot(NodeId(start.node_id), Incarnation(start.incarnation), Boot(start.number, start.name))
+        for start in plan.starts
+    )
+    new = Identity(
+        site.cluster,
+        site.node_id,
+        new_incarnation(_FILES),
+        cluster_id=plan.new_cluster_id,
+        replaces=(*(() if identity is None else identity.replaces), ReplacedCluster(plan.old_cluster_id, boots)),
+    )
+    if site.node_id != plan.chosen:
+        return join_cluster(site.directory, new, _FILES)
+    survivor = plan.survivor(site.node_id)
+    assert survivor is not None, "the chosen node is a survivor"
+    finish_interrupted(site.directory, _FILES)
+    base = LogId(Term(plan.base.term), site.node_id, LogIndex(plan.base.index))
+    source = replay(site.directory, _last_of(survivor), kind.open, _FILES)
+    return begin_cluster(site.directory, new, site.address, base, lambda scratch: kind.as_of(base, source(scratch)), _FILES)
+
+
+def _last_of(survivor: Survivor) -> LogId:
+    return LogId(Term(survivor.last.term), NodeId(survivor.last.node_id), LogIndex(survivor.last.index))
+
+
+def join(site: Site, cluster_id: str) -> str:
+    """Make a locked directory an empty one that can join only this cluster. Return as `follow_plan`
+    does.
+    """
+    return join_cluster(
+        site.directory, Identity(site.cluster, site.node_id, new_incarnation(_FILES), cluster_id=cluster_id), _FILES
+    )

@@ -1,0 +1,99 @@
+"""Saves the key-value state in a data directory as a backup, without a running node.
+
+Snapshot and log are replayed into a temporary store beside the new file.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import os
+import secrets
+import tempfile
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from raft_engine import __version__
+from raft_engine.errors import StorageError
+from raft_engine.kv.offline_store import OfflineStore
+from raft_engine.kv.stream import STATE_MACHINE
+from raft_engine.storage.backup_format import BackupDescription, encode_backup
+from raft_engine.storage.directory.new_cluster import replay_into
+from raft_engine.storage.files import FILE_MODE, Files
+from raft_engine.storage.identity import Identity, load_identity
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
+from raft_engine.storage.log_reading import newest_snapshot
+from raft_engine.storage.snapshot_format import encode_snapshot
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.membership import StoredMembership
+from raft_engine.types.snapshot import SnapshotMeta
+
+
+class SavedOffline(NamedTuple):
+    """`last`: the last entry whose effect is in the backup."""
+
+    keys: int
+    last: LogId
+
+
+def save_offline(directory: Path, target: Path) -> SavedOffline:
+    """Write everything readable in a data directory to a new file.
+
+    Raises: StorageError: it has no keys, or the beginning is missing; StorageFailed, OSError.
+    """
+    files = Files()
+    identity = _identity_of(directory, files)
+    with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
+        with closing(OfflineStore(Path(scratch) / "state")) as store:
+            last = replay_into(store, directory, files)
+            if not store.key_count:
+                hint = "the data of an embedding program can only be read by that program"
+                raise StorageError("there are no keys in it; nothing was saved", path=str(directory), hint=hint)
+            membership = _membership(directory, identity, files)
+            description = BackupDescription(
+                cluster=identity.cluster,
+                cluster_id=identity.cluster_id,
+                node_id=identity.node_id,
+                incarnation=identity.incarnation,
+                taken_at=_last_written(directory, files),
+                last_log_id=last,
+                current=False,
+                membership=membership,
+                state_machine=STATE_MACHINE,
+                program=f"raft_engine {__version__}",
+            )
+            meta = SnapshotMeta(last, membership, f"offline-{secrets.token_hex(4)}")
+            complete = Path(scratch) / "backup"
+            descriptor = os.open(complete, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
+            with os.fdopen(descriptor, "wb") as stream:
+                for piece in encode_backup(description, encode_snapshot(meta, store.snapshot())):
+                    stream.write(piece)
+                stream.flush()
+                os.fsync(stream.fileno())
+            keys = store.key_count
+        complete.rename(target)
+        files.fsync_dir(target.parent)
+    return SavedOffline(keys, last)
+
+
+def _identity_of(directory: Path, files: Files) -> Identity:
+    """Return the identity. Data that a wipe retired has none, and is in the node's directory.
+
+    Raises: StorageError: there is none.
+    """
+    found = load_identity(directory, files) or load_identity(directory.resolve().parent, files)
+    if found is None:
+        raise StorageError("its identity is missing, so its cluster is not known", path=str(directory))
+    return found
+
+
+def _membership(directory: Path, identity: Identity, files: Files) -> StoredMembership:
+    found = newest_snapshot(directory, files)
+    return found[0].membership if found is not None else StoredMembership(BEFORE_LOG, identity.membership)
+
+
+def _last_written(directory: Path, files: Files) -> str:
+    """Return the time of the last change of the log, as the state is from then."""
+    log = directory / LOG_DIRECTORY
+    times = [(log / name).stat().st_mtime for name in files.names(log)] or [directory.stat().st_mtime]
+    return f"{dt.datetime.fromtimestamp(max(times), dt.UTC):%Y-%m-%dT%H:%M:%SZ}"

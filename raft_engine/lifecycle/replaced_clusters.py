@@ -1,0 +1,64 @@
+"""Stores which clusters this one has replaced, as other members report them.
+
+A blank node receives such reports before it knows its own cluster, so they are kept by cluster id.
+Source: docs/disaster.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from raft_engine.errors import RaftError
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.transport.replaced_cluster import Succession
+from raft_engine.types.metrics import Alarm
+from raft_engine.types.replaced import Replaced, merged
+
+logger = logging.getLogger("raft_engine.node")
+
+
+class ReplacedClusters:
+    """Connects `succession`, which the transport uses, with the data directory."""
+
+    def __init__(
+        self, data_dir: DataDir, run: Callable[[Coroutine[Any, Any, None]], object], superseded: Callable[[str, str], None]
+    ) -> None:
+        """
+        Args:
+            run: starts a task that the member awaits when it closes.
+            superseded: as in `Succession`.
+        """
+        self._data_dir = data_dir
+        self._run = run
+        self._reported: dict[str, Replaced] = {}
+        self.succession = Succession(
+            lambda: data_dir.identity.cluster_id, lambda: data_dir.identity.replaces, self._on_report, superseded
+        )
+
+    def alarms(self) -> tuple[Alarm, ...]:
+        """Return `two_clusters` if both the replaced cluster and its successor are running."""
+        rivals = self.succession.rivals
+        if not rivals:
+            return ()
+        hint = "decide which writes count, and stop all nodes of the other cluster"
+        return (Alarm("two_clusters", rivals[min(rivals)], hint, self._data_dir.identity.node_id),)
+
+    def store(self) -> None:
+        """Start saving the reports from this node's cluster, if they contain anything new."""
+        identity = self._data_dir.identity
+        reported = self._reported.get(identity.cluster_id, ()) if identity.cluster_id else ()
+        if merged(identity.replaces, reported) != identity.replaces:
+            self._run(self._save(reported))
+
+    def _on_report(self, cluster_id: str, replaced: Replaced) -> None:
+        self._reported[cluster_id] = merged(self._reported.get(cluster_id, ()), replaced)
+        self.store()
+
+    async def _save(self, replaced: Replaced) -> None:
+        try:
+            await asyncio.to_thread(self._data_dir.keep_replaced, replaced)
+        except RaftError as error:
+            logger.warning("the replaced clusters could not be stored: %s", error)

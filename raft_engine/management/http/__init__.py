@@ -1,0 +1,1 @@
+"""The HTTP server: connections, parsing and the fast path."""

@@ -1,0 +1,256 @@
+"""One client connection: chooses between the fast path and the parser, and enforces timeouts.
+
+Plain key-value requests take the fast path, all others the parser and the application. On one
+connection both are used in turn, in the order of the requests. `admission` limits the number of
+connections.
+Source: RFC 9110 15.5.9, RFC 9112 9.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable
+from typing import Any, Final, cast
+
+from raft_engine.management.admission import Admission
+from raft_engine.management.http.fast_path import MORE, FastPath, Slot
+from raft_engine.management.http.parser import NEVER, ParsingConnection
+from raft_engine.management.problems import ProblemError, malformed
+from raft_engine.management.request_response import DEFAULT_WAIT_S
+
+REQUEST_ARRIVES_WITHIN_S: Final = 30.0
+SWEEP_INTERVAL_S: Final = 0.25
+SLOTS_MAX: Final = 256
+"""The maximum number of plain requests in progress on one connection; further ones stay in its
+socket."""
+KEEP_ALIVE_S: Final = 75
+"""nginx's default: a tool that sends a request every minute can reuse its connection."""
+HALF_CLOSED_S: Final = 5.0
+"""How long a half-closed connection stays open: the client may be gone, or be reading the reply."""
+
+
+class Connection(ParsingConnection):
+    """One client connection."""
+
+    # What a plain request touches lies side by side, not scattered over uvicorn's large dictionary.
+    __slots__ = (
+        "_fast_path",
+        "_held",
+        "_is_last",
+        "_partial",
+        "_slots",
+        "begun",
+        "certificate",
+        "cycle",
+        "host",
+        "idle_from",
+        "is_parsing",
+        "is_refused",
+        "loop",
+        "socket",
+        "timeout_keep_alive_task",
+    )
+
+    def __init__(self, fast_path: FastPath | None, admission: Admission, **kwargs: Any) -> None:
+        super().__init__(**kwargs)
+        self._admission = admission
+        self._bodies = admission.bodies
+        self._fast_path = fast_path
+        self._slots: deque[Slot] = deque()
+        self._partial = b""
+        """The beginning of an incomplete plain request."""
+        self._held: bytearray | None = None
+        """Data after a request that has to wait for earlier replies."""
+        self.host = ""
+        self._is_last = False
+        """The connection closes after the replies to the received requests."""
+        self._half_closed_since = NEVER
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        super().connection_made(transport)
+        self.begun = self.idle_from = self.loop.time()
+        self.host = self.client[0] if self.client else ""
+        try:
+            self._admission.admit(self, self.begun)
+        except ProblemError as problem:
+            self.refuse(problem)
+            # closed at once, without waiting for further data, as its descriptor is needed
+            self.socket.close()
+
+    # -- interface for `admission` -----------------------------------------------------------------
+
+    @property
+    def descriptor(self) -> int:
+        """The file descriptor of the socket, with uvloop and asyncio."""
+        return int(self.socket.get_extra_info("socket").fileno())
+
+    @property
+    def is_silent(self) -> bool:
+        return self.begun == self.idle_from
+
+    @property
+    def idle_since(self) -> float:
+        return NEVER if self._partial or self.transport.is_closing() else self.idle_from
+
+    def close_idle(self) -> None:
+        self.transport.close()
+
+    # -- fast path or parser -----------------------------------------------------------------------
+
+    def data_received(self, data: bytes) -> None:
+        if self.is_refused:
+            return
+        if self._held is not None:
+            self._held += data
+        elif self._fast_path is None or self.is_parsing or (self.cycle is not None and not self.cycle.response_complete):
+            self.parse(data)  # the parser's last request is not answered yet
+        else:
+            if self._partial:
+                data = self._take_partial() + data
+            self._take(self._fast_path, data)
+
+    def _take(self, fast_path: FastPath, data: bytes) -> None:
+        """Begin every plain request in `data`; the first other one goes to the parser, with
+        everything after it.
+
+        Consecutive writes run concurrently, as the log keeps their order, and so do consecutive
+        reads, whose order does not matter (RFC 9112 9.3.2).
+        """
+        at, end = 0, len(data)
+        while at < end:
+            request = fast_path.find(data, at, self.host, self.certificate) if len(self._slots) < SLOTS_MAX else None
+            if request is MORE and self._bodies.takes(end - at):
+                self._partial = data[at:]
+                if not self._slots and self.begun == NEVER:
+                    self.begun = self.loop.time()
+                return
+            if request is None or request is MORE or (self._slots and self._slots[-1].is_read != (request.value is None)):
+                if self._slots:
+                    self._held = bytearray(data[at:])
+                    self.flow.pause_reading()
+                else:
+                    self.idle_from = NEVER
+                    self.parse(data[at:])
+                return
+            if not self._slots:
+                self.begun, self.idle_from = NEVER, NEVER
+                if self.timeout_keep_alive_task is not None:
+                    self._unset_keepalive_if_required()
+            at = request.end
+            slot = Slot(fast_path, self._send_replies, request)
+            self._slots.append(slot)
+            slot.begin(request)
+
+    def _take_partial(self) -> bytes:
+        partial, self._partial = self._partial, b""
+        self._bodies.give_back(len(partial))
+        return partial
+
+    def _send_replies(self) -> None:
+        """Send finished replies in the order of the requests."""
+        slots = self._slots
+        while slots and (reply := slots[0].reply) is not None:
+            slots.popleft()
+            self.socket.write(reply)
+        if slots:
+            return
+        self.idle_from = self.loop.time()
+        if self._partial:
+            self.begun = self.idle_from
+        if self._held is not None:
+            self.loop.call_soon(self._go_on)
+        elif self._is_last:
+            self.loop.call_soon(self._close_if_over)  # `_take` may have further requests
+
+    def _go_on(self) -> None:
+        """Process the data that waited for earlier replies."""
+        held, self._held = self._held, None
+        if held is not None and not self.transport.is_closing():
+            self.flow.resume_reading()
+            self.data_received(bytes(held))
+            self._close_if_over()
+
+    def on_response_complete(self) -> None:
+        super().on_response_complete()
+        self._close_if_over()
+
+    def _close_if_over(self) -> None:
+        """Close the connection after the last reply."""
+        if self._is_last and not (self._slots or self._held or self.is_answering or self.pipeline):
+            self.transport.close()
+
+    # -- timeouts and closing ----------------------------------------------------------------------
+
+    def check_timeouts(self, now: float) -> None:
+        """Answer requests that waited too long, and close a connection on which nothing arrives."""
+        for slot in [slot for slot in self._slots if slot.reply is None and slot.begun < now - DEFAULT_WAIT_S]:
+            slot.time_out()
+        if self.begun < now - REQUEST_ARRIVES_WITHIN_S:
+            if self._partial or self.is_parsing:
+                self._refuse_partial(ProblemError("request_timeout", "the rest of the request did not come in time"))
+            else:
+                self.transport.close()
+        elif self.idle_from < now - KEEP_ALIVE_S or self._half_closed_since < now - HALF_CLOSED_S:
+            self.transport.close()
+        self.lingering.check_timeouts(now)
+
+    def _refuse_partial(self, problem: ProblemError) -> None:
+        """Answer an incomplete request."""
+        self._take_partial()
+        self.refuse(problem)
+
+    def shutdown(self) -> None:
+        """Close the connection after the replies to requests in progress."""
+        if self._slots:
+            self._is_last = True
+        else:
+            super().shutdown()
+
+    def give_up(self) -> None:
+        """Answer unfinished requests with an error, and close the connection."""
+        for slot in [slot for slot in self._slots if slot.reply is None]:
+            slot.give_up()
+        self.socket.close()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        for slot in self._slots:
+            slot.forget()
+        self._slots.clear()
+        self._held = None
+        self._take_partial()
+        super().connection_lost(exc)
+        self.lingering.release()
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Handle the end of the client's data. Return whether the connection stays open for the
+        replies.
+        """
+        self.has_ended = True
+        if self.transport.is_closing():
+            return False
+        if not self._slots and (self._partial or self.is_parsing):
+            self._refuse_partial(malformed("the connection was closed before the request was complete"))
+        self._is_last = True
+        self._half_closed_since = self.loop.time()
+        is_streaming = self.is_answering and self.cycle.response_started
+        return bool(self._slots or self.is_answering or self.pipeline) and not is_streaming
+
+    def pause_writing(self) -> None:
+        """Read no further requests while the client does not read its replies."""
+        super().pause_writing()
+        self.flow.pause_reading()
+
+    def resume_writing(self) -> None:
+        super().resume_writing()
+        if self._held is None:
+            self.flow.resume_reading()
+
+
+async def sweep(connections: Iterable[object], loop: asyncio.AbstractEventLoop) -> None:
+    """Check the timeouts of all connections periodically."""
+    while True:
+        await asyncio.sleep(SWEEP_INTERVAL_S)
+        now = loop.time()
+        for connection in [cast("Connection", one) for one in connections]:
+            connection.check_timeouts(now)

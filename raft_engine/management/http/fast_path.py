@@ -1,0 +1,457 @@
+"""The fast path for plain key-value requests: parses the bytes directly and calls the engine.
+
+Nearly every request of a busy client is `PUT` or `GET /v1/kv/{key}` with identical headers. Such a
+request needs no parser object, task, future or timer: a header block that was parsed once is
+recognised by its bytes.
+
+Rules:
+- Only unambiguous requests are accepted: one form of the request line, known headers without effect
+  here, each once, and a declared length. All others go unchanged to the parser and the application,
+  which also produce every refusal.
+- Replies are sent in the order of the requests. A request of another method, or one for the parser,
+  waits until all earlier ones are answered.
+- The replies are the same as without the fast path (tests/management/test_fast_path.py).
+Source: own measurements (a protocol class on the bytes is several times as fast as ASGI); RFC 9112.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+import msgspec
+from uvicorn.protocols.http.httptools_impl import STATUS_LINE
+
+from raft_engine.api.pending_write import not_taken
+from raft_engine.api.raft import Raft
+from raft_engine.common.certificates import Certificate
+from raft_engine.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX, Applied
+from raft_engine.kv.operator_keys import is_operators
+from raft_engine.kv.plain_puts import encode_plain_put
+from raft_engine.management.access import Role, Security
+from raft_engine.management.authentication import digest_of
+from raft_engine.management.context import Context
+from raft_engine.management.convert import metrics_of
+from raft_engine.management.problems import ProblemError, as_problem, left_unanswered, refusal_problem
+from raft_engine.management.request_response import (
+    DEFAULT_WAIT_S,
+    HeaderList,
+    Reply,
+    admit_origin,
+    problem_reply,
+    read_fields,
+    unescape,
+)
+from raft_engine.management.routes.kv_replies import check_has_data, found_reply, unreadable, write_timed_out, written_reply
+from raft_engine.management.routes.kv_table import ITEM, OCTETS
+from raft_engine.management.store_reads import fetch
+from raft_engine.types.ids import Ticket
+from raft_engine.types.log_id import LogId
+from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
+
+HEAD_BYTES_MAX: Final = 8 * 1024
+"""Longer heads go to the parser. A key of 1,024 bytes fits with every byte escaped."""
+BODY_BYTES_MAX: Final = 64 * 1024
+"""Larger values go to the parser, which collects them in pieces; the time of parsing does not
+matter for them."""
+HEADS_MAX = 512
+"""The number of header blocks that are kept; a client uses one or two."""
+_HEAD_AGE_S: Final = 0.01
+
+_PUT: Final = b"PUT /v1/kv/"
+_GET: Final = b"GET /v1/kv/"
+_TARGET_AT: Final = len(_PUT)
+_VERSION: Final = b" HTTP/1.1\r\n"
+_VERSION_BYTES: Final = len(_VERSION)
+_KEY_LETTERS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~!$&'()*+,;=:@%/"
+"""The characters of a path segment (RFC 3986 3.3), and the slash; no question mark."""
+_PUT_DONE: Final[Any] = ("PUT", ITEM, 200)
+_GET_DONE: Final[Any] = ("GET", ITEM, 200)
+"""With the type of a tuple, mypyc would build these anew for each use."""
+_FOUND: Final = (
+    b'%%bx-raft-applied: %%d\r\netag: "%%d"\r\ncontent-type: %b\r\ncontent-length: %%d\r\n\r\n%%b' % OCTETS.encode()
+)
+"""The reply to a read, after the common headers for status 200."""
+_WRITTEN: Final = b"%bx-raft-applied: %d\r\ncontent-type: application/json\r\ncontent-length: %d\r\n\r\n%b"
+_REVISION: Final = b'},"revision":'
+_LEASE: Final = b"?consistency=lease"
+_STALE: Final = b"?consistency=stale"
+_HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ ]?([\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)")
+_PLAIN: Final = {
+    b"host",
+    b"content-length",
+    b"content-type",
+    b"authorization",
+    b"user-agent",
+    b"accept",
+    b"accept-encoding",
+    b"accept-language",
+    b"connection",
+    b"upgrade",
+    b"http2-settings",
+    b"sec-fetch-mode",
+    b"x-raft-cluster",
+}
+"""The headers that a plain request may have. Those without effect here are ignored, and so is every
+Upgrade (RFC 9110 7.8)."""
+_CONNECTION_OPTIONS: Final = {b"keep-alive", b"upgrade", b"http2-settings"}
+"""The accepted values of the Connection header."""
+
+
+class Head(msgspec.Struct, frozen=True, gc=False):
+    """A parsed header block: the length of the body (None: not declared), whether it must be
+    checked for each request, whether the certificate of the connection decides, the digest of its
+    token (b"": not needed), the permissions of that, and the intended cluster.
+    """
+
+    content_length: int | None
+    needs_check: bool
+    needs_certificate: bool
+    token: bytes
+    may_read: bool
+    may_write: bool
+    may_operate: bool
+    cluster: bytes | None
+
+
+class Request(msgspec.Struct, frozen=True, gc=False):
+    """A complete plain request. `value` None: it is a read with the given `consistency`."""
+
+    key: bytes
+    value: bytes | None
+    consistency: bytes
+    end: int
+    """The position of the next request in the data."""
+
+
+MORE: Final = Request(b"", None, b"", 0)
+"""The request is incomplete."""
+
+
+class FastPath:
+    """The state shared by all connections of one endpoint. `default_headers` are uvicorn's: the
+    date, which it updates.
+    """
+
+    def __init__(self, context: Context, default_headers: Callable[[], HeaderList], now: Callable[[], float]) -> None:
+        self.context = context
+        self.now = now
+        self._default_headers = default_headers
+        self._security: Security | None = None
+        self._heads: dict[bytes, Head] = {}
+        self._ok = b""
+        self._ok_headers: HeaderList = []
+        self._ok_until = 0.0
+        self._requests = context.requests
+        self._written = b""
+        self._written_at: LogId | None = None
+        self._written_term = self._written_digits = 0
+
+    # -- input -------------------------------------------------------------------------------------
+
+    def find(self, data: bytes, at: int, client: str = "", certificate: Certificate | None = None) -> Request | None:
+        """Return the plain request at `at` from the address `client`; `MORE`: it is incomplete;
+        None: it must go to the parser. So must the first request with a token from each address.
+        `certificate`: that of the connection, which counts only without a token.
+        """
+        start = data[at : at + _TARGET_AT]
+        is_put = start == _PUT
+        if not is_put and start != _GET:
+            return None
+        head_end = data.find(b"\r\n\r\n", at, at + HEAD_BYTES_MAX)
+        if head_end < 0:
+            whole_lines = data.count(b"\n", at) == data.count(b"\r\n", at)
+            return MORE if whole_lines and len(data) - at < HEAD_BYTES_MAX else None
+        line_end = data.find(_VERSION, at, head_end + 2)
+        if line_end < 0:
+            return None
+        block = data[line_end + _VERSION_BYTES : head_end + 2]
+        head = self._heads.get(block) if self.context.node.security is self._security else None
+        if head is None or head.needs_check:
+            head = self._checked(head or self._new_head(block), client)
+            if head is None:
+                return None
+        if certificate is not None and head.needs_certificate:
+            head = self._with_certificate(head, certificate)
+        target = data[at + _TARGET_AT : line_end]
+        body_at = head_end + 4
+        if not is_put:
+            return _get(target, head, body_at)
+        length = head.content_length
+        if length is None or length > BODY_BYTES_MAX or not head.may_write:
+            return None
+        key = target if target.isalnum() and len(target) <= KEY_BYTES_MAX else _key(target)
+        if key is None or (not head.may_operate and is_operators(key)):
+            return None
+        end = body_at + length
+        return Request(key, data[body_at:end], b"", end) if len(data) >= end else MORE
+
+    def _checked(self, head: Head | None, client: str) -> Head | None:
+        """Return the header block if it may be used now, by this client; None: the request must go
+        to the parser.
+        """
+        if head is None or (head.token and not self.context.authentication.was_tried(client, head.token)):
+            return None
+        is_for_us = head.cluster is None or head.cluster == self.context.node.cluster_id.encode()
+        return head if is_for_us else None
+
+    def _with_certificate(self, head: Head, certificate: Certificate) -> Head:
+        """Return a header block without a token, with the permissions of the certificate."""
+        known = self.context.node.security.token_of_certificate(certificate)
+        role = Role.OPEN if known is None else known.role
+        return msgspec.structs.replace(
+            head, may_read=role >= Role.READ, may_write=role >= Role.WRITE, may_operate=role >= Role.OPERATE
+        )
+
+    def _new_head(self, block: bytes) -> Head | None:
+        """Parse an unknown header block, and store it if it is a plain one."""
+        security = self.context.node.security
+        if security is not self._security:
+            self._security = security
+            self._heads.clear()
+        head = _read_head(block, security)
+        if head is not None:
+            if len(self._heads) >= HEADS_MAX:
+                self._heads.clear()
+            self._heads[block] = head
+        return head
+
+    # -- output ------------------------------------------------------------------------------------
+
+    def written(self, outcome: WriteOutcome) -> bytes:
+        """Return the reply to a write that was applied."""
+        result = outcome.result
+        if type(result) is Applied and not result.duplicate:
+            self._requests[_PUT_DONE] += 1
+            revision = str(result.revision).encode()
+            return b"".join([self._front_of_written(result, len(revision)), revision, _REVISION, revision, b"}"])
+        try:
+            return self.whole("PUT", written_reply(outcome, None))
+        except ProblemError as problem:
+            return self.problem("PUT", problem)
+
+    def _front_of_written(self, result: Applied, digits: int) -> bytes:
+        """Return the reply up to the index, which has `digits`. The writes of a batch share it."""
+        applied = self.context.node.store.last_applied
+        if applied is not self._written_at or result.term != self._written_term or digits != self._written_digits:
+            body = b'{"log_id":{"term":%d,"node_id":%d,"index":' % (result.term, result.node_id)
+            length = len(body) + 2 * digits + len(_REVISION) + 1
+            self._written = _WRITTEN % (self._head_of_ok(), applied.index, length, body)
+            self._written_at, self._written_term, self._written_digits = applied, result.term, digits
+        return self._written
+
+    def read(self, key: bytes) -> bytes:
+        """Return the reply to a read that may be served now."""
+        store = self.context.node.store
+        try:
+            found = store.get(key)
+            if found is None:
+                return self.whole("GET", found_reply(None, None))
+            value, revision = found
+            self._requests[_GET_DONE] += 1
+            head = self._ok if self.now() < self._ok_until else self._head_of_ok()
+            return _FOUND % (head, store.last_applied.index, revision, len(value), value)
+        except Exception as error:  # noqa: BLE001 (everything has an answer)
+            return self.problem("GET", as_problem(error))
+
+    def not_begun(self, method: str, error: Exception) -> bytes:
+        """Return the reply to a request that the engine did not accept. A stopped engine is
+        reported first.
+        """
+        try:
+            self.context.raft()
+        except ProblemError as gone:
+            return self.problem(method, gone)
+        return self.problem(method, as_problem(error))
+
+    def problem(self, method: str, problem: ProblemError) -> bytes:
+        metrics = metrics_of(self.context.node)
+        return self.whole(method, problem_reply(problem, metrics), fresh=True)
+
+    def whole(self, method: str, reply: Reply, *, fresh: bool = False) -> bytes:
+        """Return the bytes of a complete reply."""
+        self._requests[method, ITEM, reply.status] += 1
+        if reply.status == 200 and not fresh:
+            front, applied = self._head_of_ok(), self.context.node.store.last_applied.index
+            lines = b"%bx-raft-applied: %d\r\n%b" % (front, applied, _lines(reply.headers))
+        else:
+            lines = STATUS_LINE[reply.status] + _lines(self._default_headers()) + _lines(self.context.standing(fresh=True))
+            lines += _lines(reply.headers)
+        return b"%bcontent-type: %b\r\ncontent-length: %d\r\n\r\n%b" % (
+            lines,
+            reply.content_type,
+            len(reply.body),
+            reply.body,
+        )
+
+    def _head_of_ok(self) -> bytes:
+        """Return the common headers for status 200 without X-Raft-Applied. They may be a few
+        milliseconds old.
+        """
+        now = self.now()
+        if now >= self._ok_until:
+            headers = self._default_headers() + self.context.standing()[:-1]
+            if headers != self._ok_headers:
+                self._ok, self._ok_headers = STATUS_LINE[200] + _lines(headers), headers
+            self._ok_until = now + _HEAD_AGE_S
+        return self._ok
+
+
+class Slot:
+    """One request in progress, with its place in the order of replies. `reply` None: not answered
+    yet; `answered` is called afterwards. No struct of msgspec, as mypyc could not call its methods
+    directly.
+    """
+
+    __slots__ = ("answered", "begun", "fast_path", "is_read", "key", "raft", "reply", "ticket")
+
+    def __init__(self, fast_path: FastPath, answered: Callable[[], None], request: Request) -> None:
+        self.fast_path = fast_path
+        self.answered = answered
+        self.begun = fast_path.now()
+        self.key = request.key
+        self.is_read = request.value is None
+        self.reply: bytes | None = None
+        self.raft: Raft | None = None
+        self.ticket: Ticket | None = None
+
+    @property
+    def method(self) -> str:
+        return "GET" if self.is_read else "PUT"
+
+    def begin(self, request: Request) -> None:
+        """Pass the request to the engine. Any error becomes the reply."""
+        context = self.fast_path.context
+        try:
+            self.raft = raft = context.node.raft or context.raft()
+            value = request.value
+            if value is not None:
+                data = encode_plain_put(request.key, value)
+                ticket = raft._write_unchecked(data, self.written)  # noqa: SLF001 (not for applications)
+                self.ticket = raft.submit_write(data, self.written) if ticket is None else ticket
+            elif request.consistency == _STALE:
+                context.raft()  # a failed engine must not serve reads
+                check_has_data(context.node)
+                if context.node.store.is_slow and not context.node.store.is_cached(self.key):
+                    self._fetch_and_read()
+                else:
+                    self._reply(self.fast_path.read(self.key))
+            else:
+                lease = request.consistency == _LEASE
+                self.ticket = raft.submit_read(lease, DEFAULT_WAIT_S * 1000, self.readable)
+        except Exception as error:  # noqa: BLE001 (everything has an answer)
+            self._reply(self.fast_path.not_begun(self.method, error))
+
+    def written(self, outcome: WriteOutcome | Refusal) -> None:
+        if isinstance(outcome, WriteOutcome):
+            self.reply = self.fast_path.written(outcome)
+        else:
+            self.reply = self.fast_path.problem("PUT", refusal_problem(outcome))
+        self.answered()
+
+    def readable(self, outcome: Outcome) -> None:
+        if not isinstance(outcome, ReadOutcome):
+            assert isinstance(outcome, Refusal), outcome
+            self.reply = self.fast_path.problem("GET", unreadable(outcome))
+            self.answered()
+        elif (store := self.fast_path.context.node.store).is_slow and not store.is_cached(self.key):
+            self._fetch_and_read()
+        else:
+            self.reply = self.fast_path.read(self.key)
+            self.answered()
+
+    def _fetch_and_read(self) -> None:
+        fetching = asyncio.ensure_future(fetch(self.fast_path.context.node.store, self.key))
+        fetching.add_done_callback(lambda _: self._reply(self.fast_path.read(self.key)))
+
+    def time_out(self) -> None:
+        """End the wait. The outcome is unknown, unless it is a write that was not appended."""
+        if self.raft is not None and self.ticket is not None and self.raft.withdraw(self.ticket):
+            problem = refusal_problem(not_taken(DEFAULT_WAIT_S))
+        elif self.method == "PUT":
+            problem = write_timed_out(DEFAULT_WAIT_S)
+        else:
+            detail = f"no leader confirmed the read within {DEFAULT_WAIT_S:g} s"
+            problem = ProblemError(RefusalCode.TIMED_OUT.value, detail)
+        self._reply(self.fast_path.problem(self.method, problem))
+
+    def give_up(self) -> None:
+        """Answer that the endpoint is stopping."""
+        self.forget()
+        self._reply(self.fast_path.problem(self.method, left_unanswered(self.method)))
+
+    def forget(self) -> None:
+        """Drop the ticket: the engine's answer is no longer needed."""
+        if self.raft is not None and self.ticket is not None:
+            self.raft.forget(self.ticket)
+
+    def _reply(self, reply: bytes) -> None:
+        self.reply = reply
+        self.answered()
+
+
+def _lines(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
+    return b"".join([b"%b: %b\r\n" % header for header in headers])
+
+
+def _get(target: bytes, head: Head, body_at: int) -> Request | None:
+    if head.content_length or not head.may_read:
+        return None
+    if target.isalnum() and len(target) <= KEY_BYTES_MAX:
+        return Request(target, None, b"", body_at)
+    consistency = b""
+    if b"?" in target:
+        for known in (_LEASE, _STALE):
+            if target.endswith(known):
+                consistency, target = known, target[: -len(known)]
+    key = _key(target)
+    return None if key is None else Request(key, None, consistency, body_at)
+
+
+def _key(target: bytes) -> bytes | None:
+    """Return the key in the rest of a path; None: the path is not a plain one."""
+    if target.translate(None, _KEY_LETTERS):
+        return None
+    if b"%" in target:
+        try:
+            target = unescape(target, "the key")
+        except ProblemError:
+            return None
+    return target if 1 <= len(target) <= KEY_BYTES_MAX else None
+
+
+def _read_head(block: bytes, security: Security) -> Head | None:
+    """Return the parsed header block; None: it is not a plain one."""
+    headers: HeaderList = []
+    for line in block.split(b"\r\n")[:-1]:
+        match = _HEADER.fullmatch(line)
+        if match is None:
+            return None
+        headers.append((match[1].lower(), match[2]))
+    values = dict(headers)
+    if len(values) < len(headers) or not values.keys() <= _PLAIN:
+        return None
+    options = values.get(b"connection", b"keep-alive").lower().split(b",")
+    if not {option.strip() for option in options} <= _CONNECTION_OPTIONS:
+        return None
+    if values.get(b"content-type", b"").lower().startswith(b"multipart/"):
+        return None
+    length = values.get(b"content-length")
+    if length is not None and (not length.isdigit() or len(length) > len(str(VALUE_BYTES_MAX))):
+        return None
+    try:
+        fields = read_fields(headers)
+        admit_origin(security, fields)
+    except ProblemError:
+        return None
+
+    digest = digest_of(fields.authorization) if security.tokens else None
+    token = None if digest is None else security.token_of(digest)
+    role = Role.ADMIN if not security.tokens else Role.OPEN if token is None else token.role
+    may = role >= Role.READ, role >= Role.WRITE, role >= Role.OPERATE
+    needs_certificate = bool(security.tokens) and fields.authorization is None
+    cluster = fields.x_raft_cluster
+    needs_check = bool(digest) or cluster is not None
+    return Head(None if length is None else int(length), needs_check, needs_certificate, digest or b"", *may, cluster)

@@ -1,0 +1,254 @@
+"""Extends uvicorn's parser to follow RFC 9110 and 9112 where it does not.
+
+- An Upgrade is ignored, and the request handled as an ordinary one; trailers do not count as
+  headers.
+- Headers have a size limit. Invalid requests get a reply, after the replies to earlier requests.
+- A complete URL in the request line determines the host; HTTP/1.0 has neither chunks nor interim
+  replies.
+- The connection is closed in a way that lets a client which is still sending read the reply.
+Source: uvicorn `protocols/http/httptools_impl.py` for the overridden methods.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final, Protocol, cast
+
+import httptools
+import msgspec
+from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
+
+from raft_engine.management.http.lingering_close import LingeringTransport
+from raft_engine.management.http.response_cycle import Cycle
+from raft_engine.management.problems import PROBLEM_JSON, PROBLEMS, ProblemError, malformed, problem_headers
+from raft_engine.management.request_response import HeaderList
+
+HEADER_BYTES_MAX: Final = 32 * 1024
+"""Twice what nginx and Apache accept for a request line and a field; a key of 1,024 bytes fits
+escaped."""
+HEADER_COUNT_MAX: Final = 100
+BODY_PROGRESS_BYTES: Final = 1024 * 1024
+"""Each further piece of a body of this size may take as long as a whole request."""
+NEVER: Final = float("inf")
+
+
+class StatusSource(Protocol):
+    """The interface of the application for replies without a valid request."""
+
+    def standing(self) -> HeaderList: ...
+
+    def count_refused(self, status: int) -> None:
+        """Count a reply to an invalid request."""
+
+
+class ParsingConnection(HttpToolsProtocol):
+    """One client connection. `begun`: since when the rest of a request is awaited; `idle_from`:
+    since when no request is in progress.
+    """
+
+    def __init__(self, **kwargs: Any) -> None:
+        super().__init__(**kwargs)
+        self.socket: asyncio.Transport
+        self.begun = self.idle_from = NEVER
+        self.is_parsing = False
+        """The parser is in the middle of a message."""
+        self.is_refused = False
+        """Further input is ignored."""
+        self.has_ended = False
+        """The client has closed its half of the connection."""
+        self._is_in_headers = False
+        self._header_bytes = 0
+        self._body_bytes = 0
+        self._fault: ProblemError | None = None
+        """Why a callback stopped the parser."""
+        self._last_reply = b""
+        """The reply to an invalid request, while earlier ones are being answered."""
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self.socket = transport
+        tls = transport.get_extra_info("tls")
+        self.certificate = tls.certificate if tls is not None else None
+        self.lingering = LingeringTransport(transport, self._is_sending, self.loop.time)
+        super().connection_made(self.lingering)
+
+    def _is_sending(self) -> bool:
+        """Return whether more data of a request may follow."""
+        return not self.has_ended and (self.is_parsing or self.is_refused)
+
+    @property
+    def is_answering(self) -> bool:
+        """Whether a parsed request is not answered yet."""
+        return self.cycle is not None and not self.cycle.response_complete
+
+    # -- parsing requests --------------------------------------------------------------------------
+
+    def parse(self, data: bytes) -> None:
+        """Pass data to the parser. It stops after the headers of a request with an Upgrade, and
+        ignores the body.
+
+        The endpoint ignores every Upgrade (RFC 9110 7.8). Such a request is parsed again without
+        it, including the body.
+        """
+        self._unset_keepalive_if_required()
+        while True:
+            try:
+                self.parser.feed_data(data)
+            except httptools.HttpParserUpgrade as upgrade:
+                data = self._head_without_upgrade() + data[upgrade.args[0] :]
+                # the old parser ignores everything after a last request
+                self.parser = httptools.HttpRequestParser(self)
+            except httptools.HttpParserError:
+                is_ascii = data.partition(b"\r\n")[0].isascii()
+                why = (
+                    "this is not an HTTP/1.1 request"
+                    if is_ascii
+                    else "percent-encode what is not ASCII in the path and the query"
+                )
+                self.refuse(self._fault or malformed(why))
+                return
+            else:
+                return
+
+    def _head_without_upgrade(self) -> bytes:
+        """Return the last parsed request line and headers without the Upgrade."""
+        version = self.parser.get_http_version().encode()
+        lines = [b"%b %b HTTP/%b" % (self.parser.get_method(), self.url, version)]
+        for name, value in self.headers:
+            if name == b"connection":
+                kept = [option for option in value.split(b",") if option.strip().lower() != b"upgrade"]
+                lines.append(b"connection: " + b",".join(kept))
+            elif name != b"upgrade":
+                lines.append(b"%b: %b" % (name, value))
+        return b"\r\n".join(lines) + b"\r\n\r\n"
+
+    def on_message_begin(self) -> None:
+        self.begun = self.loop.time()
+        self.idle_from = NEVER
+        self.is_parsing = self._is_in_headers = True
+        self._header_bytes = self._body_bytes = 0
+        super().on_message_begin()
+
+    def on_url(self, url: bytes) -> None:
+        self._take_header_bytes(len(url))
+        super().on_url(url)
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._take_header_bytes(len(name) + len(value))
+        if not self._is_in_headers:
+            return  # a trailer of a chunked body must not count as a header (RFC 9110 6.5.1)
+        if len(self.headers) >= HEADER_COUNT_MAX:
+            self._stop(ProblemError("headers_too_large", f"more than {HEADER_COUNT_MAX} headers"))
+        super().on_header(name, value)
+
+    def _take_header_bytes(self, count: int) -> None:
+        self._header_bytes += count
+        if self._header_bytes > HEADER_BYTES_MAX:
+            self._stop(ProblemError("headers_too_large", f"more than {HEADER_BYTES_MAX} bytes of headers"))
+
+    def _stop(self, fault: ProblemError) -> None:
+        """Stop the parser. `parse` receives an exception of the parser instead of this one."""
+        self._fault = fault
+        raise fault
+
+    def on_headers_complete(self) -> None:
+        if self.parser.should_upgrade():
+            if self.parser.get_method() == b"CONNECT":
+                self._stop(malformed("this server is not a proxy"))
+            return  # `parse` starts over
+        self._read_target()
+        if self.parser.get_http_version() == "1.0" and any(name == b"transfer-encoding" for name, _ in self.headers):
+            self._stop(malformed("HTTP/1.0 has no Transfer-Encoding"))  # RFC 9112 6.1
+        self.scope["certificate"] = self.certificate  # type: ignore[typeddict-unknown-key]
+        super().on_headers_complete()
+        self._is_in_headers = False
+        self.cycle.__class__ = Cycle  # its task has not started yet
+
+    def _read_target(self) -> None:
+        """Use the host of a complete URL, as sent to proxies, instead of the header (RFC 9112
+        3.2.2).
+        """
+        if b"#" in self.url:
+            self._stop(malformed("the path has a #", "in a key, write it as %23"))
+        scheme, found, rest = self.url.partition(b"://")
+        if not found or scheme.lower() not in {b"http", b"https"}:
+            return
+        slash = min(at for at in (rest.find(b"/"), rest.find(b"?"), len(rest)) if at >= 0)
+        authority, path = rest[:slash], rest[slash:]
+        self.url = path if path.startswith(b"/") else b"/" + path
+        self.headers[:] = [header for header in self.headers if header[0] != b"host"]
+        self.headers.append((b"host", authority.rpartition(b"@")[2]))
+
+    def on_body(self, body: bytes) -> None:
+        self._body_bytes += len(body)
+        if self._body_bytes >= BODY_PROGRESS_BYTES:
+            self._body_bytes = 0
+            self.begun = self.loop.time()
+        super().on_body(body)
+
+    def on_message_complete(self) -> None:
+        if self.parser.should_upgrade():
+            return
+        self.begun = NEVER
+        self.is_parsing = False
+        if self.cycle.response_complete:  # it was refused before its body arrived
+            self.idle_from = self.loop.time()
+        super().on_message_complete()
+
+    # -- sending replies ---------------------------------------------------------------------------
+
+    def on_response_complete(self) -> None:
+        if not self.pipeline:
+            if self._last_reply and not self.transport.is_closing():
+                self._send_last(self._last_reply)
+            elif not self.is_parsing:
+                self.idle_from = self.loop.time()
+        super().on_response_complete()
+
+    def send_400_response(self, msg: str) -> None:
+        raise AssertionError(msg)  # called only by uvicorn's `data_received`, which is overridden
+
+    def refuse(self, problem: ProblemError) -> None:
+        """Answer the current request without the application, then close. Further input is
+        ignored.
+        """
+        self.is_refused = True
+        self.begun = NEVER
+        cycle = self.cycle
+        if self.is_parsing and not self._is_in_headers:
+            waiting = [queued for queued in self.pipeline if queued[0] is cycle]
+            if waiting:
+                self.pipeline.remove(waiting[0])
+            elif cycle.response_started:  # it was refused already, without its body
+                cycle.keep_alive = False
+                if cycle.response_complete:
+                    self.transport.close()
+                return
+            else:  # the application waits for the body and will not answer
+                cycle.disconnected = True
+                cycle.message_event.set()
+                self._send_last(self._refusal(problem))
+                return
+        if self.is_answering or self.pipeline:
+            self._last_reply = self._refusal(problem)
+        else:
+            self._send_last(self._refusal(problem))
+
+    def _refusal(self, problem: ProblemError) -> bytes:
+        body = msgspec.json.encode(
+            {
+                "type": "urn:raft-engine:problem:" + problem.code,
+                "title": PROBLEMS[problem.code].title,
+                "status": problem.status,
+                "detail": problem.detail,
+                "code": problem.code,
+            }
+        )
+        lines = [(b"content-type", PROBLEM_JSON), (b"content-length", b"%d" % len(body)), (b"connection", b"close")]
+        source = cast("StatusSource", self.app)
+        source.count_refused(problem.status)
+        headers = (*self.server_state.default_headers, *source.standing(), *problem_headers(problem), *lines)
+        return STATUS_LINE[problem.status] + b"".join(b"%b: %b\r\n" % header for header in headers) + b"\r\n" + body
+
+    def _send_last(self, reply: bytes) -> None:
+        self.transport.write(reply)
+        self.transport.close()

@@ -1,0 +1,429 @@
+"""Reads a request and writes its reply: headers, query, body and the X-Raft headers.
+
+All input of clients is parsed here, so that every path treats it alike: repeated headers, unknown
+query parameters, bodies that are too long or incomplete.
+Source: ASGI specification 3.0; RFC 9110.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, MutableMapping
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, TypeVar
+from urllib.parse import unquote_to_bytes
+
+import msgspec
+
+from raft_engine.common.text import UnreadableTextError, decode
+from raft_engine.management.access import Security
+from raft_engine.management.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
+from raft_engine.management.schema import ExpectBody
+from raft_engine.types.ids import NOBODY, NodeId, Term
+from raft_engine.types.metrics import RaftMetrics
+from raft_engine.types.unreadable import UNREADABLE
+
+Scope = MutableMapping[str, Any]
+Message = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+HeaderList = list[tuple[bytes, bytes]]
+
+_log: Final = logging.getLogger("raft_engine.management.exchange")
+
+JSON: Final = b"application/json"
+JSON_BODY_BYTES_MAX: Final = 1024 * 1024
+WAIT_S_MAX: Final = 600.0
+"""The longest time that a request may wait."""
+DEFAULT_WAIT_S: Final = 5.0
+AFTER_REDIRECT: Final = "curl --location-trusted sends the token along; other clients send the request to the leader itself"
+
+_DURATION: Final = re.compile(rb"(\d{1,9}(?:\.\d{1,6})?)(ms|s|m)")
+_UNIT_S: Final = {b"ms": 0.001, b"s": 1.0, b"m": 60.0}
+_BROKEN_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_IDEMPOTENCY_KEY: Final = re.compile(rb"(?! )[\x20-\x7e]{1,255}(?<! )")
+_LISTS: Final = {"if_match", "if_none_match", "transfer_encoding", "upgrade", "expect"}
+"""Headers that may be split into several lines (RFC 9110 5.3)."""
+
+_encode: Final = msgspec.json.Encoder().encode
+_decode_expectation: Final = msgspec.json.Decoder(ExpectBody).decode
+
+T = TypeVar("T")
+_BASE64: Final = re.compile(r'("value_base64"\s*:\s*")([^"]*)')
+
+
+class ClientGoneError(Exception):
+    """The client closed its connection before its request was complete, so no reply is needed."""
+
+
+class Reply(NamedTuple):
+    """A complete reply, without the headers that every reply has."""
+
+    status: int
+    body: bytes = b""
+    content_type: bytes = JSON
+    headers: tuple[tuple[bytes, bytes], ...] = ()
+    stream: AsyncIterator[bytes] | None = None
+    """Sent in pieces instead of `body`, as long as the client stays connected."""
+
+
+class Fields(msgspec.Struct):
+    """The request headers that this endpoint uses; None: not sent."""
+
+    host: bytes | None = None
+    origin: bytes | None = None
+    authorization: bytes | None = None
+    content_type: bytes | None = None
+    content_length: bytes | None = None
+    idempotency_key: bytes | None = None
+    if_match: bytes | None = None
+    if_none_match: bytes | None = None
+    last_event_id: bytes | None = None
+    transfer_encoding: bytes | None = None
+    upgrade: bytes | None = None
+    expect: bytes | None = None
+    content_range: bytes | None = None
+    range: bytes | None = None
+    if_range: bytes | None = None
+    sec_fetch_site: bytes | None = None
+    sec_fetch_user: bytes | None = None
+    x_raft_cluster: bytes | None = None
+    x_raft_reason: bytes | None = None
+    x_raft_run: bytes | None = None
+
+
+_FIELD_OF: Final = {name.replace("_", "-").encode(): name for name in Fields.__struct_fields__}
+
+
+def read_fields(headers: HeaderList) -> Fields:
+    """Return the headers that this endpoint uses.
+
+    Raises: ProblemError: one of them is repeated, so that a proxy might interpret the request
+    differently.
+    """
+    fields = Fields()
+    for name, value in headers:
+        attribute = _FIELD_OF.get(name)
+        if attribute is None:
+            continue
+        earlier = getattr(fields, attribute)
+        if earlier is not None:
+            if attribute not in _LISTS:
+                raise malformed(f"the header {name.decode()} is repeated")
+            value = earlier + b", " + value  # noqa: PLW2901 (one list)
+        setattr(fields, attribute, value)
+    return fields
+
+
+def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) -> None:
+    """Refuse requests of web pages, and those meant for another host.
+
+    HTTP/1.0 needs no Host header, and browsers do not use it.
+
+    Raises: ProblemError.
+    """
+    if fields.origin is not None:
+        raise ProblemError("origin_refused", "the request has an Origin header; web pages may not use this endpoint")
+    if fields.sec_fetch_site == b"cross-site" and fields.sec_fetch_user != b"?1":
+        detail = "a page of another site caused this request; only links that a user follows are answered"
+        raise ProblemError("origin_refused", detail)
+    if fields.host is None:
+        if is_1_0:
+            return
+        raise malformed("the request has no Host header")
+    if not security.answers_for(fields.host.decode("latin-1")):
+        raise ProblemError(
+            "host_refused",
+            "the Host header names a host this endpoint does not answer for",
+            hint="use an advertised address, or add the name to security.allowed_hosts of the node file",
+        )
+
+
+def admit_cluster(cluster_id: str, fields: Fields) -> None:
+    """Refuse a request meant for another cluster. A node that belongs to none accepts any request.
+
+    Raises: ProblemError.
+    """
+    meant = fields.x_raft_cluster
+    if meant is None or not cluster_id or meant == cluster_id.encode():
+        return
+    raise ProblemError(
+        "other_cluster",
+        f"the request is meant for cluster {printable(meant.decode('latin-1'))}, this node belongs to {cluster_id}",
+        hint="check the address; if a recovery or a restore made a new cluster, name the id of that one",
+    )
+
+
+def read_query(query_string: bytes, known: Collection[str]) -> dict[str, bytes]:
+    """Return the unescaped query parameters.
+
+    Raises: ProblemError: one is unknown or repeated, or has an invalid escape.
+    """
+    if not query_string:
+        return {}
+    values: dict[str, bytes] = {}
+    for part in query_string.split(b"&"):
+        raw_name, _, raw_value = part.partition(b"=")
+        if not part:
+            continue
+        name = unescape(raw_name.replace(b"+", b" "), "the query").decode("utf-8", "replace")
+        if name not in known:
+            raise ProblemError(
+                "unknown_parameter",
+                f"{printable(name)} is not a query parameter here",
+                hint=f"known: {', '.join(sorted(known))}" if known else "there is none here",
+            )
+        if name in values:
+            raise malformed(f"the query parameter {name} is repeated")
+        values[name] = unescape(raw_value.replace(b"+", b" "), f"the query parameter {name}")
+    return values
+
+
+def unescape(value: bytes, where: str) -> bytes:
+    """Return URL-escaped bytes without their escapes.
+
+    Raises: ProblemError: a % without two hex digits.
+    """
+    if b"%" not in value:
+        return value
+    if _BROKEN_ESCAPE.search(value):
+        raise malformed(f"{where} has a % without two hex digits after it")
+    return unquote_to_bytes(value)
+
+
+def printable(text: str) -> str:
+    """Return client input in a form that can be quoted in a message: short, and without control
+    characters.
+    """
+    return ascii(text[:64])
+
+
+def parse_duration(value: bytes, name: str) -> float:
+    """Return the seconds of `5s`, `500ms`, `2m` or `0`.
+
+    Raises: ProblemError.
+    """
+    if value == b"0":
+        return 0.0
+    match = _DURATION.fullmatch(value)
+    if match is None:
+        raise malformed(f"{name}={printable(value.decode('latin-1'))} is not a duration", "write 500ms, 5s, 2m or 0")
+    seconds = float(match[1]) * _UNIT_S[match[2]]
+    if seconds > WAIT_S_MAX:
+        raise malformed(f"{name} is longer than {WAIT_S_MAX:.0f}s", "repeat the request when it has passed")
+    return seconds
+
+
+def parse_count(value: bytes, name: str, least: int, most: int) -> int:
+    """Return a whole number between `least` and `most`.
+
+    Raises: ProblemError.
+    """
+    if value.isdigit() and len(value) <= len(str(most)) and least <= int(value) <= most:
+        return int(value)
+    raise malformed(f"{name}={printable(value.decode('latin-1'))} is not a whole number from {least} to {most}")
+
+
+def wants_redirect(query: dict[str, bytes]) -> bool:
+    """Return whether the query has `?forward=redirect`.
+
+    Raises: ProblemError: `forward` has another value.
+    """
+    forward = query.get("forward")
+    if forward is not None and forward != b"redirect":
+        raise malformed(f"forward={printable(forward.decode('latin-1'))} is not redirect")
+    return forward is not None
+
+
+def read_expectation(query: dict[str, bytes]) -> ExpectBody | None:
+    """Return the expectation in `?expect=`, which is equivalent to `expect` in the body: some
+    clients send no body with DELETE.
+
+    Raises: ProblemError.
+    """
+    value = query.get("expect")
+    if value is None:
+        return None
+    try:
+        return _decode_expectation(value)
+    except UNREADABLE as error:
+        hint = 'write JSON, percent-encoded: expect={"term":7}'
+        raise malformed(f"expect is invalid: {str(error)[:300]}", hint) from error
+
+
+def parse_text(value: bytes, name: str) -> str:
+    try:
+        return value.decode("utf-8")
+    except UnicodeDecodeError as error:
+        raise malformed(f"{name} is not UTF-8") from error
+
+
+def idempotency_key(fields: Fields) -> bytes | None:
+    """Return the Idempotency-Key.
+
+    Raises: ProblemError: it is not 1 to 255 printable ASCII characters.
+    """
+    key = fields.idempotency_key
+    if key is not None and _IDEMPOTENCY_KEY.fullmatch(key) is None:
+        raise malformed("the Idempotency-Key must be 1 to 255 printable ASCII characters")
+    return key
+
+
+async def read_body(receive: Receive, fields: Fields, bytes_max: int) -> bytes:
+    """Return the request's body. `connection.Connection` enforces the timeout.
+
+    The application may run behind any ASGI server, so the length is checked here too: some servers
+    pass on an empty body if the client requested another protocol.
+
+    Raises: ProblemError: the body exceeds `bytes_max` (further bytes are never stored), differs
+    from its declared length, or has an unknown transfer coding. ClientGoneError.
+    """
+    coding = fields.transfer_encoding
+    if coding is not None and coding.lower() != b"chunked":
+        detail = f"the transfer coding {printable(coding.decode('latin-1'))} is not known here"
+        raise ProblemError("unknown_transfer_coding", detail, hint="send the body with Content-Length, or chunked")
+    declared = fields.content_length
+    if declared is not None and (len(declared) > 18 or int(declared) > bytes_max):
+        raise _too_large(bytes_max)
+    parts: list[bytes] = []
+    size = 0
+    while True:
+        message = await receive()
+        if message["type"] == "http.disconnect":
+            raise ClientGoneError
+        part: bytes = message["body"]
+        size += len(part)
+        if size > bytes_max:
+            raise _too_large(bytes_max)
+        if not message["more_body"]:
+            break
+        parts.append(part)
+    if declared is not None and int(declared) != size:
+        raise malformed(f"the body has {size} bytes but Content-Length is {int(declared)}")
+    if not size and coding is not None and fields.upgrade is not None:
+        raise malformed("the body is missing", "send the request without an Upgrade header")
+    return b"".join((*parts, part)) if parts else part
+
+
+def _too_large(bytes_max: int) -> ProblemError:
+    return ProblemError("too_large", f"the body is longer than {bytes_max} bytes", measured={"bytes_max": bytes_max})
+
+
+def media_type(fields: Fields) -> bytes:
+    """Return the media type of the body in lower case, without parameters; empty: not specified."""
+    return (fields.content_type or b"").partition(b";")[0].strip().lower()
+
+
+def decode_json(body: bytes, fields: Fields, decoder: msgspec.json.Decoder[T]) -> T:
+    """Return a JSON body. A missing body means `{}`, as some actions need no parameters.
+
+    Raises: ProblemError: another content type, not JSON, an unknown field, a wrong type or value.
+    """
+    if body or fields.content_type is not None:
+        found = media_type(fields)
+        if found != JSON:
+            raise ProblemError(
+                "unsupported_media_type",
+                f"the content type is {printable(found.decode('latin-1')) if found else 'missing'}",
+                hint="send the header Content-Type: application/json",
+            )
+    try:
+        return decoder.decode(body or b"{}")
+    except UNREADABLE as error:
+        plain = _plain_json(body)
+        if plain != body:
+            with suppress(*UNREADABLE):
+                return decoder.decode(plain)
+        # The decoder quotes names from the client, which may not be valid text.
+        quoted = str(error)[:300].encode("utf-8", "replace").decode()
+        raise malformed(f"the body is invalid: {quoted}") from error
+
+
+def _plain_json(body: bytes) -> bytes:
+    """Return a body without the additions of PowerShell and `base64 FILE`: in UTF-8 without a
+    byte-order mark, and base64 without line breaks.
+    """
+    try:
+        text = decode(body, "the body")
+    except UnreadableTextError:
+        return body
+    return _BASE64.sub(lambda found: found[1] + re.sub(r"\\[rn]|\s", "", found[2]), text).encode()
+
+
+def json_reply(value: object, status: int = 200, headers: tuple[tuple[bytes, bytes], ...] = ()) -> Reply:
+    return Reply(status, _encode(value), JSON, headers)
+
+
+def problem_reply(problem: ProblemError, metrics: RaftMetrics | None) -> Reply:
+    return Reply(problem.status, _encode(problem_body(problem, metrics)), PROBLEM_JSON, tuple(problem_headers(problem)))
+
+
+PLAIN_HEADERS: Final[HeaderList] = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
+"""The headers of replies to unknown clients."""
+
+
+def standing_headers(node_id: NodeId, term: Term, leader: NodeId | None, cluster_id: str) -> HeaderList:
+    """Return the X-Raft headers of every reply except X-Raft-Applied. X-Raft-Leader 0: no leader is
+    known.
+    """
+    cluster = [(b"x-raft-cluster", cluster_id.encode())] if cluster_id else []
+    return [
+        *cluster,
+        (b"x-raft-node", b"%d" % node_id),
+        (b"x-raft-term", b"%d" % term),
+        (b"x-raft-leader", b"%d" % (leader or NOBODY)),
+        *PLAIN_HEADERS,
+    ]
+
+
+async def send_reply(send: Send, reply: Reply, standing: HeaderList) -> None:
+    """Send a complete reply."""
+    headers = [*standing, *reply.headers]
+    if reply.status not in {204, 304}:
+        headers.append((b"content-type", reply.content_type))
+        if reply.stream is None:  # of a stream only the headers are sent here, for HEAD
+            headers.append((b"content-length", b"%d" % len(reply.body)))
+    await send({"type": "http.response.start", "status": reply.status, "headers": headers})
+    await send({"type": "http.response.body", "body": reply.body})
+
+
+async def send_stream(receive: Receive, send: Send, reply: Reply, standing: HeaderList) -> None:
+    """Send a reply in pieces until its stream ends or the client disconnects.
+
+    If the stream fails, the reply stays incomplete, and the server closes the connection.
+    """
+    assert reply.stream is not None
+    headers = [*standing, *reply.headers, (b"content-type", reply.content_type)]
+    await send({"type": "http.response.start", "status": reply.status, "headers": headers})
+    gone = asyncio.ensure_future(_gone(receive))
+    pieces = aiter(reply.stream)
+    try:
+        while True:
+            piece = asyncio.ensure_future(_next(pieces))
+            await asyncio.wait((piece, gone), return_when=asyncio.FIRST_COMPLETED)
+            if gone.done():
+                piece.cancel()
+                await asyncio.wait((piece,))
+                return
+            try:
+                data = piece.result()
+            except Exception as error:  # noqa: BLE001 (there is no other way to tell the client: a part of the reply is sent)
+                _log.warning("a reply is incomplete: %s", error)
+                return
+            if data is None:
+                break
+            await send({"type": "http.response.body", "body": data, "more_body": True})
+        await send({"type": "http.response.body", "body": b""})
+    finally:
+        gone.cancel()
+
+
+async def _next(pieces: AsyncIterator[bytes]) -> bytes | None:
+    return await anext(pieces, None)
+
+
+async def _gone(receive: Receive) -> None:
+    while (await receive())["type"] != "http.disconnect":
+        pass

@@ -1,0 +1,151 @@
+"""Backups over HTTP: create one, download it in parts, delete it.
+
+Source: RFC 9110 14 for the parts.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raft_engine.lifecycle.uploaded_backup import Part
+from raft_engine.management import schema
+from raft_engine.management.access import Role
+from raft_engine.management.conditions import read_preconditions
+from raft_engine.management.convert import log_id_body
+from raft_engine.management.endpoint import ACTED, Call, Endpoint, acted
+from raft_engine.management.problems import ProblemError, malformed
+from raft_engine.management.request_response import Reply, json_reply
+from raft_engine.management.routes.ranges import wanted_range
+from raft_engine.storage.backup_format import file_name
+from raft_engine.types.outcomes import RefusalCode, TriggerOutcome
+
+_OCTETS: Final = "application/octet-stream"
+
+
+async def begin(call: Call) -> Reply:
+    body: schema.BackupRequest = call.body
+    context = call.context
+    context.check_expectation(body.expect)
+    kept = await context.backups.begin(context.raft(), stale=body.stale)
+    backup = await kept.ready(call.wait_s)
+    if backup is None:
+        return json_reply(schema.BackupReply(id=kept.id, observed=False), 202)
+    about = backup.description
+    reply = schema.BackupReply(
+        id=kept.id,
+        observed=True,
+        size_bytes=backup.size_bytes,
+        sha256=backup.sha256,
+        taken_at=about.taken_at,
+        last_log_id=log_id_body(about.last_log_id),
+        current=about.current,
+    )
+    return json_reply(reply)
+
+
+async def fetch(call: Call) -> Reply:
+    kept = call.context.backups.find(call.path["id"])
+    backup = await kept.ready(call.wait_s)
+    if backup is None:
+        hint = "repeat the request with a longer wait"
+        raise ProblemError(RefusalCode.TIMED_OUT.value, "the backup is still being created", hint=hint)
+    tag = backup.sha256.encode()
+    headers: tuple[tuple[bytes, bytes], ...] = (
+        (b"etag", b'"%b"' % tag),
+        (b"accept-ranges", b"bytes"),
+        (b"content-disposition", b'attachment; filename="%b"' % file_name(backup.description).encode()),
+    )
+    wanted = read_preconditions(call.fields)
+    if wanted is not None and not wanted.match(tag):
+        detail = f"the backup is {backup.sha256}"
+        raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, headers=headers[:1])
+    if wanted is not None and not wanted.none_match(tag):
+        return Reply(304, headers=headers[:1])
+    size = backup.size_bytes
+    part = wanted_range(call.fields, size, tag)
+    offsets = range(size) if part is None else part
+    headers = (*headers, (b"content-length", b"%d" % len(offsets)))
+    if part is not None:
+        headers = (*headers, (b"content-range", b"bytes %d-%d/%d" % (part.start, part.stop - 1, size)))
+    return Reply(200 if part is None else 206, b"", _OCTETS.encode(), headers, kept.read(offsets))
+
+
+async def drop(call: Call) -> Reply:
+    backup_id = call.path["id"]
+    was_there = await call.context.backups.drop(backup_id)
+    detail = "the backup was deleted" if was_there else "the node had no such backup"
+    return acted(call, "drop_backup", {"id": backup_id}, TriggerOutcome(was_there, True, detail))
+
+
+async def new_cluster(call: Call) -> Reply:
+    body: schema.NewClusterRequest = call.body
+    if body.offset + len(body.data) > body.size_bytes:
+        raise malformed("the part goes beyond size_bytes")
+    async with call.context.lifecycle_lock:
+        call.context.check_expectation(body.expect)
+        received = await call.context.node.take_backup(Part(body.checksum, body.size_bytes, body.offset, body.data))
+    return json_reply(schema.NewClusterReply(received.received_bytes, received.cluster_id or None))
+
+
+def _is_first_or_last(body: schema.NewClusterRequest) -> bool:
+    """Return whether this part begins or completes a backup, which may have thousands."""
+    return body.offset == 0 or body.offset + len(body.data) == body.size_bytes
+
+
+BACKUP_ENDPOINTS: Final = (
+    Endpoint(
+        method="PUT",
+        path="/v1/new-cluster",
+        role=Role.ADMIN,
+        summary="Upload part of a backup (at most 700 KiB) to an empty node. The last part starts a new cluster.",
+        handle=new_cluster,
+        request=schema.NewClusterRequest,
+        is_logged=_is_first_or_last,
+        query=("forward",),
+        replies={200: schema.NewClusterReply},
+        codes=("already_initialized", "precondition_failed", "would_lose", "storage_failed", "start_failed"),
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/backup",
+        role=Role.OPERATE,
+        summary="Create a backup with every write acknowledged before; 202: it is still being created; use its id to download it.",
+        handle=begin,
+        request=schema.BackupRequest,
+        query=("wait", "forward"),
+        replies={200: schema.BackupReply, 202: schema.BackupReply},
+        codes=(
+            "busy",
+            "no_leader",
+            "no_quorum",
+            "blank",
+            "snapshot_deferred",
+            "precondition_failed",
+            "raft_stopped",
+            "shutting_down",
+            "timed_out",
+            "storage_failed",
+        ),
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/backup/{id}",
+        role=Role.OPERATE,
+        summary="Download the backup, or a part of it with Range. The node keeps it until ten minutes after the last request.",
+        handle=fetch,
+        query=("wait",),
+        replies={200: _OCTETS, 206: _OCTETS, 304: ""},
+        codes=("backup_not_found", "range_not_satisfiable", "timed_out", "storage_failed"),
+        has_tag=True,
+    ),
+    Endpoint(
+        method="DELETE",
+        path="/v1/backup/{id}",
+        role=Role.OPERATE,
+        summary="Release a backup, so that the node can free its space.",
+        handle=drop,
+        request=schema.Mutation,
+        query=("wait", "forward"),
+        replies=ACTED,
+    ),
+)

@@ -1,0 +1,163 @@
+"""The status of all members, requested concurrently, and the state of the quorum.
+
+The nodes ask each other over their raft addresses, as members: no token of a client is passed on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final
+
+import msgspec
+
+from raft_engine.errors import TransportError
+from raft_engine.lifecycle.member import OlderMemberError
+from raft_engine.management import schema
+from raft_engine.management.control import NodeControl
+from raft_engine.management.convert import metrics_of, status_body
+from raft_engine.management.store_reads import count_keys
+from raft_engine.types.ids import NodeId, PeerId
+from raft_engine.types.membership import Membership, NodeAddress
+from raft_engine.types.metrics import ReplicationState, ServerState
+from raft_engine.types.unreadable import UNREADABLE
+
+MEMBER_ANSWERS_WITHIN_S: Final = 1.0
+
+Answer = dict[str, object] | schema.MemberError
+
+
+async def encoded_status(node: NodeControl) -> bytes:
+    """Return the status of this node as JSON."""
+    return msgspec.json.encode(status_body(node, metrics_of(node), await count_keys(node.store)))
+
+
+async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress, older: set[PeerId]) -> Answer:
+    """Return a member's status unchanged, or an error. Add a member of an earlier version to
+    `older`.
+    """
+    try:
+        async with asyncio.timeout(MEMBER_ANSWERS_WITHIN_S):
+            status = await node.ask_status(node_id, address)
+        return msgspec.json.decode(status, type=dict[str, object])
+    except TimeoutError:
+        return schema.MemberError("timed_out", f"no answer from {address.raft} in {MEMBER_ANSWERS_WITHIN_S:g} s")
+    except OlderMemberError as error:
+        older.add(error.peer)
+        return schema.MemberError("older_version", f"{error}; its own endpoint has it: {address.management}/v1/status")
+    except TransportError as error:
+        return schema.MemberError("unreachable", str(error))
+    except UNREADABLE as error:
+        return schema.MemberError("malformed", f"{address.raft}: {error}")
+
+
+async def poll_members(node: NodeControl) -> schema.Cluster:
+    """Return the state of the cluster: the status of every member, and the quorum."""
+    counts = await count_keys(node.store)
+    metrics = metrics_of(node)
+    view = status_body(node, metrics, counts)
+    membership = metrics.membership.membership
+    others = [node_id for node_id in sorted(membership.nodes) if node_id != node.node_id]
+    older: set[PeerId] = set()
+    answers = await asyncio.gather(*(_ask(node, node_id, membership.nodes[node_id], older) for node_id in others))
+    statuses: dict[NodeId, Answer] = dict(zip(others, answers, strict=True))
+    if node.node_id in membership.nodes:
+        statuses[node.node_id] = msgspec.to_builtins(view, str_keys=True)
+    voters = set(membership.voter_ids())
+    quorum = worst_quorum(membership, statuses, older)
+    return schema.Cluster(
+        cluster=node.cluster,
+        asked=node.node_id,
+        view=view,
+        members={
+            node_id: _member(membership.nodes[node_id], node_id in voters, answer)
+            for node_id, answer in sorted(statuses.items())
+        },
+        voters=quorum.voters,
+        quorum=quorum.needed,
+        reachable=quorum.reachable,
+        failure_tolerance=max(0, quorum.reachable - quorum.needed),
+        has_quorum=0 < quorum.needed <= quorum.reachable,
+    )
+
+
+class Quorum(msgspec.Struct, frozen=True):
+    """One voter set: its size, its majority, and the number of running voters."""
+
+    voters: int = 0
+    needed: int = 0
+    reachable: int = 0
+
+
+class _Row(msgspec.Struct, frozen=True):
+    state: str = ""
+
+
+class _Alarm(msgspec.Struct, frozen=True):
+    code: str = ""
+
+
+_EXCLUDED = frozenset({"older_copy", "copied_directory", "displaced"})
+"""Alarms of an excluded node: see `runtime/copied_directory`."""
+
+
+class _Status(msgspec.Struct, frozen=True):
+    """The parts of a member's status that are needed for the quorum."""
+
+    incarnation: str = ""
+    state: str = ""
+    term: int = 0
+    recovering: object = None
+    alarms: tuple[_Alarm, ...] = ()
+    replication: dict[NodeId, _Row] | None = None
+
+    @property
+    def takes_part(self) -> bool:
+        """Whether the node acknowledges writes according to its own status: not while it is
+        stopped, excluded or recovering.
+        """
+        excluded = any(alarm.code in _EXCLUDED for alarm in self.alarms)
+        return self.state != ServerState.SHUTDOWN.value and self.recovering is None and not excluded
+
+
+def _parsed_status(answer: Answer) -> _Status | None:
+    try:
+        return None if isinstance(answer, schema.MemberError) else msgspec.convert(answer, _Status, str_keys=True)
+    except msgspec.ValidationError:
+        return None
+
+
+def worst_quorum(membership: Membership, text: Mapping[NodeId, Answer], older: Collection[PeerId] = ()) -> Quorum:
+    """Return the state of the voter set that can lose the fewest nodes. A joint configuration needs
+    a majority in each set. Members in `older` run, although their status is not known.
+    """
+    statuses = {node_id: status for node_id, answer in text.items() if (status := _parsed_status(answer)) is not None}
+    cut_off = _cut_off(statuses.values())
+    running = {
+        (node_id, status.incarnation) for node_id, status in statuses.items() if status.takes_part and node_id not in cut_off
+    } | {(peer.node_id, peer.incarnation) for peer in older if peer.node_id not in cut_off}
+    quorums = [
+        Quorum(len(config), len(config) // 2 + 1, sum(item in running for item in config.items()))
+        for config in membership.configs
+    ]
+    return min(quorums, key=lambda quorum: quorum.reachable - quorum.needed, default=Quorum())
+
+
+def _cut_off(statuses: Iterable[_Status]) -> set[NodeId]:
+    """Return the nodes fenced by any leader, or not reached by the leader of the latest term. They
+    cannot acknowledge writes.
+    """
+    leaders = [status for status in statuses if status.state == ServerState.LEADER.value]
+    latest = max((status.term for status in leaders), default=0)
+    return {
+        node_id
+        for leader in leaders
+        for node_id, target in (leader.replication or {}).items()
+        if target.state == ReplicationState.REVERTED.value
+        or (target.state == ReplicationState.UNREACHABLE.value and leader.term == latest)
+    }
+
+
+def _member(address: NodeAddress, voter: bool, answer: Answer) -> schema.Member:
+    status, error = (None, answer) if isinstance(answer, schema.MemberError) else (answer, None)
+    return schema.Member(raft=address.raft, management=address.management, voter=voter, status=status, error=error)

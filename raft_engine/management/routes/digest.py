@@ -1,0 +1,98 @@
+"""Routes that prove something about a cluster's data: the barrier, and digests of the state
+machine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from raft_engine.kv.digests import MARK_DATA
+from raft_engine.management import schema
+from raft_engine.management.access import Role
+from raft_engine.management.convert import barrier_reply, expectation_of
+from raft_engine.management.endpoint import LEADER_ONLY, Call, Endpoint
+from raft_engine.management.problems import ProblemError
+from raft_engine.management.request_response import Reply, json_reply, parse_count
+from raft_engine.types.ids import LogIndex, NodeId
+from raft_engine.types.outcomes import RefusalCode
+
+_INDEX_MAX: Final = 2**63 - 1
+
+
+async def barrier(call: Call) -> Reply:
+    body: schema.BarrierRequest = call.body
+    outcome = await call.context.raft().barrier(
+        frozenset(NodeId(node_id) for node_id in body.exclude),
+        marker=MARK_DATA if body.digest else b"",
+        wait_s=call.wait_s,
+        expect=expectation_of(body.expect),
+    )
+    return json_reply(barrier_reply(outcome))
+
+
+async def digest(call: Call) -> Reply:
+    context = call.context
+    store = context.node.store
+    deadline = asyncio.get_running_loop().time() + call.wait_s
+    if "at" not in call.query:
+        asked = await asyncio.to_thread(store.digest_view) if store.views_in_thread else store.digest_view()
+    else:
+        index = LogIndex(parse_count(call.query["at"], "at", 1, _INDEX_MAX))
+        # requested before the entry is applied, so that no newer mark is computed first
+        store.digest_at(index)
+        if not await context.wait_until(lambda _: store.last_applied.index >= index, call.wait_s):
+            detail = f"applied up to {store.last_applied.index}, not yet {index}"
+            raise ProblemError(RefusalCode.TIMED_OUT.value, detail, hint="repeat the request with a longer wait")
+        marked = store.digest_at(index)
+        if marked is None:
+            raise _no_digest(index, "no mark was applied there, a snapshot covered it, or newer marks replaced it")
+        asked = marked
+    # Do not await the digest itself: other requests share it, and a cancelled request would cancel
+    # it.
+    value = asyncio.wrap_future(asked.value)
+    await asyncio.wait((value,), timeout=max(0.0, deadline - asyncio.get_running_loop().time()))
+    if not value.done():
+        raise ProblemError(RefusalCode.TIMED_OUT.value, "the digest is still being computed", hint="repeat the request")
+    if value.cancelled():
+        raise _no_digest(asked.log_id.index, "newer marks replaced it before it was computed, or the engine was stopped")
+    return json_reply(schema.DigestReply(asked.log_id.index, value.result()))
+
+
+def _no_digest(index: int, why: str) -> ProblemError:
+    hint = 'mark another point: POST /v1/barrier {"digest": true}'
+    return ProblemError("digest_not_available", f"no digest of index {index}: {why}", hint=hint)
+
+
+DIGEST_ENDPOINTS: Final = (
+    Endpoint(
+        method="POST",
+        path="/v1/barrier",
+        role=Role.OPERATE,
+        summary="Append a no-op and wait until enough voters hold it, not counting the excluded. Leader only.",
+        handle=barrier,
+        request=schema.BarrierRequest,
+        query=("wait", "forward"),
+        replies={200: schema.BarrierReply},
+        codes=(
+            "no_quorum",
+            "quorum_impossible",
+            "node_not_found",
+            "transfer_in_progress",
+            "leadership_lost",
+            "outcome_unknown",
+            "timed_out",
+            *LEADER_ONLY,
+        ),
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/digest",
+        role=Role.READ,
+        summary="SHA-256 of the state machine: now, or at an index marked by a barrier with digest.",
+        handle=digest,
+        query=("at", "wait"),
+        replies={200: schema.DigestReply},
+        codes=("digest_not_available", "timed_out"),
+    ),
+)

@@ -1,0 +1,350 @@
+"""The key-value API. Requests go directly from the ASGI call to the engine.
+
+There is no router and no response object: the path is split by hand, headers are read in one pass,
+and a write costs one future and one timer. Limits and refusals are the same as for other paths.
+Source: RFC 9110 13 (conditional requests).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raft_engine.api.pending_write import not_taken
+from raft_engine.api.raft import Raft
+from raft_engine.kv.commands import (
+    KEY_BYTES_MAX,
+    VALUE_BYTES_MAX,
+    Check,
+    Condition,
+    ConditionFailed,
+    encode_delete,
+    encode_operations,
+    encode_put,
+)
+from raft_engine.kv.operator_keys import MARK, is_operators
+from raft_engine.management import schema
+from raft_engine.management.access import Role
+from raft_engine.management.conditions import Preconditions, check_untagged, read_preconditions
+from raft_engine.management.context import Context
+from raft_engine.management.problems import ProblemError, malformed, refusal_problem
+from raft_engine.management.request_response import (
+    DEFAULT_WAIT_S,
+    JSON,
+    JSON_BODY_BYTES_MAX,
+    Fields,
+    Receive,
+    Reply,
+    Scope,
+    decode_json,
+    idempotency_key,
+    json_reply,
+    media_type,
+    parse_count,
+    parse_duration,
+    printable,
+    read_body,
+    read_expectation,
+    read_query,
+    unescape,
+    wants_redirect,
+)
+from raft_engine.management.routes.kv_operations import operations_of
+from raft_engine.management.routes.kv_replies import (
+    check_has_data,
+    condition_failed,
+    found_reply,
+    page,
+    unreadable,
+    write_timed_out,
+    written_reply,
+)
+from raft_engine.management.routes.kv_table import ALLOWED, COLLECTION, ITEM, LIST_QUERY, READ_QUERY, ROLE_OF, WRITE_QUERY
+from raft_engine.management.store_reads import ask, fetch
+from raft_engine.runtime.yielding import Turns
+from raft_engine.types.ids import Ticket
+from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
+
+_COLLECTION_PATH: Final = COLLECTION.encode()
+_ITEM_PREFIX: Final = _COLLECTION_PATH + b"/"
+
+OPERATIONS_BODY_BYTES_MAX: Final = 8 * 1024 * 1024
+"""For POST /v1/kv: a few values of maximum size, or the maximum number of operations with values of
+usual size."""
+SHORT_BODY_BYTES: Final = 16 * 1024
+ROUND_BYTES: Final = 256 * 1024
+"""Longer bodies are decoded up to this size per round of the event loop, which takes some
+milliseconds."""
+LIST_DEFAULT: Final = 100
+LIST_MAX: Final = 1000
+_CONSISTENCIES: Final = (b"linearizable", b"lease", b"stale")
+
+
+class KeyValueRoutes:
+    """Handles the paths under /v1/kv."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._operations = msgspec.json.Decoder(schema.OperationsRequest)
+        self._mutation = msgspec.json.Decoder(schema.Mutation)
+        self._turns = Turns(ROUND_BYTES)
+
+    @staticmethod
+    def takes(raw_path: bytes) -> bool:
+        return raw_path.startswith(_ITEM_PREFIX) or raw_path == _COLLECTION_PATH
+
+    async def answer(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
+        """Return the complete reply.
+
+        Raises: ProblemError, RaftError, ClientGoneError.
+        """
+        method: str = scope["method"]
+        path = ITEM if len(scope["raw_path"]) > len(_COLLECTION_PATH) else COLLECTION
+        scope["counted_as"] = path
+        role = ROLE_OF.get(("GET" if method == "HEAD" else method, path))
+        if role is None:
+            raise ProblemError(
+                "method_not_allowed", f"{method} is not a method of {path}", headers=((b"allow", ALLOWED[path]),)
+            )
+        if role is Role.WRITE and is_operators(unescape(scope["raw_path"][len(_ITEM_PREFIX) :], "the key")):
+            role = Role.OPERATE
+        self._context.admit(scope, role)
+        if not self._context.node.has_store and not is_operators(
+            unescape(scope["raw_path"][len(_ITEM_PREFIX) :], "the key")
+        ):
+            detail = "this service has its own state machine instead of the key-value store"
+            raise ProblemError("not_supported", detail, hint="use the service's own interface")
+        if method == "PUT":
+            return await self._put(scope, receive, fields)
+        if method == "DELETE":
+            return await self._delete(scope, receive, fields)
+        if method == "POST":
+            return await self._operate(scope, receive, fields)
+        if path is ITEM:
+            return await self._get(scope, fields)
+        check_untagged(fields, method)
+        return await self._list(scope)
+
+    # -- writing -----------------------------------------------------------------------------------
+
+    async def _put(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
+        key = _key_in_path(scope)
+        options = _write_options(scope)
+        wanted = read_preconditions(fields)
+        repeat_key = idempotency_key(fields)
+        if fields.content_range is not None:  # RFC 9110 14.5
+            raise malformed(
+                "a value is always written as a whole, but Content-Range requests a part", "send the whole value without it"
+            )
+        if media_type(fields).startswith(b"multipart/"):  # what `curl -F` sends
+            raise malformed(
+                "the body is a form with parts, which would become the value",
+                "send the value itself: curl -T FILE, without -F",
+            )
+        value = await read_body(receive, fields, VALUE_BYTES_MAX)
+        self._context.check_expectation(options.expect)
+        outcome = await self._write_if(
+            key, wanted, options.timeout_s, repeat_key, lambda condition: encode_put(key, value, condition, repeat_key)
+        )
+        return written_reply(outcome, repeat_key)
+
+    async def _delete(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
+        key = _key_in_path(scope)
+        options = _write_options(scope)
+        wanted = read_preconditions(fields)
+        repeat_key = idempotency_key(fields)
+        if media_type(fields) == JSON:  # other bodies have no meaning (RFC 9110 9.3.5)
+            body = decode_json(await read_body(receive, fields, JSON_BODY_BYTES_MAX), fields, self._mutation)
+            self._context.check_expectation(body.expect)
+        self._context.check_expectation(options.expect)
+        outcome = await self._write_if(
+            key, wanted, options.timeout_s, repeat_key, lambda condition: encode_delete(key, condition, repeat_key)
+        )
+        return written_reply(outcome, repeat_key)
+
+    async def _operate(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
+        options = _write_options(scope)
+        check_untagged(fields, "POST")
+        body = await read_body(receive, fields, OPERATIONS_BODY_BYTES_MAX)
+        repeat_key = idempotency_key(fields)
+        if len(body) > SHORT_BODY_BYTES:
+            await self._turns.take(len(body))
+        data = self._encoded(scope, body, repeat_key)
+        self._context.check_expectation(options.expect)
+        return written_reply(await self._write(data, options.timeout_s), repeat_key)
+
+    def _encoded(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
+        """Return the entry's data for a body. Raises: ProblemError."""
+        request = decode_json(body, scope["fields"], self._operations)
+        try:
+            operations, changes_operators = operations_of(request)
+            if changes_operators:
+                self._context.admit(scope, Role.OPERATE)
+            data = encode_operations(operations, repeat_key)
+        except ValueError as error:
+            raise malformed(str(error)) from error
+        self._context.check_expectation(request.expect)
+        return data
+
+    async def _write_if(
+        self,
+        key: bytes,
+        wanted: Preconditions | None,
+        timeout_s: float,
+        repeat_key: bytes | None,
+        encode: Callable[[Condition | None], bytes],
+    ) -> WriteOutcome:
+        """Write if the preconditions hold.
+
+        An entry can require one revision, or that the key is absent. For other preconditions the
+        current revision is read and checked, and the write requires that it has not changed;
+        otherwise this is repeated.
+
+        Raises: ProblemError.
+        """
+        condition = None if wanted is None else wanted.as_condition()
+        if wanted is None or condition is not None:
+            return await self._write(encode(condition), timeout_s)
+        if repeat_key is not None:
+            hint = "name one revision in If-Match, or use If-None-Match: *"
+            raise malformed("with an Idempotency-Key, a condition must be a single one", hint)
+        now = asyncio.get_running_loop().time
+        deadline = now() + timeout_s
+        self._context.raft()  # a stopped engine has no store
+        store = self._context.node.store
+        await fetch(store, key)
+        found = store.get(key)
+        revision = None if found is None else found[1]
+        while now() < deadline:
+            is_allowed = wanted.allow(revision)
+            data = (
+                encode(Condition(revision=revision, absent=revision is None))
+                if is_allowed
+                else encode_operations([Check(key, revision)])
+            )
+            outcome = await self._write(data, deadline - now())
+            if isinstance(outcome.result, ConditionFailed):
+                revision = outcome.result.revision
+            elif is_allowed:
+                return outcome
+            else:
+                raise condition_failed(ConditionFailed(key, revision))
+        detail = "the key changed repeatedly; nothing was written"
+        raise ProblemError(RefusalCode.OVERLOADED.value, detail, hint="try again later")
+
+    async def _write(self, data: bytes, timeout_s: float) -> WriteOutcome:
+        raft = self._context.raft()
+        if self._context.node.has_store:
+            outcome = await _answered(raft, lambda done: raft.submit_write(data, done), timeout_s)
+        else:
+            outcome = await _answered(raft, lambda done: raft.submit_marker(MARK + data, done), timeout_s)
+        if isinstance(outcome, Refusal):
+            raise refusal_problem(outcome)
+        if outcome is None:
+            raise write_timed_out(timeout_s)
+        assert isinstance(outcome, WriteOutcome), outcome
+        return outcome
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    async def _get(self, scope: Scope, fields: Fields) -> Reply:
+        key = _key_in_path(scope)
+        wanted = read_preconditions(fields)
+        await self._until_readable(read_query(scope["query_string"], READ_QUERY))
+        await fetch(self._context.node.store, key)
+        return found_reply(self._context.node.store.get(key), wanted)
+
+    async def _list(self, scope: Scope) -> Reply:
+        query = read_query(scope["query_string"], LIST_QUERY)
+        prefix = _key_in_query(query, "prefix")
+        after = _key_in_query(query, "after")
+        limit = parse_count(query["limit"], "limit", 1, LIST_MAX) if "limit" in query else LIST_DEFAULT
+        await self._until_readable(query)
+        store = self._context.node.store
+        return await ask(store, lambda: json_reply(page(*store.scan(prefix, after, limit))))
+
+    async def _until_readable(self, query: dict[str, bytes]) -> None:
+        """Return when the store may be read with the requested consistency."""
+        consistency = query.get("consistency", b"linearizable")
+        if consistency not in _CONSISTENCIES:
+            word = printable(consistency.decode("latin-1"))
+            raise malformed(f"consistency={word} is none of linearizable, lease, stale")
+        timeout_s = parse_duration(query["timeout"], "timeout") if "timeout" in query else DEFAULT_WAIT_S
+        raft = self._context.raft()
+        if consistency == b"stale":
+            check_has_data(self._context.node)
+            return
+        lease = consistency == b"lease"
+        outcome = await _answered(raft, lambda done: raft.submit_read(lease, timeout_s * 1000, done), timeout_s)
+        if isinstance(outcome, Refusal):
+            raise unreadable(outcome)
+        if outcome is None:
+            raise ProblemError(RefusalCode.TIMED_OUT.value, f"no leader confirmed the read within {timeout_s:g} s")
+        assert isinstance(outcome, ReadOutcome), outcome
+
+
+async def _answered(
+    raft: Raft, submit: Callable[[Callable[[Outcome | None], None]], Ticket], timeout_s: float
+) -> Outcome | None:
+    """Return the engine's answer; None: the time was up."""
+    loop = asyncio.get_running_loop()
+    answer: asyncio.Future[Outcome | None] = loop.create_future()
+
+    def done(outcome: Outcome | None) -> None:
+        if not answer.done():
+            answer.set_result(outcome)
+
+    ticket = submit(done)
+    timer = loop.call_later(timeout_s, done, None)
+    try:
+        outcome = await answer
+    except asyncio.CancelledError:
+        raft.forget(ticket)
+        raise
+    finally:
+        timer.cancel()
+    return not_taken(timeout_s) if outcome is None and raft.withdraw(ticket) else outcome
+
+
+class _WriteOptions(NamedTuple):
+    """The query parameters of a write."""
+
+    timeout_s: float = DEFAULT_WAIT_S
+    expect: schema.ExpectBody | None = None
+
+
+def _write_options(scope: Scope) -> _WriteOptions:
+    query_string: bytes = scope["query_string"]
+    if not query_string:
+        return _WriteOptions()
+    query = read_query(query_string, WRITE_QUERY)
+    scope["redirect"] = wants_redirect(query)
+    timeout_s = parse_duration(query["timeout"], "timeout") if "timeout" in query else DEFAULT_WAIT_S
+    return _WriteOptions(timeout_s, read_expectation(query))
+
+
+def _key_in_path(scope: Scope) -> bytes:
+    key = unescape(scope["raw_path"][len(_ITEM_PREFIX) :], "the key")
+    if not 1 <= len(key) <= KEY_BYTES_MAX:
+        raise malformed(f"the key has {len(key)} bytes; 1 to {KEY_BYTES_MAX} are allowed")
+    return key
+
+
+def _key_in_query(query: dict[str, bytes], name: str) -> bytes:
+    """Return the key, or its prefix, in `name` or `name`_base64; empty if neither is given."""
+    plain = query.get(name)
+    encoded = query.get(f"{name}_base64")
+    if plain is not None and encoded is not None:
+        raise malformed(f"give either {name} or {name}_base64")
+    key = plain or b""
+    if encoded is not None:
+        try:
+            key = msgspec.convert(encoded.decode("latin-1"), bytes)
+        except msgspec.ValidationError as error:
+            raise malformed(f"{name}_base64 is not base64") from error
+    if len(key) > KEY_BYTES_MAX:
+        raise malformed(f"{name} has {len(key)} bytes; no key has more than {KEY_BYTES_MAX}")
+    return key

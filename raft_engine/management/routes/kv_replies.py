@@ -1,0 +1,128 @@
+"""The replies to reads and writes of the key-value store, for the fast path and the application."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
+from raft_engine.management import schema
+from raft_engine.management.conditions import Preconditions
+from raft_engine.management.control import NodeControl
+from raft_engine.management.convert import metrics_of
+from raft_engine.management.problems import IF_IT_LASTS, ProblemError, refusal_problem
+from raft_engine.management.request_response import Reply
+from raft_engine.management.routes.kv_table import OCTETS
+from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
+
+LIST_BYTES_MAX: Final = 4 * 1024 * 1024
+"""A page ends earlier if its keys and values exceed this size."""
+
+
+def written_reply(outcome: WriteOutcome, repeat_key: bytes | None) -> Reply:
+    """Return the reply to an applied write, or to the first one with the same Idempotency-Key.
+
+    Raises: ProblemError: a condition did not hold, or the key belongs to another command.
+    """
+    result = outcome.result
+    if isinstance(result, Applied):
+        body = b'{"log_id":{"term":%d,"node_id":%d,"index":%d},"revision":%d%s}' % (
+            result.term,
+            result.node_id,
+            result.revision,
+            result.revision,
+            b',"duplicate":true' if result.duplicate else b"",
+        )
+        return Reply(200, body)
+    if isinstance(result, ConditionFailed):
+        raise condition_failed(result)
+    assert isinstance(result, BadCommand), f"the state machine returned {type(result).__name__}"
+    # The command was encoded by this package, so the reason must be the key.
+    raise ProblemError("internal" if repeat_key is None else "idempotency_key_reused", result.detail)
+
+
+def write_timed_out(timeout_s: float) -> ProblemError:
+    return ProblemError(
+        RefusalCode.OUTCOME_UNKNOWN.value,
+        f"not committed within {timeout_s:g} s; the write may still take effect",
+        hint=f"read the key, or repeat with the same Idempotency-Key; {IF_IT_LASTS}",
+    )
+
+
+def found_reply(found: tuple[bytes, int] | None, wanted: Preconditions | None) -> Reply:
+    """Return the reply to a read.
+
+    Raises: ProblemError: the key does not exist, or its revision does not match the preconditions.
+    """
+    if found is None:
+        raise ProblemError("key_not_found", "there is no such key")
+    value, revision = found
+    tag = b"%d" % revision
+    headers = ((b"etag", b'"%b"' % tag),)
+    if wanted is not None and not wanted.match(tag):
+        detail = f"the key is at revision {revision}"
+        raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, headers=headers, revision=revision)
+    if wanted is not None and not wanted.none_match(tag):
+        return Reply(304, headers=headers)
+    return Reply(200, value, OCTETS.encode(), headers)
+
+
+def check_has_data(node: NodeControl) -> None:
+    """Refuse reads of a node that has no data yet: even a stale read must not report that all keys
+    are missing.
+
+    Raises: ProblemError.
+    """
+    metrics = metrics_of(node)
+    if metrics.recovery is not None:
+        refusal = Refusal(RefusalCode.RECOVERING, f"the node is recovering until its log holds {metrics.recovery.until}")
+        raise unreadable(refusal)
+    if node.bootstrap_state is not BootstrapState.STARTED:
+        raise unreadable(Refusal(RefusalCode.BLANK, "the node belongs to no cluster yet"))
+
+
+def unreadable(refusal: Refusal) -> ProblemError:
+    """Return the problem for a refused read. Missing data is a temporary state, so the status is
+    503 instead of 409.
+    """
+    problem = refusal_problem(refusal)
+    if refusal.code in {RefusalCode.RECOVERING, RefusalCode.BLANK}:
+        problem.status = 503
+    return problem
+
+
+def condition_failed(result: ConditionFailed) -> ProblemError:
+    now = "absent" if result.revision is None else f"at revision {result.revision}"
+    return ProblemError(
+        RefusalCode.PRECONDITION_FAILED.value,
+        f"the key is {now}; nothing was written",
+        hint="read the key, then decide again",
+        headers=() if result.revision is None else ((b"etag", b'"%d"' % result.revision),),
+        key=result.key.decode("utf-8", "replace"),
+        revision=result.revision,
+    )
+
+
+def page(found: Sequence[tuple[bytes, bytes, int]], following: bytes | None) -> schema.KeyValueList:
+    """Return as much of a scan as fits into one reply."""
+    items: list[schema.KeyValueItem] = []
+    size = 0
+    for key, value, revision in found:
+        size += len(key) + len(value)
+        if items and size > LIST_BYTES_MAX:
+            following = found[len(items) - 1][0]
+            break
+        text, exact = _key_as_text(key)
+        items.append(schema.KeyValueItem(text, value, revision, exact))
+    if following is None:
+        return schema.KeyValueList(items, None)
+    return schema.KeyValueList(items, *_key_as_text(following))
+
+
+def _key_as_text(key: bytes) -> tuple[str, bytes | None]:
+    """Return a key as text and, if it is not UTF-8, its bytes."""
+    try:
+        return key.decode("utf-8"), None
+    except UnicodeDecodeError:
+        return key.decode("utf-8", "replace"), key

@@ -1,0 +1,153 @@
+"""Routes that stop, start, wipe or restore the engine of this node, or end its process."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raft_engine.management import schema
+from raft_engine.management.access import Role
+from raft_engine.management.context import Context
+from raft_engine.management.convert import log_id_of
+from raft_engine.management.endpoint import ACTED, Call, Endpoint, acted
+from raft_engine.management.problems import ProblemError, malformed
+from raft_engine.management.request_response import Reply, json_reply
+from raft_engine.types.outcomes import RefusalCode, TriggerOutcome
+
+
+async def stop_raft(call: Call) -> Reply:
+    context = call.context
+    async with context.lifecycle_lock:
+        context.check_expectation(call.body.expect)
+        running = context.node.raft is not None
+        await context.node.stop_raft()
+    detail = "the engine is stopped" if running else "the engine was stopped already"
+    return acted(call, "stop_raft", {}, TriggerOutcome(running, context.node.raft is None, detail))
+
+
+async def start_raft(call: Call) -> Reply:
+    context = call.context
+    async with context.lifecycle_lock:
+        context.check_expectation(call.body.expect)
+        stopped = context.node.raft is None
+        await context.node.start_raft()
+    detail = "the engine runs" if stopped else "the engine was running already"
+    return acted(call, "start_raft", {}, TriggerOutcome(stopped, context.node.raft is not None, detail))
+
+
+async def wipe(call: Call) -> Reply:
+    body: schema.WipeRequest = call.body
+    context = call.context
+    node = context.node
+    async with context.lifecycle_lock:
+        _check_confirmation(context, body.confirm_node, body.confirm_cluster)
+        _check_stopped(context, "wiped")
+        context.check_expectation(body.expect)
+        if body.recover_until.index == 0:
+            raise malformed("recover_until.index is 0", "give the log id that POST /v1/barrier returned")
+        for expected in (body.expect_engine_run, body.expect_life):
+            _check_run(context, expected)
+        return json_reply(schema.WipeReply(await node.wipe(log_id_of(body.recover_until), body.reason)))
+
+
+async def restore(call: Call) -> Reply:
+    body: schema.RestoreRequest = call.body
+    context = call.context
+    async with context.lifecycle_lock:
+        _check_confirmation(context, body.confirm_node, body.confirm_cluster)
+        _check_stopped(context, "restored")
+        context.check_expectation(body.expect)
+        return json_reply(schema.RestoreReply(await context.node.restore(body.retired)))
+
+
+def _check_confirmation(context: Context, node_id: int, cluster_name: str) -> None:
+    node = context.node
+    if node_id != node.node_id or cluster_name != node.cluster:
+        detail = f"this is node {node.node_id} of cluster {node.cluster!r}; nothing was changed"
+        raise ProblemError("confirmation_mismatch", detail, hint="check the address of the request")
+
+
+def _check_stopped(context: Context, what: str) -> None:
+    if context.node.raft is not None:
+        raise ProblemError("raft_running", f"only a stopped engine can be {what}", hint="POST /v1/node/stop-raft first")
+
+
+def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
+    """Check that the engine has not run since the barrier, as it may have acknowledged later
+    entries.
+    """
+    node = context.node
+    present = schema.EngineRunBody(node.incarnation, node.boot_count, node.engine_starts)
+    if expected is not None and expected != present:
+        detail = (
+            f"expected boot {expected.boot_count}, engine start {expected.engine_starts} of incarnation "
+            f"{expected.incarnation[:8]}; this is boot {present.boot_count}, engine start {present.engine_starts} of "
+            f"{present.incarnation[:8]}: the node ran since"
+        )
+        raise ProblemError(
+            RefusalCode.PRECONDITION_FAILED.value, detail, hint="stop it again, and wipe it after a new barrier"
+        )
+
+
+async def shutdown(call: Call) -> Reply:
+    call.context.check_expectation(call.body.expect)
+    call.context.node.request_shutdown()
+    return acted(call, "shutdown", {}, TriggerOutcome(True, False, "the process ends when the replies are sent"))
+
+
+NODE_ENDPOINTS: Final = (
+    Endpoint(
+        method="POST",
+        path="/v1/node/stop-raft",
+        role=Role.ADMIN,
+        summary="Stop the Raft engine; the endpoint stays up.",
+        handle=stop_raft,
+        request=schema.Mutation,
+        query=("wait", "forward"),
+        replies=ACTED,
+        codes=("precondition_failed",),
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/node/start-raft",
+        role=Role.ADMIN,
+        summary="Start the Raft engine again.",
+        handle=start_raft,
+        request=schema.Mutation,
+        query=("wait", "forward"),
+        replies=ACTED,
+        codes=("precondition_failed", "storage_failed", "start_failed", "fatal"),
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/node/wipe",
+        role=Role.ADMIN,
+        summary="Retire log, snapshots and state machine and keep the vote. Only while the engine is stopped.",
+        handle=wipe,
+        request=schema.WipeRequest,
+        query=("forward",),
+        replies={200: schema.WipeReply},
+        codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/node/restore",
+        role=Role.ADMIN,
+        summary="Undo a wipe, unless entries were acknowledged since. Only while the engine is stopped.",
+        handle=restore,
+        request=schema.RestoreRequest,
+        query=("forward",),
+        replies={200: schema.RestoreReply},
+        codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/shutdown",
+        role=Role.ADMIN,
+        summary="End the process.",
+        handle=shutdown,
+        request=schema.Mutation,
+        query=("wait", "forward"),
+        replies={202: schema.ActionReply},
+        codes=("precondition_failed",),
+    ),
+)

@@ -1,0 +1,43 @@
+"""The Range header: the part of a large reply that a client requests.
+
+A single range is supported. A request with several gets the whole reply, as a server may always
+ignore the header.
+Source: RFC 9110 13.1.5 and 14.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from raft_engine.management.problems import ProblemError
+from raft_engine.management.request_response import Fields
+
+_RANGE: Final = re.compile(rb"bytes=[ \t]*(?:(\d{1,18})-(\d{0,18})|-(\d{1,18}))[ \t]*", re.IGNORECASE)
+
+
+def wanted_range(fields: Fields, size: int, tag: bytes) -> range | None:
+    """Return the requested offsets; None: everything.
+
+    Args:
+        tag: the strong entity tag of the content. With another tag in If-Range everything is sent.
+
+    Raises: ProblemError: the range is empty.
+    """
+    match = None if fields.range is None else _RANGE.fullmatch(fields.range)
+    if match is None or (fields.if_range is not None and fields.if_range.strip() != b'"%b"' % tag):
+        return None
+    first, last, length = match.groups()
+    if length is not None:
+        begin, end = max(0, size - int(length)), size
+    else:
+        begin, end = int(first), min(size, int(last) + 1) if last else size
+        if last and int(last) < begin:
+            return None  # invalid, so it is ignored
+    if begin >= end:
+        raise ProblemError(
+            "range_not_satisfiable",
+            f"there are {size} bytes, none of them from {begin} on",
+            headers=((b"content-range", b"bytes */%d" % size),),
+        )
+    return range(begin, end)

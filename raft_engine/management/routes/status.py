@@ -1,0 +1,151 @@
+"""Routes that report the state of a node or of the cluster: probes, metrics, status, events."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raft_engine.management import schema
+from raft_engine.management.access import Role
+from raft_engine.management.conditions import read_preconditions
+from raft_engine.management.context import Context
+from raft_engine.management.convert import metrics_of, status_body
+from raft_engine.management.endpoint import Call, Endpoint
+from raft_engine.management.problems import ProblemError, malformed
+from raft_engine.management.request_response import Reply, json_reply, parse_text
+from raft_engine.management.routes.cluster_status import poll_members
+from raft_engine.management.routes.prometheus import exposition
+from raft_engine.management.store_reads import count_keys, last_backup
+from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.outcomes import RefusalCode
+
+
+async def livez(_call: Call) -> Reply:
+    return json_reply(schema.ProbeReply("alive"))
+
+
+async def readyz(call: Call) -> Reply:
+    reason = why_not_ready(call.context)
+    if reason is not None:
+        raise ProblemError("not_ready", reason)
+    return json_reply(schema.ProbeReply("ready"))
+
+
+def why_not_ready(context: Context) -> str | None:
+    """Return why this node cannot serve requests; None: it can."""
+    node = context.node
+    metrics = metrics_of(node)
+    if node.fatal is not None or metrics.fatal is not None:
+        return f"the Raft engine failed: {node.fatal or metrics.fatal}"
+    if node.raft is None:
+        return "the Raft engine is stopped"
+    if node.bootstrap_state is not BootstrapState.STARTED:
+        return "the node is not initialised: it belongs to no cluster yet"
+    if metrics.recovery is not None:
+        return f"the node is recovering until its log holds {metrics.recovery.until}: {metrics.recovery.reason}"
+    if metrics.leader is None:
+        return "no leader is known"
+    return None
+
+
+async def metrics_text(call: Call) -> Reply:
+    counts = await count_keys(call.context.node.store)
+    backed_up_at = await last_backup(call.context.node.store, call.context.node.cluster_id)
+    return Reply(200, exposition(call.context, counts, backed_up_at).encode(), b"text/plain; version=0.0.4; charset=utf-8")
+
+
+async def status(call: Call) -> Reply:
+    context = call.context
+    since = _known_etag(call)
+    if since is not None:
+        await context.wait_for_change(since, call.wait_s)
+    elif "wait" in call.query:
+        raise malformed("wait without since", "give since=ETAG of the reply you have")
+    counts = await count_keys(context.node.store)
+    etag = context.etag()
+    headers = ((b"etag", b'"%s"' % etag.encode()),)
+    if etag == since:
+        return Reply(304, headers=headers)
+    return json_reply(status_body(context.node, metrics_of(context.node), counts), headers=headers)
+
+
+def _known_etag(call: Call) -> str | None:
+    since = call.query.get("since")
+    if since is not None:
+        return parse_text(since, "since").removeprefix("W/").strip('"')
+    wanted = read_preconditions(call.fields)
+    if wanted is None:
+        return None
+    present = call.context.etag()
+    if not wanted.match(present.encode()):
+        detail = f"the status is {present}"
+        raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, headers=((b"etag", b'"%b"' % present.encode()),))
+    if wanted.if_none_match is None:
+        return None
+    # empty: the client has an earlier status
+    return "" if wanted.none_match(present.encode()) else present
+
+
+async def cluster(call: Call) -> Reply:
+    return json_reply(await poll_members(call.context.node))
+
+
+async def events(call: Call) -> Reply:
+    last = call.fields.last_event_id
+    stream = call.events.listen(None if last is None else parse_text(last, "Last-Event-ID"))
+    return Reply(200, content_type=b"text/event-stream", headers=((b"cache-control", b"no-cache"),), stream=stream)
+
+
+STATUS_ENDPOINTS: Final = (
+    Endpoint(
+        method="GET",
+        path="/livez",
+        role=Role.OPEN,
+        summary="The process is alive.",
+        handle=livez,
+        replies={200: schema.ProbeReply},
+    ),
+    Endpoint(
+        method="GET",
+        path="/readyz",
+        role=Role.OPEN,
+        summary="The node is ready to serve requests; otherwise 503 with the reason.",
+        handle=readyz,
+        replies={200: schema.ProbeReply},
+        codes=("not_ready",),
+    ),
+    Endpoint(
+        method="GET",
+        path="/metrics",
+        role=Role.MONITOR,
+        summary="Metrics for Prometheus.",
+        handle=metrics_text,
+        replies={200: "text/plain"},
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/status",
+        role=Role.MONITOR,
+        summary="The status of this node. With since and wait, the reply follows when it changes; 304 if it does not.",
+        handle=status,
+        query=("since", "wait"),
+        default_wait_s=0.0,
+        replies={200: schema.Status, 304: ""},
+        has_tag=True,
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/cluster",
+        role=Role.MONITOR,
+        summary="The status of every member, which this node asks over the raft addresses, and the state of the quorum.",
+        handle=cluster,
+        replies={200: schema.Cluster},
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/events",
+        role=Role.MONITOR,
+        summary="Server-sent events: leader, term, membership, replication, snapshot, purge, revert, alarm; first the status.",
+        handle=events,
+        replies={200: "text/event-stream"},
+    ),
+)

@@ -1,0 +1,25 @@
+"""The table of the management endpoints.
+
+The server routes by this table, it contains the required roles, and `/openapi.json` is generated
+from it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raft_engine.management.routes.backup import BACKUP_ENDPOINTS
+from raft_engine.management.routes.digest import DIGEST_ENDPOINTS
+from raft_engine.management.routes.membership import MEMBERSHIP_ENDPOINTS
+from raft_engine.management.routes.node import NODE_ENDPOINTS
+from raft_engine.management.routes.status import STATUS_ENDPOINTS
+from raft_engine.management.routes.trigger import TRIGGER_ENDPOINTS
+
+ENDPOINTS: Final = (
+    *STATUS_ENDPOINTS,
+    *TRIGGER_ENDPOINTS,
+    *DIGEST_ENDPOINTS,
+    *NODE_ENDPOINTS,
+    *MEMBERSHIP_ENDPOINTS,
+    *BACKUP_ENDPOINTS,
+)

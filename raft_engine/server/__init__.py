@@ -1,0 +1,1 @@
+"""The server process: a node with its settings file and certificates."""

@@ -1,0 +1,1 @@
+"""A node's data directory: opening, wiping and replacing it."""

@@ -1,0 +1,433 @@
+"""The data directory of a node: all its files, opened in the right order.
+
+    lock             one process per directory
+    identity.json    cluster, node id and incarnation (identity)
+    hard_state       its vote, its recovery marker (hard_state)
+    log/             its entries (segment_log)
+    snapshots/       the newest snapshot (snapshot_files)
+    sm/              the files of its state machine
+    retired-<time>/  log, snapshots and sm before a wipe (wipe), or all files before a new cluster
+    (replacement)
+
+The hard state is created before the identity, so an identity without a hard state has lost its
+vote. `log_created` is set before the first segment is created, so a missing log is a lost one. Both
+are refused: the node must not continue without its votes and acknowledged entries.
+Source: docs/rejoin.md; Raft paper figure 2.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raft_engine.errors import Damaged, StorageError
+from raft_engine.storage.directory.private_directory import prepare_directory
+from raft_engine.storage.directory.replacement import bring_back, finish_replacement, is_replaced
+from raft_engine.storage.directory.wipe import check_barrier, finish_interrupted, restore, wipe
+from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.generations import claim_log
+from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
+from raft_engine.storage.hard_state import HardStateFile, read_hard_state
+from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
+from raft_engine.storage.identity import (
+    Copied,
+    DirectoryLock,
+    Identity,
+    open_or_create,
+    save_identity,
+)
+from raft_engine.storage.log.checks import MARKS_NAME, segment_paths
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY, SEGMENT_BYTES, SegmentLog
+from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT, REBUILD_NODE_HINT
+from raft_engine.storage.snapshot_files import SnapshotFiles
+from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.entry import EntryKind, make_entry
+from raft_engine.types.hard_state import HardState
+from raft_engine.types.ids import NOBODY, Boot, LogIndex, NodeId, PeerId, Term
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.membership import encode_membership
+from raft_engine.types.replaced import KnownBoot, Replaced, merged
+
+STATE_MACHINE_DIRECTORY: Final = "sm"
+FIRST_INDEX: Final = LogIndex(1)
+_KEPT_HERE: Final = (
+    "boots",
+    "known",
+    "hard_state_created_at",
+    "ended_in_order",
+    "copied",
+    "fenced",
+    "superseded_by",
+    "replaces",
+)
+"""The fields of an identity that only this module changes."""
+BOOTS_KEPT: Final = 16
+"""The number of starts reported to peers. A peer that missed fewer starts can tell whether this
+directory descends from the start that it knows."""
+
+
+class DataDir:
+    """The locked data directory of one node. `log` and `snapshots` are open between `open_stores`
+    and `close_stores`.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        cluster: str,
+        node_id: NodeId,
+        *,
+        files: Files | None = None,
+        segment_bytes: int = SEGMENT_BYTES,
+        prepare_ahead: bool = True,
+        open_stores: bool = True,
+        starts: bool = True,
+        snapshots_to_keep: int = 1,
+    ) -> None:
+        """Lock the directory, read or create the identity, and open the stores.
+
+        Args:
+            open_stores: False: the caller opens them later. A node whose log is damaged can then
+                still be wiped.
+            starts: whether the node is going to run; see `open_or_create`.
+
+        Raises: DirectoryLocked, WrongDirectory, Damaged, NewerFormat, StorageFailed.
+        """
+        self.path = path
+        self._files = files or Files()
+        self._segment_bytes = segment_bytes
+        self._prepare_ahead = prepare_ahead
+        self.snapshots_to_keep = snapshots_to_keep
+        """Read each time the stores are opened."""
+        self._starts = starts
+        # the writer of the log marks the log as created, other threads change the rest
+        self._identity_lock = threading.Lock()
+        self._is_appending_first = False
+        self._log: SegmentLog | None = None
+        self._snapshots: SnapshotFiles | None = None
+        try:
+            with ExitStack() as undo:
+                prepare_directory(path, self._files)
+                self._lock = DirectoryLock(path, self._files)
+                undo.callback(self._lock.release)
+                self._files.reserve_descriptors()
+                finish_replacement(path, self._files)
+                self._check_before_identity()
+                self._identity = open_or_create(path, cluster, node_id, self._files, starts=starts)
+                if open_stores:
+                    self.open_stores()
+                undo.pop_all()
+        except OSError as error:
+            raise storage_failed(error, "opening the data directory", path) from error
+
+    @property
+    def identity(self) -> Identity:
+        return self._identity
+
+    @property
+    def log(self) -> SegmentLog:
+        assert self._log is not None, "the stores are closed"
+        return self._log
+
+    @property
+    def snapshots(self) -> SnapshotFiles:
+        assert self._snapshots is not None, "the stores are closed"
+        return self._snapshots
+
+    @property
+    def state_machine_path(self) -> Path:
+        return self.path / STATE_MACHINE_DIRECTORY
+
+    def save_identity(self, identity: Identity) -> None:
+        """Replace the identity, durably. `log_created` and the fields of this module are never
+        reset.
+        """
+        with self._identity_lock:
+            now = self._identity
+            kept = {name: getattr(now, name) for name in _KEPT_HERE}
+            self._save_identity(msgspec.structs.replace(identity, **kept))
+
+    def name_boot(self, name: str) -> None:
+        """Store the name of this start durably, before it is reported to peers."""
+        with self._identity_lock:
+            identity = self._identity
+            boots = (Boot(identity.boot_count, name), *identity.boots)[:BOOTS_KEPT]
+            self._save_identity(msgspec.structs.replace(identity, boots=boots))
+
+    def keep_known_boots(
+        self,
+        known: Mapping[PeerId, Boot],
+        addresses: Mapping[PeerId, str] | None = None,
+        took_part: Mapping[PeerId, Boot] | None = None,
+    ) -> None:
+        """Store the known starts of peers, and where to verify the next ones.
+
+        Args:
+            took_part: see `KnownBoot`.
+        """
+        where, last = addresses or {}, took_part or {}
+        kept = tuple(KnownBoot(*peer, boot, where.get(peer, ""), last.get(peer)) for peer, boot in sorted(known.items()))
+        with self._identity_lock:
+            if kept != self._identity.known:
+                self._save_identity(msgspec.structs.replace(self._identity, known=kept))
+
+    def fence(self, why: str, superseded_by: str = "") -> None:
+        """Exclude this node durably, also after later starts.
+
+        Args:
+            superseded_by: the id of the cluster that replaced its own; "": it runs on an older
+                copy.
+        """
+        with self._identity_lock:
+            if not self._identity.fenced:
+                self._save_identity(msgspec.structs.replace(self._identity, fenced=why, superseded_by=superseded_by))
+
+    def keep_replaced(self, replaced: Replaced) -> None:
+        """Add replaced clusters that another member reported."""
+        with self._identity_lock:
+            together = merged(self._identity.replaces, replaced)
+            if together != self._identity.replaces:
+                self._save_identity(msgspec.structs.replace(self._identity, replaces=together))
+
+    def confirm_copy(self) -> None:
+        """Store durably that this copy is confirmed; its hard state is complete already."""
+        with self._identity_lock:
+            self._save_identity(msgspec.structs.replace(self._identity, copied=Copied.NO))
+
+    def accept_copy(self) -> None:
+        """Let the next start use this copy as the directory of the node, as the operator has
+        confirmed that it is the newest.
+        """
+        created_at = self._files.created_at(self.path / HARD_STATE_NAME)
+        with self._identity_lock:
+            accepted = msgspec.structs.replace(self._identity, copied=Copied.NO, hard_state_created_at=created_at)
+            self._save_identity(accepted)
+
+    def end_in_order(self) -> None:
+        """Store durably that this run has ended cleanly, so that the directory may be moved."""
+        created_at = self._files.created_at(self.path / HARD_STATE_NAME)
+        with self._identity_lock:
+            ended = msgspec.structs.replace(self._identity, ended_in_order=True, hard_state_created_at=created_at)
+            self._save_identity(ended)
+
+    def start_anew(self) -> None:
+        """Load the present identity, as a start does: the content was replaced while the directory
+        stayed locked.
+
+        Raises: Damaged, NewerFormat, StorageFailed.
+        """
+        with self._identity_lock:
+            try:
+                self._identity = open_or_create(self.path, self._identity.cluster, self._identity.node_id, self._files)
+            except OSError as error:
+                raise storage_failed(error, "opening the data directory", self.path) from error
+
+    def mark_log_created(self) -> None:
+        """Store durably that entries may be acknowledged from now on."""
+        with self._identity_lock:
+            if not self._identity.log_created:
+                self._save_identity(msgspec.structs.replace(self._identity, log_created=True))
+
+    def open_stores(self) -> None:
+        """Open log and snapshots after `close_stores`, and complete an interrupted wipe first.
+
+        Raises: Damaged, NewerFormat, StorageFailed.
+        """
+        assert self._log is None, "the stores are open"
+        with ExitStack() as undo:
+            finish_interrupted(self.path, self._files)
+            self._check_log_is_there()
+            claim_log(self.path, self._files)
+            log = SegmentLog(
+                self.path,
+                files=self._files,
+                segment_bytes=self._segment_bytes,
+                prepare_ahead=self._prepare_ahead,
+                before_first_segment=self._note_first_segment,
+            )
+            undo.callback(log.close)
+            snapshots = SnapshotFiles(self.path, files=self._files, keep=self.snapshots_to_keep)
+            undo.callback(snapshots.close)
+            self._check_snapshot_covers_purged(log, snapshots)
+            if log.state().last.index > 0:
+                self.mark_log_created()
+            undo.pop_all()
+        self._log, self._snapshots = log, snapshots
+
+    def close_stores(self) -> None:
+        """Close log and snapshots; the directory stays locked. May be called repeatedly."""
+        if self._log is not None:
+            self._log.close()
+            self._log = None
+        if self._snapshots is not None:
+            self._snapshots.close()
+            self._snapshots = None
+
+    def close(self) -> None:
+        self.close_stores()
+        self._lock.release()
+
+    def ensure_first_entry(self) -> bool:
+        """Write the first configuration into the log after the cluster was formed. Return whether
+        it was necessary.
+
+        Every first member writes the same bytes, so their logs agree before any node has led.
+        Afterwards the log is marked as created: after a crash in between, the node can still be
+        bootstrapped.
+        """
+        identity = self._identity
+        if (
+            identity.bootstrap_state is not BootstrapState.STARTED
+            or identity.log_created
+            or self.log.state().last != BEFORE_LOG
+        ):
+            return False
+        entry = make_entry(Term(0), NOBODY, FIRST_INDEX, EntryKind.MEMBERSHIP, encode_membership(identity.membership))
+        self._is_appending_first = True
+        try:
+            self.log.append([entry])
+            self.log.sync()
+        finally:
+            self._is_appending_first = False
+        self.mark_log_created()
+        return True
+
+    def check_barrier(self, recover_until: LogId) -> None:
+        """Check that the barrier may be newer than the stop of this node. The engine must be
+        stopped.
+
+        Raises: WouldLose: the log holds a later entry, so acknowledged entries might be lost.
+        """
+        check_barrier(self.path, recover_until, self._files)
+
+    def wipe(self, recover_until: LogId, reason: str) -> str:
+        """Move log, snapshots and state machine to a retired directory, and return its name. The
+        vote is kept.
+
+        The engine must be stopped. The stores are closed; `open_stores` opens empty ones. A
+        repetition changes nothing.
+
+        Raises: StorageFailed.
+        """
+        self.close_stores()
+        return wipe(self.path, recover_until, reason, self._files)
+
+    def restore_retired(self, name: str) -> str:
+        """Undo a wipe, or a replacement of the whole directory, with the data in `name`. Return the
+        directory that has the current data now.
+
+        The engine must be stopped; the stores are closed.
+
+        Raises: StorageError: the directory does not exist, or an undo would lose entries
+        acknowledged since.
+        """
+        self.close_stores()
+        if not is_replaced(self.path / name, self._files):
+            return restore(self.path, name, self._files)
+        if self._starts:
+            raise StorageError(
+                f"{name} holds the data of this node from before it joined another cluster",
+                path=str(self.path),
+                hint=f"stop the process, then raft-engine restore --config node.toml --retired {name}",
+            )
+        aside, self._identity = bring_back(self.path, name, self._files)
+        return aside
+
+    def stored_hard_state(self) -> HardState:
+        """Return the hard state on disk, also while the stores are closed.
+
+        Raises: Damaged, NewerFormat, StorageFailed.
+        """
+        try:
+            return read_hard_state(self.path, self._files)[0]
+        except OSError as error:
+            raise storage_failed(error, "reading the hard state", self.path) from error
+
+    def check_in_place(self) -> None:
+        """Check that the path still leads to the opened directory: open files remain writable after
+        they are removed.
+
+        Raises: StorageFailed.
+        """
+        try:
+            self._lock.check_in_place()
+        except OSError as error:
+            raise storage_failed(error, "looking for the data directory", self.path) from error
+
+    def free_bytes(self) -> int:
+        """Return how much an ordinary user can still write on this disk; 0 if the disk does not
+        report it.
+
+        If the directory is gone, its nearest existing parent is measured: a missing directory does
+        not mean a full disk.
+        """
+        for place in (self.path, *self.path.parents):
+            try:
+                return self._files.free_bytes(place)
+            except (FileNotFoundError, NotADirectoryError):
+                continue
+            except OSError:
+                break
+        return 0
+
+    def _save_identity(self, identity: Identity) -> None:
+        kept = msgspec.structs.replace(
+            identity,
+            log_created=identity.log_created or self._identity.log_created,
+            boot_count=max(identity.boot_count, self._identity.boot_count),
+        )
+        try:
+            save_identity(self.path, kept, self._files)
+        except OSError as error:
+            raise storage_failed(error, "saving the identity", self.path) from error
+        self._identity = kept
+
+    def _note_first_segment(self) -> None:
+        if not self._is_appending_first:
+            self.mark_log_created()
+
+    def _check_before_identity(self) -> None:
+        """Create the hard state of a new directory. Refuse a directory that has only one of
+        identity and hard state.
+        """
+        has_identity = self._files.exists(self.path / IDENTITY_NAME)
+        has_hard_state = self._files.exists(self.path / HARD_STATE_NAME)
+        if has_identity and not has_hard_state:
+            raise Damaged(
+                "the hard state is missing: this node's vote is lost", path=str(self.path), hint=NEW_INCARNATION_HINT
+            )
+        if has_identity:
+            return
+        has_voted = has_hard_state and read_hard_state(self.path, self._files)[0] != HardState()
+        if has_voted or segment_paths(self.path / LOG_DIRECTORY, self._files):
+            raise Damaged(
+                f"{IDENTITY_NAME} is missing, but there is a vote or a log of a node",
+                path=str(self.path),
+                hint=NEW_INCARNATION_HINT,
+            )
+        HardStateFile(self.path, self._files).close()
+        self._files.fsync_dir(self.path)  # a killed start may have left the name unsynced
+
+    def _check_log_is_there(self) -> None:
+        if self._identity.log_created and not self._files.exists(self.path / LOG_DIRECTORY / MARKS_NAME):
+            raise Damaged(
+                "the log is missing: entries that this node acknowledged are lost",
+                path=str(self.path / LOG_DIRECTORY),
+                hint=REBUILD_NODE_HINT,
+            )
+
+    def _check_snapshot_covers_purged(self, log: SegmentLog, snapshots: SnapshotFiles) -> None:
+        purged = log.state().purged
+        newest = snapshots.newest()
+        covered = newest.last_log_id.index if newest is not None else 0
+        if purged.index > covered:
+            raise Damaged(
+                f"entries up to {purged} are purged, but the newest snapshot ends with entry {covered}",
+                path=str(snapshots.directory),
+                hint=REBUILD_NODE_HINT,
+            )

@@ -1,0 +1,191 @@
+"""Turns the data directory of a node into the start of a new cluster, or into an empty one that
+joins it.
+
+A new cluster starts with a state: from a backup, or from the snapshot and log of a surviving node.
+It has one voter, its own cluster id and incarnation, and a log that continues far beyond any index
+of the old one (`common.first_numbers`). No old log or configuration is edited. Every other node
+starts empty and joins by ordinary membership changes.
+Described in docs/disaster.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, suppress
+from itertools import islice
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raft_engine.errors import Damaged, ExpectationFailed
+from raft_engine.storage.directory.replacement import begin_incoming, remove_tree, replace_data
+from raft_engine.storage.files import Files
+from raft_engine.storage.generations import new_generation, write_generation
+from raft_engine.storage.hard_state import Generations, HardStateFile
+from raft_engine.storage.identity import Identity, save_identity
+from raft_engine.storage.interface import StateMachine
+from raft_engine.storage.log.checks import MARKS_NAME
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY, SegmentLog
+from raft_engine.storage.log_reading import entries_in, newest_snapshot, read_marks
+from raft_engine.storage.snapshot_files import SnapshotFiles
+from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.entry import Entry
+from raft_engine.types.hard_state import HardState
+from raft_engine.types.ids import PeerId
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.membership import NodeAddress, StoredMembership, uniform
+from raft_engine.types.vote import Vote
+
+_APPLIED_AT_ONCE: Final = 1000
+_SCRATCH_NAME: Final = "replay"
+
+Source = Callable[[Path], Iterable[bytes]]
+"""Returns the chunks of the first state. It may keep files in the given directory until they are
+consumed."""
+
+
+class StateKind(NamedTuple):
+    """A kind of state machine. `name`: its name in backups. `open` yields an empty one, which may
+    store files in a directory. `as_of` returns its state with another last entry.
+    """
+
+    name: str
+    open: Callable[[Path], AbstractContextManager[StateMachine]]
+    as_of: Callable[[LogId, Iterable[bytes]], Iterable[bytes]] = lambda _last, chunks: chunks
+
+
+def begin_cluster(path: Path, identity: Identity, address: NodeAddress, base: LogId, source: Source, files: Files) -> str:
+    """Make a locked data directory that of the first and only voter of a new cluster. Return the
+    directory with its old data, "" if it had none.
+
+    The old data is only moved after the whole state was read, written and verified.
+
+    Args:
+        base: the entry after which the log continues; the state counts as its result.
+
+    Raises: StorageError, StorageFailed, OSError, and the exceptions of `source`.
+    """
+    incoming = begin_incoming(path, files)
+    try:
+        membership = uniform([PeerId(identity.node_id, identity.incarnation)], {identity.node_id: address})
+        _save_hard_state(incoming, HardState(Vote(base.term, identity.node_id, committed=False)), files)
+        log = SegmentLog(incoming, files=files, prepare_ahead=False)
+        try:
+            log.reset(base)
+            log.sync()
+        finally:
+            log.close()
+        _build_snapshot(incoming, base, StoredMembership(base, membership), source, files)
+        begun = msgspec.structs.replace(
+            identity, bootstrap_state=BootstrapState.STARTED, membership=membership, log_created=True
+        )
+        save_identity(incoming, begun, files)
+    except BaseException:
+        with suppress(OSError):
+            remove_tree(incoming, files)
+        raise
+    return replace_data(path, incoming.name, base, f"cluster {identity.cluster_id} began", files)
+
+
+def join_cluster(path: Path, identity: Identity, files: Files) -> str:
+    """Make a locked data directory an empty one that only the cluster with the identity's id can
+    add. Returns: as `begin_cluster`.
+
+    Raises: StorageError, StorageFailed, OSError.
+    """
+    incoming = begin_incoming(path, files)
+    _save_hard_state(incoming, HardState(), files)
+    save_identity(incoming, identity, files)
+    return replace_data(path, incoming.name, BEFORE_LOG, f"the node was to join cluster {identity.cluster_id}", files)
+
+
+def _save_hard_state(incoming: Path, value: HardState, files: Files) -> None:
+    generation = new_generation(files)
+    hard_state = HardStateFile(incoming, files)
+    try:
+        hard_state.save(value, Generations(generation))
+        hard_state.sync()
+    finally:
+        hard_state.close()
+    write_generation(incoming, generation, files)
+
+
+def _build_snapshot(incoming: Path, base: LogId, membership: StoredMembership, source: Source, files: Files) -> None:
+    scratch = incoming / _SCRATCH_NAME
+    files.mkdir(scratch)
+    snapshots = SnapshotFiles(incoming, files=files)
+    try:
+        meta = snapshots.build(base, membership, source(scratch))
+        for _chunk in snapshots.open(meta):  # verifies the written snapshot
+            pass
+    finally:
+        snapshots.close()
+    remove_tree(scratch, files)
+
+
+# --- the state of a surviving node ----------------------------------------------------------------
+
+
+def replay(
+    path: Path, last: LogId, open_state_machine: Callable[[Path], AbstractContextManager[StateMachine]], files: Files
+) -> Source:
+    """Return a source with the state after the last readable entry in a data directory, whether
+    that was committed or not.
+
+    Args:
+        last: the expected last entry.
+        open_state_machine: returns an empty one, which may keep files in the directory.
+
+    The source raises: ExpectationFailed: the log ends with another entry; Damaged: neither snapshot
+    nor log contain the beginning.
+    """
+
+    def chunks(scratch: Path) -> Iterator[bytes]:
+        with open_state_machine(scratch) as machine:
+            reached = replay_into(machine, path, files)
+            if reached != last:
+                raise ExpectationFailed(f"the log ends with {reached}, not with {last}; nothing was changed", path=str(path))
+            yield from machine.snapshot()
+
+    return chunks
+
+
+def replay_into(machine: StateMachine, path: Path, files: Files) -> LogId:
+    """Apply the newest snapshot and all readable entries of a data directory to an empty state
+    machine. Return the last entry.
+
+    Raises: Damaged: neither snapshot nor log contain the beginning.
+    """
+    found = newest_snapshot(path, files)
+    reached = BEFORE_LOG
+    if found is not None:
+        meta, kept = found
+        machine.restore(kept, meta.last_log_id)
+        reached = meta.last_log_id
+    entries = _entries_behind(path, reached, files)
+    while batch := list(islice(entries, _APPLIED_AT_ONCE)):
+        machine.apply(batch)
+        reached = batch[-1].log_id
+    return reached
+
+
+def _entries_behind(path: Path, end: LogId, files: Files) -> Iterator[Entry]:
+    """Yield the entries after a snapshot, up to the first damaged one.
+
+    Raises: Damaged: entries in between are missing.
+    """
+    if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
+        return
+    purged = read_marks(path, files).purged
+    if purged.index > end.index:
+        raise Damaged(f"the log begins after {purged}, and the newest snapshot ends with {end}", path=str(path))
+    if purged.index == end.index and purged != end:
+        return  # a start would reset the log to the snapshot
+    with suppress(Damaged):
+        entries = entries_in(path, end.index, files=files)
+        if purged.index < end.index:
+            own = next(entries, None)
+            if own is None or own.log_id != end:
+                return
+        yield from entries

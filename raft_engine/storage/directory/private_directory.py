@@ -1,0 +1,98 @@
+"""Creates a data directory and restricts it to its owner.
+
+Other programs set permissions on it, too: systemd creates a `StateDirectory=` with mode 0755, and
+the kubelet sets the group's bits at each mount of a volume with an `fsGroup`. The node removes them
+again, but only if the directory is empty or contains the data of a node: `data_dir = "/srv/www"`
+must not lock other users out.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import stat
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+from raft_engine.errors import WrongDirectory
+from raft_engine.storage.directory.audit_file import is_audit_file
+from raft_engine.storage.files import Files
+from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
+from raft_engine.storage.identity import FILE_NAME, LOCK_NAME
+
+_OTHERS: Final = 0o077
+_OF_A_FIRST_START: Final = {LOCK_NAME, HARD_STATE_NAME, f"{HARD_STATE_NAME}.tmp", f"{FILE_NAME}.tmp"}
+"""Files left by an interrupted first start, before there is an identity."""
+_NOT_MADE_BY_US: Final = {errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL, errno.ENOTSUP}
+"""Errors of a parent directory that the node cannot have created: it is not readable, or its file
+system is read-only."""
+_logger = logging.getLogger("raft_engine.storage")
+
+
+def prepare_directory(directory: Path, files: Files) -> None:
+    """Create `directory` for its owner alone, or restrict it to its owner.
+
+    Raises: WrongDirectory: it is not a directory, has another owner, or its mode cannot be changed.
+    """
+    if not files.exists(directory):
+        files.make_parents(directory)
+        files.mkdir(directory)
+    if not files.exists(directory / FILE_NAME):
+        _make_name_durable(directory, files)
+    mode = check_private(directory, files)
+    if mode & _OTHERS:
+        try:
+            files.set_mode(directory, mode & ~_OTHERS)
+        except PermissionError as error:
+            raise _open_to_others(directory, mode) from error
+        if files.owner_and_mode(directory)[1] & _OTHERS:  # a file system without owners and modes
+            raise _open_to_others(directory, mode)
+        _logger.warning(
+            "other users could access the data directory (mode %04o): their access was removed (%s)", mode, directory
+        )
+
+
+def check_private(directory: Path, files: Files) -> int:
+    """Check that a directory belongs to this user alone, or can be restricted to this user; return
+    its mode.
+
+    Raises: WrongDirectory: it is not a directory, has another owner, or is open to others and has
+    other files; OSError: it does not exist.
+    """
+    owner, mode = files.owner_and_mode(directory)
+    if not stat.S_ISDIR(mode):
+        raise WrongDirectory("the data directory is not a directory", path=str(directory), hint="correct data_dir")
+    if owner != os.geteuid():
+        raise WrongDirectory(
+            f"the data directory belongs to user {owner}, this process runs as user {os.geteuid()}",
+            path=str(directory),
+            hint=f"run this as its owner: sudo -u '#{owner}' …; only if no service of that user needs it: "
+            f"chown -R {os.geteuid()} {quote(str(directory))}; if it is the root of a volume, name a "
+            "directory inside it, which the node makes for itself",
+        )
+    others = {name for name in files.names(directory) if not is_audit_file(name)}
+    is_ours = files.exists(directory / FILE_NAME) or others <= _OF_A_FIRST_START
+    if mode & _OTHERS and not is_ours:
+        raise _open_to_others(directory, mode)
+    return stat.S_IMODE(mode)
+
+
+def _open_to_others(directory: Path, mode: int) -> WrongDirectory:
+    return WrongDirectory(
+        f"other users can access the data directory (mode {stat.S_IMODE(mode):04o})",
+        path=str(directory),
+        hint=f"chmod 700 {quote(str(directory))}",
+    )
+
+
+def _make_name_durable(directory: Path, files: Files) -> None:
+    """Sync all parents of a directory, as it is unknown which of them were created just now."""
+    for parent in directory.absolute().parents:
+        try:
+            files.fsync_dir(parent)
+        except OSError as error:
+            if error.errno in _NOT_MADE_BY_US:
+                return
+            raise

@@ -1,0 +1,265 @@
+"""Replaces the whole content of a data directory, including identity and vote.
+
+    incoming/             the new content: built, verified and synced before anything is moved
+    replacement.json      the plan: from here on the next start, or a repetition, completes it
+    retired-<time>/       the old content, a whole data directory; `replaced.json` in it describes the new one
+
+This is used to start a new cluster, and to restore the old data. Files are only moved, never
+overwritten or removed.
+Described in docs/disaster.md and docs/formats.md.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raft_engine.errors import Damaged, StorageError, WouldLose
+from raft_engine.storage.directory.last_contact import FILE_NAME as CONTACT_NAME
+from raft_engine.storage.directory.wipe_plans import PARTS as RETIRED_PARTS
+from raft_engine.storage.directory.wipe_plans import PLAN_NAMES, is_name, new_name
+from raft_engine.storage.files import Files, storage_failed, sync_directories
+from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
+from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
+from raft_engine.storage.identity import Identity, load_identity
+from raft_engine.storage.log.checks import MARKS_NAME
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
+from raft_engine.storage.log_reading import entries_in, last_readable
+from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, read_snapshot_metas
+from raft_engine.types.entry import EntryKind
+from raft_engine.types.ids import Incarnation, LogIndex
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.unreadable import UNREADABLE
+
+INCOMING_NAME: Final = "incoming"
+REPLACEMENT_NAME: Final = "replacement.json"
+UPLOAD_NAME: Final = "upload.tmp"
+"""A backup that arrives; it counts for nothing after the process."""
+REPLACED_NAME: Final = "replaced.json"
+PARTS: Final = (IDENTITY_NAME, HARD_STATE_NAME, *RETIRED_PARTS, *PLAN_NAMES, CONTACT_NAME)
+"""All files of a node. The identity is moved first and restored last, so that no program starts
+with incomplete data."""
+
+
+class Replaced(msgspec.Struct, frozen=True):
+    """Stored beside retired data: the incarnation that replaced it, and where its log began. `why`:
+    for people.
+    """
+
+    incarnation: Incarnation
+    begins: LogId
+    why: str
+
+
+class _Plan(msgspec.Struct, frozen=True):
+    """`parts`: the files that come. `goes` "": there was no old data."""
+
+    comes: str
+    goes: str
+    parts: tuple[str, ...]
+    replaced: Replaced
+
+
+def is_replaced(directory: Path, files: Files) -> bool:
+    """Return whether `directory` is a whole data directory that was replaced."""
+    return files.exists(directory / REPLACED_NAME)
+
+
+def why_replaced(directory: Path, files: Files) -> str | None:
+    """Return a description of what replaced the data in `directory`; None: nothing did, or it is
+    unreadable. Raises: OSError.
+    """
+    if not is_replaced(directory, files):
+        return None
+    with suppress(StorageError):
+        return _read_replaced(directory, files).why
+    return None
+
+
+def begin_incoming(path: Path, files: Files) -> Path:
+    """Return an empty directory for the new content."""
+    incoming = path / INCOMING_NAME
+    remove_tree(incoming, files)
+    files.mkdir(incoming)
+    files.fsync_dir(path)
+    return incoming
+
+
+def replace_data(path: Path, comes: str, begins: LogId, why: str, files: Files) -> str:
+    """Replace everything in a locked data directory with the content of `comes`, durably.
+
+    Args:
+        begins: the last entry of the new log.
+
+    Returns: the name of the directory with the old data; "": there was none.
+
+    Raises: StorageError, OSError.
+    """
+    identity = load_identity(path / comes, files)
+    assert identity is not None, "what takes the place of a node is one"
+    goes = new_name(path, files) if any(files.exists(path / part) for part in PARTS) else ""
+    parts = tuple(part for part in PARTS if files.exists(path / comes / part))
+    plan = _Plan(comes, goes, parts, Replaced(identity.incarnation, begins, why))
+    files.replace(path / REPLACEMENT_NAME, msgspec.json.encode(plan))
+    _finish(path, plan, files)
+    return goes
+
+
+def finish_replacement(path: Path, files: Files) -> None:
+    """Complete a replacement that a crash interrupted, or remove incomplete new content.
+
+    Raises: Damaged: the plan is unreadable, or other files are in the way; StorageFailed.
+    """
+    try:
+        if files.exists(path / REPLACEMENT_NAME):
+            files.fsync_dir(path)  # a killed process may have left the plan unsynced
+            _finish(path, _load(path / REPLACEMENT_NAME, files), files)
+        for name in (INCOMING_NAME, UPLOAD_NAME):
+            if files.exists(path / name):
+                remove_tree(path / name, files)
+                files.fsync_dir(path)
+    except OSError as error:
+        raise storage_failed(error, "finishing an interrupted replacement", path) from error
+
+
+def bring_back(path: Path, name: str, files: Files) -> tuple[str, Identity]:
+    """Restore a whole data directory that was replaced. Return the directory with the current data,
+    and the restored identity.
+
+    Raises: WouldLose: entries were acknowledged since, or it belongs to another replacement;
+    StorageError, StorageFailed.
+    """
+    try:
+        _check_may_come_back(path, name, files)
+        has_log = files.exists(path / name / LOG_DIRECTORY / MARKS_NAME)
+        last = last_readable(path / name, files) if has_log else BEFORE_LOG
+        aside = replace_data(path, name, last, "the data of before was brought back", files)
+        identity = load_identity(path, files)
+    except OSError as error:
+        raise storage_failed(error, "bringing retired data back", path) from error
+    assert identity is not None, "a node's data has its identity"
+    return aside, identity
+
+
+def remove_tree(path: Path, files: Files) -> None:
+    """Remove a directory and its content, if it exists."""
+    if not files.is_directory(path):
+        if files.exists(path):
+            files.unlink(path)
+        return
+    for name in files.names(path):
+        remove_tree(path / name, files)
+    files.rmdir(path)
+
+
+def _finish(path: Path, plan: _Plan, files: Files) -> None:
+    comes, goes = path / plan.comes, path / plan.goes
+    if plan.goes:
+        if not files.exists(goes):
+            files.mkdir(goes)
+        files.fsync_dir(path)  # a killed process may have left the name unsynced
+        if not files.exists(goes / REPLACED_NAME):
+            files.replace(goes / REPLACED_NAME, msgspec.json.encode(plan.replaced))
+    _move_old(path, plan, files)
+    sync_directories(files, goes, path)  # a name is only reused after its removal is durable
+    for part in reversed(PARTS):
+        if files.exists(comes / part):
+            files.rename(comes / part, path / part)
+    sync_directories(files, comes, path)
+    if files.exists(comes / REPLACED_NAME):
+        files.unlink(comes / REPLACED_NAME)
+    if files.exists(comes) and not files.names(comes):
+        files.rmdir(comes)
+    files.fsync_dir(path)
+    files.unlink(path / REPLACEMENT_NAME)
+    files.fsync_dir(path)
+
+
+def _move_old(path: Path, plan: _Plan, files: Files) -> None:
+    """Move the old files away. A file is an old one if the new one has not been moved yet, or does
+    not exist.
+    """
+    for part in PARTS:
+        if not files.exists(path / part) or (part in plan.parts and not files.exists(path / plan.comes / part)):
+            continue
+        if not plan.goes or files.exists(path / plan.goes / part):
+            message = f"{part} was put there while the data of this node was being replaced"
+            raise Damaged(message, path=str(path), hint="move it away")
+        files.rename(path / part, path / plan.goes / part)
+
+
+def _load(file: Path, files: Files) -> _Plan:
+    return decode_replacement(files.read_whole(file), str(file))
+
+
+def decode_replacement(data: bytes, path: str) -> _Plan:
+    """Return the plan in the content of a file.
+
+    Raises: Damaged: it is invalid, or names a file that no replacement moves.
+    """
+    try:
+        plan = msgspec.json.decode(data, type=_Plan)
+    except UNREADABLE as error:
+        raise Damaged(f"the plan cannot be read: {error}", path=path) from error
+    names = [plan.comes, *([plan.goes] if plan.goes else [])]
+    if not all(map(is_name, names)) or not set(plan.parts) <= set(PARTS) or set(names) & set(PARTS):
+        raise Damaged(f"the plan moves what no replacement moves: {[*names, *plan.parts]}", path=path)
+    return plan
+
+
+# --- conditions for restoring old data ------------------------------------------------------------
+
+
+def _check_may_come_back(path: Path, name: str, files: Files) -> None:
+    """Refuse to restore the old data if something was written to its replacement. Raises:
+    StorageError.
+    """
+    replaced = _read_replaced(path / name, files)
+    if load_identity(path / name, files) is None:
+        raise StorageError("there is no identity in it", path=str(path / name), hint="restore its whole content")
+    present = load_identity(path, files)
+    if present is None or present.incarnation != replaced.incarnation:
+        raise WouldLose(
+            f"{name} was not replaced by the current data: entries that the node acknowledged in between would be lost",
+            path=str(path),
+            hint=_last_replaced(path, present, files),
+        )
+    written = _written_since(path, replaced.begins, files)
+    if written:
+        raise WouldLose(
+            f"{written} was written since the current data replaced {name}: it would be lost",
+            path=str(path),
+            hint="continue with the current data; raft-engine inspect and its --export can read the old one in place",
+        )
+
+
+def _last_replaced(path: Path, present: Identity | None, files: Files) -> str:
+    for name in files.names(path):
+        if present is not None and is_replaced(path / name, files):
+            with suppress(StorageError):
+                if _read_replaced(path / name, files).incarnation == present.incarnation:
+                    return f"that is {name}"
+    return ""
+
+
+def _read_replaced(directory: Path, files: Files) -> Replaced:
+    file = directory / REPLACED_NAME
+    try:
+        return msgspec.json.decode(files.read_whole(file), type=Replaced)
+    except UNREADABLE as error:
+        raise Damaged(f"the record of its replacement cannot be read: {error}", path=str(file)) from error
+
+
+def _written_since(path: Path, begins: LogId, files: Files) -> str:
+    """Return a description of what clients have written after the entry `begins`; "": nothing."""
+    for meta in read_snapshot_metas(path / SNAPSHOT_DIRECTORY, files):
+        if meta.last_log_id.index > begins.index:
+            return f"a snapshot up to {meta.last_log_id}"
+    if files.exists(path / LOG_DIRECTORY / MARKS_NAME):
+        for entry in entries_in(path, LogIndex(begins.index + 1), files=files):
+            if entry.kind == EntryKind.NORMAL:
+                return f"entry {entry.log_id}"
+    return ""

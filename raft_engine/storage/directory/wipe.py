@@ -1,0 +1,369 @@
+"""Moves a node's data aside while its vote is kept, and restores it.
+
+A wipe first stores its plan durably (`wipe.json`). Then the recovery marker is stored beside the
+vote, log, snapshots and state machine are moved to `retired-<time>/`, and an empty log begins.
+Finally the plan is moved to the retired data as `retired.json`, which describes an undo. The next
+start completes an interrupted wipe. The undo works in the same way. The marker comes first: from
+then on the node does not campaign, whatever is left of its log.
+
+Retired data belongs to one wipe, the one that the node is recovering from, and is identified by the
+generation of its log (`generations`).
+Described in docs/rejoin.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from raft_engine.errors import StorageError, WouldLose
+from raft_engine.storage.directory.wipe_plans import (
+    PARTS,
+    RESTORE_NAME,
+    RETIRED_PATTERN,
+    WIPE_NAME,
+    Restore,
+    Wipe,
+    by_age,
+    is_name,
+    load_plan,
+    new_name,
+    notes_in,
+)
+from raft_engine.storage.files import Files, storage_failed, sync_directories
+from raft_engine.storage.generations import (
+    NOTE_NAME,
+    belongs,
+    named_generation,
+    new_generation,
+    read_generation,
+    save_generations,
+    write_generation,
+)
+from raft_engine.storage.hard_state import (
+    REASON_CHARACTERS_MAX,
+    Generations,
+    HardStateFile,
+    read_generations,
+    read_hard_state,
+)
+from raft_engine.storage.log.checks import MARKS_NAME
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY, SegmentLog
+from raft_engine.storage.log_reading import last_log_id, read_marks
+from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, read_snapshot_metas
+from raft_engine.types.hard_state import HardState, Recovery
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+
+
+def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | None:
+    """Check that a barrier may be newer than the stop of the node. Return the last entry known to
+    be in its log, if any.
+
+    The barrier is written while the node is stopped, after every entry that it acknowledged, so its
+    log cannot contain a later one. Nothing is changed. Unreadable data is ignored, as a damaged log
+    is a reason for a wipe.
+
+    Raises: WouldLose.
+    """
+    known = max(_readable_ends(path, files), default=None)
+    if known is not None and known >= recover_until:
+        raise WouldLose(
+            f"nothing was wiped: this node's log holds {known}, so the barrier {recover_until} was made before the node "
+            "stopped, or is another cluster's",
+            path=str(path),
+            hint="while the node is stopped, let the leader write another barrier, then use that one",
+        )
+    return known
+
+
+def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
+    """Retire the data in a closed data directory, and return the directory that it was moved to.
+
+    If a wipe was interrupted, or the node has received nothing since the last one, that wipe is
+    continued, possibly with a later barrier.
+
+    Raises: StorageFailed.
+    """
+    try:
+        begun = _interrupted_wipe(path, files)
+        if begun is None:
+            finish_interrupted(path, files)
+            begun = _wipe_before_anything_came(path, files)
+            if begun is not None and recover_until <= begun.recovery.until:
+                return begun.retired
+        plan = begun or _new_wipe(path, files)
+        until = max(recover_until, plan.recovery.until)
+        plan = msgspec.structs.replace(plan, recovery=Recovery(until, reason[:REASON_CHARACTERS_MAX]))
+        files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
+        _finish_wipe(path, plan, files)
+    except OSError as error:
+        raise storage_failed(error, "wiping", path) from error
+    return plan.retired
+
+
+def restore(path: Path, name: str, files: Files) -> str:
+    """Restore retired data in a closed data directory, and return the directory that has the
+    current data now.
+
+    Raises: StorageError: the directory does not exist; WouldLose: it belongs to another wipe, or
+    entries beyond the barrier may have been acknowledged; StorageFailed.
+    """
+    try:
+        begun = load_plan(path / RESTORE_NAME, Restore, files)
+        finish_interrupted(path, files)
+        if begun is not None and begun.retired == name:
+            return begun.aside
+        _check_holds_a_log(path, name, files)
+        note = _check_may_be_undone(path, name, files)
+        parts = tuple(part for part in PARTS if files.exists(path / name / part))
+        plan = Restore(name, new_name(path, files), parts, note.before, new_generation(files), note.retired_before)
+        files.replace(path / RESTORE_NAME, msgspec.json.encode(plan))
+        _finish_restore(path, plan, files)
+    except OSError as error:
+        raise storage_failed(error, "restoring retired data", path) from error
+    return plan.aside
+
+
+def finish_interrupted(path: Path, files: Files) -> None:
+    """Complete a wipe or an undo that a crash interrupted.
+
+    Raises: Damaged: the plan is unreadable; StorageFailed.
+    """
+    try:
+        wipe_plan = _interrupted_wipe(path, files)
+        if wipe_plan is not None:
+            _finish_wipe(path, wipe_plan, files)
+        restore_plan = load_plan(path / RESTORE_NAME, Restore, files)
+        if restore_plan is not None:
+            if not restore_plan.generation:
+                restore_plan = msgspec.structs.replace(restore_plan, generation=new_generation(files))
+                files.replace(path / RESTORE_NAME, msgspec.json.encode(restore_plan))
+            _finish_restore(path, restore_plan, files)
+        _name_older_wipes(path, files)
+    except OSError as error:
+        raise storage_failed(error, "finishing an interrupted wipe", path) from error
+
+
+# --- the steps of a wipe --------------------------------------------------------------------------
+
+
+def _new_wipe(path: Path, files: Files) -> Wipe:
+    """Return the plan of a wipe; the caller sets its barrier."""
+    hard_state, stored = _kept(path, files)
+    retires, retired_before = "", stored.retired
+    if files.exists(path / LOG_DIRECTORY):
+        found = read_generation(path, files)
+        retires = (found or new_generation(files)) if belongs(found, stored) else ""
+        if stored.retired and found == stored.retired:  # the log was moved back by hand
+            retired_before = stored.generation
+    recovery = hard_state.recovery or Recovery(BEFORE_LOG, "")
+    return Wipe(new_name(path, files), recovery, hard_state.recovery, new_generation(files), retires, retired_before)
+
+
+def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
+    retired = path / plan.retired
+    aside = retired if files.exists(retired / LOG_DIRECTORY) else path
+    if plan.retires and read_generation(aside, files) != plan.generation:
+        write_generation(aside, plan.retires, files)
+    _save(path, plan.recovery, Generations(plan.generation, plan.retires), files)
+    _make_directory(retired, files)
+    for part in PARTS:
+        is_fresh = part == LOG_DIRECTORY and read_generation(path, files) == plan.generation
+        if files.exists(path / part) and not files.exists(retired / part) and not is_fresh:
+            files.rename(path / part, retired / part)
+    files.fsync_dir(retired)
+    files.fsync_dir(path)
+    write_generation(path, plan.generation, files)
+    SegmentLog(path, files=files, prepare_ahead=False).close()
+    files.rename(path / WIPE_NAME, retired / NOTE_NAME)
+    files.fsync_dir(retired)
+    files.fsync_dir(path)
+
+
+def _interrupted_wipe(path: Path, files: Files) -> Wipe | None:
+    """Return the plan of a wipe that has begun. If a version without generations began it, add
+    them.
+    """
+    plan = load_plan(path / WIPE_NAME, Wipe, files)
+    if plan is None or plan.generation:
+        return plan
+    hard_state, stored = _kept(path, files)
+    is_retired = files.exists(path / plan.retired)
+    if stored.generation or (is_retired and hard_state.recovery is None):
+        # That version created the directory after storing the marker. So this wipe was complete,
+        # and its data was moved back by hand.
+        if not stored.generation:
+            save_generations(path, files, generation=new_generation(files))
+        files.unlink(path / WIPE_NAME)
+        files.fsync_dir(path)
+        return None
+    has_log = any(files.exists(directory / LOG_DIRECTORY) for directory in (path / plan.retired, path))
+    retires = new_generation(files) if has_log else ""
+    recovery = max(plan.recovery, hard_state.recovery or plan.recovery, key=lambda marker: marker.until)
+    plan = msgspec.structs.replace(plan, recovery=recovery, generation=new_generation(files), retires=retires)
+    files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
+    return plan
+
+
+def _wipe_before_anything_came(path: Path, files: Files) -> Wipe | None:
+    """Return the last wipe if the node has received nothing since, otherwise None."""
+    hard_state, stored = _kept(path, files)
+    if hard_state.recovery is None or not stored.generation or files.names(path / SNAPSHOT_DIRECTORY):
+        return None
+    with suppress(StorageError, FileNotFoundError):
+        if last_log_id(path, files) == BEFORE_LOG and read_generation(path, files) == stored.generation:
+            return next((note for note in notes_in(path, files) if note.generation == stored.generation), None)
+    return None
+
+
+def _name_older_wipes(path: Path, files: Files) -> None:
+    """Name the logs wiped by a version without generations: the current one, and the one that may
+    be restored.
+
+    The latter is the log of the newest wipe, if the node is still recovering from it.
+    """
+    names = [name for name in files.names(path) if RETIRED_PATTERN.fullmatch(name) and files.is_directory(path / name)]
+    if not names or not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
+        return
+    hard_state, stored = _kept(path, files)
+    if stored.generation:
+        return
+    retired, recovery = "", hard_state.recovery
+    newest = max((note for note in notes_in(path, files) if note.recovery == recovery), key=by_age, default=None)
+    if newest is not None and files.exists(path / newest.retired / LOG_DIRECTORY / MARKS_NAME):
+        # it is unknown whether a damaged log continued beyond the barrier
+        with suppress(StorageError):
+            if last_log_id(path, files).index <= newest.recovery.until.index:
+                retired = named_generation(path / newest.retired, files)
+    save_generations(path, files, generation=named_generation(path, files), retired=retired)
+
+
+# --- the steps of an undo -------------------------------------------------------------------------
+
+
+def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
+    retired, aside = path / plan.retired, path / plan.aside
+    if not files.exists(aside / NOTE_NAME):
+        _make_directory(aside, files)
+        present = _kept(path, files)[0].recovery
+        note = Wipe(plan.aside, present or Recovery(BEFORE_LOG, "undone"), present)
+        files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
+    for part in PARTS:
+        # A part is a current one if the retired part has not been moved yet, or never existed.
+        is_present = files.exists(retired / part) or part not in plan.parts
+        if is_present and files.exists(path / part):
+            files.rename(path / part, aside / part)
+    sync_directories(files, aside, path)  # a name is only reused after its removal is durable
+    for part in plan.parts:
+        if files.exists(retired / part):
+            files.rename(retired / part, path / part)
+    sync_directories(files, retired, path)
+    write_generation(path, plan.generation, files)
+    _save(path, plan.recovery, Generations(plan.generation, plan.retired_before), files)
+    for name in (NOTE_NAME, WIPE_NAME):
+        if files.exists(retired / name):
+            files.unlink(retired / name)
+    if files.exists(retired) and not files.names(retired):
+        files.rmdir(retired)
+    files.fsync_dir(path)
+    files.unlink(path / RESTORE_NAME)
+    files.fsync_dir(path)
+
+
+def _check_holds_a_log(path: Path, name: str, files: Files) -> None:
+    if is_name(name) and files.is_directory(path / name) and files.exists(path / name / LOG_DIRECTORY / MARKS_NAME):
+        return
+    stored = _kept(path, files)[1]
+    if stored.retired and read_generation(path, files) == stored.retired:
+        raise StorageError(
+            "the retired data was moved back already: its log is in place",
+            path=str(path),
+            hint="start the node: it continues with that log, and recovers until it holds the barrier",
+        )
+    last = _last_retired(path, stored, files)
+    hint = f"the data of the last wipe is in {last}" if last else ""
+    raise StorageError(f"{name!r} is not a directory with retired data", path=str(path), hint=hint)
+
+
+def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
+    """Return the description of the wipe that retired `name`, if it may be undone.
+
+    An undo is possible until the node has acknowledged an entry beyond its barrier, and only with
+    the data of the last wipe.
+    """
+    hard_state, stored = _kept(path, files)
+    if hard_state.recovery is None or not stored.retired:
+        raise WouldLose(
+            f"the node has continued since it was wiped ({_end_of_log(path, files)}): entries that it acknowledged would be lost",
+            path=str(path),
+            hint="an undo is no longer possible: let the node catch up",
+        )
+    found = read_generation(path / name, files)
+    if found != stored.retired:
+        last = _last_retired(path, stored, files)
+        raise WouldLose(
+            f"{name} does not belong to the last wipe, whose data is {f'in {last}' if last else 'no longer there'}: entries that the "
+            "node acknowledged in between would be lost",
+            path=str(path),
+            hint="restore that one, or let the node catch up" if last else "let the node catch up",
+        )
+    purged = read_marks(path / name, files).purged
+    covered = max(
+        (meta.last_log_id for meta in read_snapshot_metas(path / name / SNAPSHOT_DIRECTORY, files)), default=BEFORE_LOG
+    )
+    if purged.index > covered.index:
+        raise StorageError(
+            f"its log begins after entry {purged.index}, and the snapshot that covers those before is missing",
+            path=str(path / name),
+            hint="restore the snapshots that were in it",
+        )
+    note = next((note for note in notes_in(path, files) if note.retired == name and note.retires in {found, ""}), None)
+    # the state before is unknown, or belongs to several wipes
+    if note is None or note.recovery != hard_state.recovery:
+        return Wipe(name, hard_state.recovery, hard_state.recovery)
+    return note
+
+
+def _readable_ends(path: Path, files: Files) -> Iterator[LogId]:
+    """Yield the ends of log and newest snapshot, as far as they are readable."""
+    with suppress(StorageError, OSError):
+        yield last_log_id(path, files)
+    with suppress(StorageError, OSError):
+        yield from (meta.last_log_id for meta in read_snapshot_metas(path / SNAPSHOT_DIRECTORY, files))
+
+
+def _last_retired(path: Path, stored: Generations, files: Files) -> str:
+    """Return the directory that may be restored; "" if there is none."""
+    names = (name for name in files.names(path) if files.is_directory(path / name))
+    return next((name for name in names if stored.retired and read_generation(path / name, files) == stored.retired), "")
+
+
+def _end_of_log(path: Path, files: Files) -> str:
+    with suppress(StorageError, OSError):
+        return f"its log ends with {last_log_id(path, files)}"
+    return "its log cannot be read"
+
+
+# --- shared helpers -------------------------------------------------------------------------------
+
+
+def _kept(path: Path, files: Files) -> tuple[HardState, Generations]:
+    return read_hard_state(path, files)[0], read_generations(path, files)
+
+
+def _save(path: Path, recovery: Recovery | None, stored: Generations, files: Files) -> None:
+    hard_state = HardStateFile(path, files)
+    try:
+        hard_state.save(msgspec.structs.replace(hard_state.value, recovery=recovery), stored)
+        hard_state.sync()
+    finally:
+        hard_state.close()
+
+
+def _make_directory(directory: Path, files: Files) -> None:
+    if not files.exists(directory):
+        files.mkdir(directory)
+    files.fsync_dir(directory.parent)  # a killed process may have left the name unsynced

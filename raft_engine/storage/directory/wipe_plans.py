@@ -1,0 +1,137 @@
+"""The plans of a wipe and of its undo. They are stored before the operation, to complete it after a
+crash, and beside retired data, to restore it.
+
+`wipe` executes them; docs/formats.md describes the files.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+
+from raft_engine.errors import Damaged, StorageError
+from raft_engine.storage.files import Files
+from raft_engine.storage.generations import NOTE_NAME
+from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
+from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY
+from raft_engine.types.hard_state import Recovery
+from raft_engine.types.unreadable import UNREADABLE
+
+PARTS: Final = (LOG_DIRECTORY, SNAPSHOT_DIRECTORY, "sm")
+"""The parts retired by a wipe, which other nodes can supply again."""
+RETIRED_PATTERN: Final = re.compile(r"retired-[0-9TZ-]+")
+WIPE_NAME: Final = "wipe.json"
+RESTORE_NAME: Final = "restore.json"
+PLAN_NAMES: Final = (WIPE_NAME, RESTORE_NAME)
+
+
+class Wipe(msgspec.Struct, frozen=True):
+    """`before`: the recovery marker before the wipe, which an undo restores.
+
+    `generation`: of the new log; "": a version without generations began the wipe. `retires`: the
+    generation of the retired log; "": it may not be restored, as it did not belong to the node.
+    `retired_before`: the generation that could be restored until then.
+    """
+
+    retired: str
+    recovery: Recovery
+    before: Recovery | None
+    generation: str = ""
+    retires: str = ""
+    retired_before: str = ""
+
+
+class Restore(msgspec.Struct, frozen=True):
+    """`parts`: the content of the retired directory; `aside`: where the current data goes; the
+    others as in `Wipe`.
+    """
+
+    retired: str
+    aside: str
+    parts: tuple[str, ...]
+    recovery: Recovery | None
+    generation: str = ""
+    retired_before: str = ""
+
+
+Plan = TypeVar("Plan", Wipe, Restore)
+
+
+def holds_retired_data(directory: Path, files: Files) -> bool:
+    """Return whether a wipe or its undo moved data into `directory`, which may have been renamed
+    since.
+    """
+    if not files.is_directory(directory) or directory.name in PARTS or files.exists(directory / HARD_STATE_NAME):
+        return False
+    return RETIRED_PATTERN.fullmatch(directory.name) is not None or files.exists(directory / NOTE_NAME)
+
+
+def read_note(directory: Path, files: Files) -> Wipe | None:
+    """Return the description beside retired data; None: there is none, or it is invalid. Raises:
+    OSError.
+    """
+    with suppress(StorageError):
+        return load_plan(directory / NOTE_NAME, Wipe, files) or load_plan(directory / WIPE_NAME, Wipe, files)
+    return None
+
+
+def notes_in(path: Path, files: Files) -> Iterator[Wipe]:
+    """Yield the descriptions beside all retired data, with the current names of the directories."""
+    for name in files.names(path):
+        note = read_note(path / name, files) if holds_retired_data(path / name, files) else None
+        if note is not None:
+            yield msgspec.structs.replace(note, retired=name)
+
+
+def by_age(note: Wipe) -> tuple[str, int]:
+    """Return a sort key from the time in a directory's name, and the number after it."""
+    stamp, _, number = note.retired.removeprefix("retired-").partition("-")
+    return stamp, int(number) if number.isdecimal() else 0
+
+
+def new_name(path: Path, files: Files) -> str:
+    """Return an unused name for a retired directory."""
+    stamp = f"retired-{files.utc_now():%Y%m%dT%H%M%SZ}"
+    names = (stamp if number == 1 else f"{stamp}-{number}" for number in count(1))
+    return next(name for name in names if not files.exists(path / name))
+
+
+def load_plan(file: Path, kind: type[Plan], files: Files) -> Plan | None:
+    """Return the plan in `file`; None: the file does not exist."""
+    if not files.exists(file):
+        return None
+    return decode_plan(files.read_whole(file), kind, str(file))
+
+
+def decode_plan(data: bytes, kind: type[Plan], path: str) -> Plan:
+    """Return the plan in the content of a file.
+
+    Raises: Damaged: it is invalid, or names a file that a wipe does not move.
+    """
+    try:
+        plan = msgspec.json.decode(data, type=kind)
+    except UNREADABLE as error:
+        raise Damaged(f"the plan cannot be read: {error}", path=path) from error
+    _check_moves(plan, path)
+    return plan
+
+
+def _check_moves(plan: Wipe | Restore, path: str) -> None:
+    names = [plan.retired, plan.aside] if isinstance(plan, Restore) else [plan.retired]
+    parts = plan.parts if isinstance(plan, Restore) else ()
+    if not all(map(is_name, names)) or not set(parts) <= set(PARTS):
+        raise Damaged(f"the plan moves what no wipe moves: {[*names, *parts]}", path=path)
+
+
+def is_name(name: str) -> bool:
+    """Return whether a directory of this name may contain retired data. An operator may have
+    renamed it.
+    """
+    return Path(name).name == name and name not in {"", "..", *PARTS} and "\0" not in name

@@ -1,0 +1,480 @@
+"""Inspects a data directory and reports its content and problems, for `raft-engine inspect`.
+
+No file is written, no lock is taken, and a damaged file does not prevent the inspection of the
+others. While a node is running, a part may be read in the middle of a write: it is read again, and
+only a problem that remains counts.
+Source: etcd `etcdutl`; own.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from itertools import chain, islice
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeVar
+from zlib import crc32
+
+from raft_engine.errors import Damaged, StorageError
+from raft_engine.storage.consistency_check import check_agreement, continues
+from raft_engine.storage.directory.audit_file import is_audit_file
+from raft_engine.storage.directory.last_contact import FILE_NAME as CONTACT_NAME
+from raft_engine.storage.directory.last_contact import load_contact
+from raft_engine.storage.directory.replacement import (
+    INCOMING_NAME,
+    REPLACED_NAME,
+    REPLACEMENT_NAME,
+    is_replaced,
+    why_replaced,
+)
+from raft_engine.storage.directory.wipe_plans import PARTS, PLAN_NAMES, holds_retired_data, read_note
+from raft_engine.storage.files import Files
+from raft_engine.storage.generations import GENERATION_NAME, check_generation
+from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
+from raft_engine.storage.hard_state import read_hard_state
+from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
+from raft_engine.storage.identity import LOCK_NAME, Identity, load_identity
+from raft_engine.storage.inspect.diagnosis import Kind, Part, next_steps, problem_of, unreadable
+from raft_engine.storage.inspect.lock_holder import ATTEMPTS_MAX, Progress, fingerprint, holder_of
+from raft_engine.storage.interface import LogState
+from raft_engine.storage.log.checks import (
+    MARKS_NAME,
+    SEGMENT_SUFFIX,
+    check_purge_mark,
+    check_segment_names,
+    load_segment,
+    segment_paths,
+)
+from raft_engine.storage.log.damage_note import NOTE_NAME, load_note
+from raft_engine.storage.log.format import Scan, SegmentHeader
+from raft_engine.storage.log.index import INDEX_SUFFIX, index_path, make_index, read_index, read_table
+from raft_engine.storage.log.outline import Outline
+from raft_engine.storage.log.segment_log import LOG_DIRECTORY
+from raft_engine.storage.log.spare_segment import NAME as SPARE_NAME
+from raft_engine.storage.log_reading import read_marks, salvaged
+from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT, REBUILD_NODE_HINT
+from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX
+from raft_engine.storage.snapshot_format import check_snapshot, read_meta
+from raft_engine.types.ids import LogIndex
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.membership import Membership
+from raft_engine.types.snapshot import SnapshotMeta
+
+Report = dict[str, Any]
+T = TypeVar("T")
+_NEAR_MAX: Final = 3
+_LOOKED_AT_MAX: Final = 1000
+_OURS: Final = frozenset(
+    {
+        LOCK_NAME,
+        IDENTITY_NAME,
+        HARD_STATE_NAME,
+        CONTACT_NAME,
+        *PARTS,
+        *PLAN_NAMES,
+        REPLACEMENT_NAME,
+        REPLACED_NAME,
+        "lost+found",
+    }
+)
+
+_OF_A_LOG: Final = re.compile(
+    rf"{MARKS_NAME}|{SPARE_NAME}|{GENERATION_NAME}|\d+({SEGMENT_SUFFIX}|{INDEX_SUFFIX})".replace(".", r"\.")
+)
+
+
+def is_data_directory(path: Path) -> bool:
+    """Return whether `path` looks like the directory of a node, or like retired data."""
+    return any((path / name).exists() for name in (IDENTITY_NAME, HARD_STATE_NAME, LOG_DIRECTORY, SNAPSHOT_DIRECTORY))
+
+
+def data_directories_near(path: Path) -> list[Path]:
+    """Return the data directories that the user may have meant with `path`: its parent, or
+    otherwise up to three below it.
+    """
+    if is_data_directory(path.parent):
+        return [path.parent]
+    below = chain(path.glob("*/"), path.glob("*/*/"))
+    return sorted(islice((found for found in islice(below, _LOOKED_AT_MAX) if is_data_directory(found)), _NEAR_MAX))
+
+
+def bytes_to_verify(path: Path) -> int:
+    """Return about how many bytes `describe` is going to read."""
+    return sum(size for part in (LOG_DIRECTORY, SNAPSHOT_DIRECTORY) for _, size, _ in fingerprint(path / part))
+
+
+def describe(
+    path: Path,
+    *,
+    state_machine: tuple[Report | None, list[Report]] = (None, []),
+    progress: Progress = lambda _count, _name: None,
+) -> Report:
+    """Return the content of a data directory as JSON values, with every checksum verified.
+
+    Args:
+        state_machine: the report on the state machine's own directory, and its problems.
+    """
+    inspection = _Inspection(path, progress)
+    report: Report = {"path": str(path), "running_process": holder_of(path)}
+    inspection.directory()
+    report["identity"] = inspection.stable(Part.IDENTITY, path / IDENTITY_NAME, inspection.identity)
+    report["hard_state"] = inspection.stable(Part.HARD_STATE, path / HARD_STATE_NAME, inspection.hard_state)
+    report["log"] = inspection.stable(Part.LOG, path / LOG_DIRECTORY, inspection.log)
+    report["snapshots"] = inspection.stable(Part.SNAPSHOT, path / SNAPSHOT_DIRECTORY, inspection.snapshots)
+    report["state_machine"], problems = state_machine
+    inspection.state_machine(report["state_machine"], problems)
+    report["retired"] = inspection.retired()
+    report["contact"] = inspection.contact()
+    identity = inspection.found_identity
+    report["problems"] = inspection.problems
+    report["notes"] = inspection.notes
+    report["next"] = (
+        next_steps(inspection.problems, path, identity.node_id if identity is not None else None)
+        if inspection.problems
+        else []
+    )
+    return report
+
+
+class _Sealed(NamedTuple):
+    """A segment that is followed by another one."""
+
+    path: Path
+    header: SegmentHeader
+    scan: Scan
+    size: int
+    content_crc: int
+
+
+class _Inspection:
+    """One inspection of a directory. `problems` collects errors, `notes` other facts worth
+    knowing.
+    """
+
+    def __init__(self, path: Path, progress: Progress) -> None:
+        self.problems: list[Report] = []
+        self.notes: list[str] = []
+        self.found_identity: Identity | None = None
+        self._path = path
+        self._progress = progress
+        self._files = Files()
+        self._is_retired = holds_retired_data(path.resolve(), self._files)
+        self._knows_vote = False
+        self._log: LogState | None = None
+        self._newest: SnapshotMeta | None = None
+
+    def stable(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
+        """Return the result of `look`, or None if the part is unreadable. Repeat it if the files
+        changed meanwhile.
+        """
+        known = len(self.problems), len(self.notes)
+        result = None
+        for _ in range(ATTEMPTS_MAX):
+            del self.problems[known[0] :], self.notes[known[1] :]
+            before = fingerprint(path)
+            result = self._inspect(part, path, look)
+            if (len(self.problems), len(self.notes)) == known or fingerprint(path) == before:
+                break
+        return result
+
+    def directory(self) -> None:
+        """Check owner, mode, interrupted wipes and unknown files."""
+        status = self._path.stat()
+        if stat.S_IMODE(status.st_mode) & 0o077:
+            self.notes.append(
+                f"other users can access it (mode {stat.S_IMODE(status.st_mode):04o}); the next start removes their access"
+            )
+        if status.st_uid != os.geteuid():
+            self.notes.append(f"it belongs to user {status.st_uid}; a node that runs as another user refuses to start")
+        for name in PLAN_NAMES:
+            if not self._is_retired and (self._path / name).exists():
+                self.notes.append(
+                    f"{name}: a wipe or its undo was interrupted; the next start, or repeating it, finishes it"
+                )
+        if (self._path / REPLACEMENT_NAME).exists():
+            self.notes.append(
+                f"{REPLACEMENT_NAME}: the data was being replaced; the next start, or repeating it, finishes it"
+            )
+        elif (self._path / INCOMING_NAME).exists():
+            self.notes.append(f"{INCOMING_NAME}: a new cluster's data was not completed; the next start removes it")
+        self._note_strays(self._path, lambda name: name in {*_OURS, INCOMING_NAME} or self._is_aside(self._path / name))
+
+    def _is_aside(self, directory: Path) -> bool:
+        return holds_retired_data(directory, self._files) or is_replaced(directory, self._files)
+
+    def _note_strays(self, directory: Path, is_ours: Callable[[str], bool]) -> None:
+        """Note files that do not belong to a node. No node reads them, and they may be
+        misplaced.
+        """
+        names = self._files.names(directory) if directory.is_dir() else ()
+        unknown = [name for name in names if not (is_ours(name) or _is_passing(name) or is_audit_file(name))]
+        if unknown:
+            where = f"{directory.name}/" if directory != self._path else ""
+            self.notes.append(f"not part of a data directory: {', '.join(where + name for name in unknown)}")
+
+    def identity(self) -> Report | None:
+        identity = load_identity(self._path, self._files)
+        if identity is None:
+            if not self._is_retired:
+                self._problem(
+                    Damaged(f"there is no {IDENTITY_NAME}", path=str(self._path), hint=NEW_INCARNATION_HINT), Part.IDENTITY
+                )
+            return None
+        self.found_identity = identity
+        return {
+            "cluster": identity.cluster,
+            "cluster_id": identity.cluster_id,
+            "node_id": identity.node_id,
+            "incarnation": identity.incarnation,
+            "boot_count": identity.boot_count,
+            "birth": identity.bootstrap_state.value,
+            "log_created": identity.log_created,
+            "membership": _membership(identity.membership),
+            "start": identity.boots[0] if identity.boots else None,
+            "known_starts": [
+                {"node_id": known.node_id, "incarnation": known.incarnation, "boot": known.boot} for known in identity.known
+            ],
+            "excluded": identity.fenced or identity.copied.value or None,
+            "superseded_by": identity.superseded_by or None,
+            "replaces": [cluster.cluster_id for cluster in identity.replaces],
+        }
+
+    def hard_state(self) -> Report | None:
+        if self._is_retired:
+            return None
+        hard_state, is_whole = read_hard_state(self._path, self._files)
+        self._knows_vote = True
+        if not is_whole:
+            self.notes.append(f"one of the two copies in {HARD_STATE_NAME} is not valid; the next start repairs it")
+        vote, recovery = hard_state.vote, hard_state.recovery
+        return {
+            "vote": {"term": vote.term, "node_id": vote.node_id, "committed": vote.committed},
+            "recovery": None if recovery is None else {"until": _log_id(recovery.until), "reason": recovery.reason},
+        }
+
+    def log(self) -> Report | None:
+        directory = self._path / LOG_DIRECTORY
+        self._note_strays(directory, lambda name: _OF_A_LOG.fullmatch(name) is not None)
+        if not (directory / MARKS_NAME).exists() and not segment_paths(directory, self._files):
+            self._check_never_created(directory)
+            return None
+        marks = read_marks(self._path, self._files)
+        found = segment_paths(directory, self._files)
+        paths = [found[first] for first in sorted(found) if first <= marks.newest]
+        self._inspect(Part.LOG, directory, lambda: check_segment_names(paths, marks, directory))
+        outline, last, segments = Outline(LogIndex(0)), marks.purged, list[Report]()
+        sealed: _Sealed | None = None
+        self._log = None
+        for path in paths:
+            data = self._files.read_whole(path)
+            previous = last if segments else None
+            load = partial(load_segment, data, path, previous, marks, is_newest=path is paths[-1])
+            loaded = self._inspect(Part.LOG, path, load)
+            self._progress(len(data), path.name)
+            is_sound = loaded is not None
+            if loaded is None and self.problems[-1]["record"] is not None:
+                loaded = salvaged(data, path)
+            if loaded is not None:
+                header, scan = loaded
+                last = scan.last
+                outline.add_scanned(scan.runs, scan.memberships, scan.last.index)
+                segments.append(self._segment(path, header.first_index, scan, len(data), is_sound=is_sound))
+                if sealed is not None:
+                    segments[-2]["index"] = self._index(sealed, header)
+                sealed = _Sealed(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]))
+            if not is_sound:
+                break
+        else:
+            self._inspect(Part.LOG, directory, partial(check_purge_mark, marks, last, outline.runs, directory))
+            self._log = LogState(marks.purged, last, tuple(outline.runs), tuple(outline.memberships))
+        outline.forget_upto(marks.purged.index)
+        self._inspect(Part.LOG, directory, partial(self._noted_damage, directory, paths))
+        if self._knows_vote:
+            self._inspect(Part.LOG, directory, partial(check_generation, self._path, self._files))
+        return {
+            "purged": _log_id(marks.purged),
+            "first_index": marks.purged.index + 1 if last.index > marks.purged.index else None,
+            "last": _log_id(last),
+            "is_complete": self._log is not None,
+            "runs": [{"first_index": run.first_index, "term": run.term, "node_id": run.node_id} for run in outline.runs],
+            "memberships": [
+                {"log_id": _log_id(stored.log_id), **_membership(stored.membership)} for stored in outline.memberships
+            ],
+            "segments": segments,
+        }
+
+    def snapshots(self) -> list[Report]:
+        directory = self._path / SNAPSHOT_DIRECTORY
+        self._note_strays(directory, lambda name: name.endswith(SNAPSHOT_SUFFIX))
+        self._newest = None
+        reports = [
+            report
+            for path in sorted(directory.glob("*" + SNAPSHOT_SUFFIX))
+            if (report := self._inspect(Part.SNAPSHOT, path, partial(self._snapshot, path))) is not None
+        ]
+        purged = self._log.purged if self._log is not None else BEFORE_LOG
+        covered = self._newest.last_log_id.index if self._newest is not None else 0
+        if purged.index > covered:
+            message = f"entries up to {purged} are purged, but the newest snapshot ends with entry {covered}"
+            self._problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.SNAPSHOT)
+        return reports
+
+    def state_machine(self, report: Report | None, problems: list[Report]) -> None:
+        """Add the report on the state machine, and check that it matches log and snapshots."""
+        for problem in problems:
+            error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
+            self._problem(error, Part.STATE_MACHINE)
+        if self._log is None or self._is_retired:
+            return
+        snapshot_end = self._newest.last_log_id if self._newest is not None else BEFORE_LOG
+        found = self._log
+        if not continues(found, snapshot_end):
+            self.notes.append(
+                f"the log does not reach the end of the newest snapshot ({snapshot_end}); the next start resets it"
+            )
+            found = LogState(purged=snapshot_end, last=snapshot_end)
+        own = (report or {}).get("applied") or {"term": 0, "node_id": 0, "index": 0}
+        applied = max(LogId(own["term"], own["node_id"], own["index"]), snapshot_end)
+        self._inspect(Part.LOG, self._path, lambda: check_agreement(found, applied, str(self._path)))
+
+    def retired(self) -> list[Report]:
+        reports: list[Report] = []
+        for name in self._files.names(self._path):
+            directory = self._path / name
+            if self._is_aside(directory):
+                reason = None
+                with suppress(OSError):
+                    reason = why_replaced(directory, self._files)
+                    if reason is None and (note := read_note(directory, self._files)) is not None:
+                        reason = note.recovery.reason
+                size_bytes = sum(size for _, size, _ in fingerprint(directory))
+                reports.append({"name": name, "size_bytes": size_bytes, "reason": reason})
+        return reports
+
+    def contact(self) -> Report | None:
+        """Return when the log last held every entry of the leader."""
+        with suppress(OSError):
+            contact = load_contact(self._path, self._files)
+            if contact is not None:
+                return {"at": contact.at, "leader": contact.leader, "term": contact.term, "last": _log_id(contact.last)}
+        return None
+
+    def _noted_damage(self, directory: Path, paths: list[Path]) -> None:
+        """Add damage that a running node has found. It is a problem even if the disk returns
+        correct data now.
+        """
+        note = load_note(directory, self._files)
+        if note is None or all(path.name != note.segment for path in paths):
+            return
+        self.notes.append(f"{NOTE_NAME}: damage was found at {note.found_at} while the node ran: {note.message}")
+        error = note.error(directory)
+        if all(problem["path"] != error.path for problem in self.problems):
+            self._problem(error, Part.LOG)
+
+    def _check_never_created(self, directory: Path) -> None:
+        """A node that has acknowledged nothing may lack a log; otherwise report its loss."""
+        identity = self.found_identity
+        if self._is_retired or (identity is not None and not identity.log_created):
+            return
+        message = "the log is missing: entries that this node acknowledged are lost"
+        self._problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.LOG)
+
+    def _snapshot(self, path: Path) -> Report:
+        descriptor = self._files.open(path, write=False)
+        try:
+            size = self._files.size(descriptor)
+
+            def read_at(offset: int, count: int) -> bytes:
+                data = self._files.pread(descriptor, count, offset)
+                self._progress(len(data), path.name)
+                return data
+
+            meta = read_meta(read_at, size, str(path))
+            if self._newest is None or meta.last_log_id > self._newest.last_log_id:
+                self._newest = meta
+            whole = True
+            try:
+                check_snapshot(read_at, meta, str(path))
+            except StorageError as error:
+                self._problem(error, Part.SNAPSHOT, Kind.REBUILDABLE)
+                whole = False
+        finally:
+            self._files.close(descriptor)
+        return {
+            "snapshot_id": meta.snapshot_id,
+            "last_log_id": _log_id(meta.last_log_id),
+            "size_bytes": meta.size_bytes,
+            "is_whole": whole,
+            "membership": _membership(meta.membership.membership),
+        }
+
+    def _segment(self, path: Path, first_index: LogIndex, scan: Scan, size: int, *, is_sound: bool) -> Report:
+        if is_sound and scan.problem is not None:
+            self.notes.append(
+                f"{path.name}: a write was incomplete after entry {scan.last.index} (byte {scan.problem.offset}: "
+                f"{scan.problem.reason}); it was never acknowledged, and the next start drops {scan.data_end - scan.end} bytes"
+            )
+        return {
+            "file": path.name,
+            "first_index": first_index,
+            "records": len(scan.offsets),
+            "used_bytes": scan.end,
+            "size_bytes": size,
+            "is_whole": is_sound,
+            "index": None,
+        }
+
+    def _index(self, sealed: _Sealed, following: SegmentHeader) -> str:
+        """Return whether the next start can use the index of a segment. A missing or wrong index
+        loses no data.
+        """
+        found = read_index(self._files, sealed.path, sealed.size)
+        if found is None:
+            return "absent"
+        right = make_index(sealed.header, sealed.scan, following.salt, sealed.content_crc)
+        if found == right and read_table(self._files, sealed.path, found) is not None:
+            return "valid"
+        self.notes.append(
+            f"{index_path(sealed.path).name}: it does not match its segment; remove it while the node is stopped, "
+            "and the next start rebuilds it"
+        )
+        return "wrong"
+
+    def _inspect(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
+        """Return the result of `look`. If it fails, add a problem and return None."""
+        try:
+            return look()
+        except StorageError as error:
+            self._problem(error, part)
+        except OSError as error:
+            self.problems.append(unreadable(error, part, path))
+        return None
+
+    def _problem(self, error: StorageError, part: Part, kind: Kind | None = None) -> None:
+        self.problems.append(problem_of(error, part, kind))
+
+
+def _is_passing(name: str) -> bool:
+    """Return whether this is the name of a temporary file."""
+    return name.endswith(".tmp")
+
+
+def _log_id(log_id: LogId) -> Report | None:
+    if log_id == BEFORE_LOG:
+        return None
+    return {"term": log_id.term, "node_id": log_id.node_id, "index": log_id.index}
+
+
+def _membership(membership: Membership) -> Report:
+    return {
+        "configs": [{str(node_id): incarnation for node_id, incarnation in config.items()} for config in membership.configs],
+        "learners": {str(node_id): incarnation for node_id, incarnation in membership.learners.items()},
+        "nodes": {
+            str(node_id): {"raft": address.raft, "management": address.management}
+            for node_id, address in membership.nodes.items()
+        },
+    }

@@ -1,0 +1,110 @@
+"""Records damage in the log that a running node has found, so that every later start refuses the
+log at once.
+
+A start does not read all of a long log, so it may miss the damage. The record is stored in the
+directory of the log and moves with it: to the retired data with a wipe, and back with its undo. It
+is removed when the segment that it names was purged or replaced by a snapshot.
+Source: own; protocol-aware recovery (Alagappan et al., FAST 2018) distinguishes damage from loss,
+too.
+"""
+
+from __future__ import annotations
+
+import logging
+import zlib
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raft_engine.errors import Damaged, NewerFormat
+from raft_engine.storage.files import Files
+from raft_engine.storage.log.checks import LOST_HINT, SEGMENT_SUFFIX
+from raft_engine.types.unreadable import UNREADABLE
+
+NOTE_NAME: Final = "damage.json"
+FORMAT: Final = 1
+
+_logger = logging.getLogger("raft_engine.storage")
+
+
+class DamageNote(msgspec.Struct, frozen=True):
+    """`segment`: name of the damaged file; `offset`: byte in it; `record`: index of the entry
+    there, if known.
+    """
+
+    segment: str
+    message: str
+    offset: int | None
+    record: int | None
+    found_at: str
+
+    def error(self, directory: Path) -> Damaged:
+        """Return the error with which a start refuses the log."""
+        return Damaged(
+            f"{self.message} (found at {self.found_at}, while the node ran)",
+            path=str(directory / self.segment),
+            offset=self.offset,
+            hint=LOST_HINT,
+            record=self.record,
+        )
+
+
+class _NoteFile(msgspec.Struct, frozen=True):
+    format: int
+    checksum: str
+    damage: msgspec.Raw
+
+
+def encode_note(note: DamageNote) -> bytes:
+    encoded = msgspec.json.encode(note)
+    return msgspec.json.encode(_NoteFile(FORMAT, _checksum(encoded), msgspec.Raw(encoded)))
+
+
+def decode_note(data: bytes, path: str) -> DamageNote:
+    """Return the record in the content of a file.
+
+    Raises: Damaged: it is unreadable, so the damaged place is unknown; NewerFormat.
+    """
+    try:
+        found = msgspec.json.decode(data, type=_NoteFile)
+        if found.format > FORMAT:
+            raise NewerFormat(f"note format {found.format} is newer than this program knows ({FORMAT})", path=path)
+        if _checksum(bytes(found.damage)) == found.checksum:
+            note = msgspec.json.decode(found.damage, type=DamageNote)
+            if note.segment == Path(note.segment).name:
+                return note
+    except UNREADABLE as error:
+        raise _unreadable(path) from error
+    raise _unreadable(path)
+
+
+def load_note(directory: Path, files: Files) -> DamageNote | None:
+    """Return the record in a log's directory; None: there is none.
+
+    Raises: Damaged, NewerFormat, OSError.
+    """
+    path = directory / NOTE_NAME
+    return decode_note(files.read_whole(path), str(path)) if files.exists(path) else None
+
+
+def note_damage(directory: Path, error: Damaged, files: Files) -> None:
+    """Record damage of a segment durably, unless there is a record already. If the disk fails, only
+    log it.
+    """
+    segment = Path(error.path)
+    if segment.suffix != SEGMENT_SUFFIX or files.exists(directory / NOTE_NAME):
+        return
+    note = DamageNote(segment.name, error.message, error.offset, error.record, f"{files.utc_now():%Y-%m-%dT%H:%M:%SZ}")
+    try:
+        files.replace(directory / NOTE_NAME, encode_note(note))
+    except OSError as failure:
+        _logger.error("the damage cannot be recorded for the next start (%s): %s", failure, error)  # noqa: TRY400
+
+
+def _checksum(encoded: bytes) -> str:
+    return f"{zlib.crc32(encoded):08x}"
+
+
+def _unreadable(path: str) -> Damaged:
+    return Damaged("the log is damaged, and the record of the damaged place is unreadable", path=path, hint=LOST_HINT)

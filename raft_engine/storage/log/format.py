@@ -1,0 +1,223 @@
+"""The format of a log segment, and the distinction between incomplete writes and corruption.
+
+    header    magic, version, first index, id of the entry before it, salt, CRC-32
+    then      records (see `types/entry`), one after the other, and seals between them (see `segment_seal`)
+    then      zeros to the end of the file; in version 2, the earlier content of the file
+
+A seal states how many bytes of this file were durable when it was written. It decides what an
+invalid record means:
+
+    a later seal says it was durable    corruption: an acknowledged entry is damaged, the log must not be used
+    no seal does                        a crash interrupted the last batch, which was never acknowledged: drop it
+
+Searching for a later valid record instead would report corruption when a power failure kept the
+second page of the last batch and lost the first. In version 2 a record is accepted only if its
+batch is complete according to its seal, or if seals or marks say that it was durable: anything else
+may be an older entry.
+Source: own format; the question is that of protocol-aware recovery (Alagappan et al., FAST 2018).
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from array import array
+from typing import Final
+
+import msgspec
+
+from raft_engine.errors import Damaged, NewerFormat
+from raft_engine.storage.interface import LogRun
+from raft_engine.storage.log.seal import LEAST_MARK, PLAIN_MARK, Seals
+from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
+from raft_engine.types.entry import HEADER, HEADER_BYTES, RECORD_BYTES_MAX, RECORD_VERSION, EntryKind
+from raft_engine.types.ids import LogIndex, NodeId, Term
+from raft_engine.types.log_id import LogId
+from raft_engine.types.membership import StoredMembership, decode_membership
+
+VERSION: Final = 2
+"""1: the file contained zeros; 2: it was a segment before."""
+_MAGIC: Final = b"RAFTSEGM"
+_SEGMENT_HEADER: Final = struct.Struct("<8sHHI5QI")
+SEGMENT_HEADER_BYTES: Final = _SEGMENT_HEADER.size
+assert min(PLAIN_MARK, LEAST_MARK) > RECORD_BYTES_MAX, "a seal must not look like a record's length"
+_RECORD_CRC_FROM: Final = 8
+_MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
+_ZERO_STEP_BYTES: Final = 64 * 1024
+
+
+class SegmentHeader(msgspec.Struct, frozen=True, omit_defaults=True):
+    """`previous` is the id of entry `first_index - 1`; `salt` is random for each segment;
+    `is_reused`: the file was a segment before.
+    """
+
+    first_index: LogIndex
+    previous: LogId
+    salt: int
+    is_reused: bool = False
+
+    @property
+    def seals(self) -> Seals:
+        return Seals(self.salt, covers_batches=self.is_reused)
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """The first place in a segment that is neither record nor seal nor the zeros at its end.
+
+    `is_rot`: the data there was durable. Otherwise it is an incomplete write.
+    """
+
+    reason: str
+    offset: int
+    index: LogIndex
+    is_rot: bool
+
+
+class Scan(msgspec.Struct):
+    """The content of a segment: its valid records, up to the end or to the first problem.
+
+    `end` is the position of the next write, `data_end` the start of the zeros. Bytes before
+    `durable` were durable according to a seal.
+    """
+
+    offsets: array[int]
+    last: LogId
+    runs: list[LogRun]
+    memberships: list[StoredMembership]
+    end: int
+    data_end: int
+    problem: Problem | None = None
+    durable: int = 0
+
+
+def encode_segment_header(header: SegmentHeader) -> bytes:
+    previous = header.previous
+    packed = _SEGMENT_HEADER.pack(
+        _MAGIC,
+        2 if header.is_reused else 1,
+        0,
+        0,
+        header.first_index,
+        previous.term,
+        previous.node_id,
+        previous.index,
+        header.salt,
+        0,
+    )
+    return packed[:-4] + zlib.crc32(packed[:-4]).to_bytes(4, "little")
+
+
+def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
+    """Return the header at the beginning of a segment.
+
+    Raises: Damaged, NewerFormat.
+    """
+    if len(data) < SEGMENT_HEADER_BYTES:
+        raise Damaged("the log segment is too short to be one", path=path, offset=0, hint=REBUILD_NODE_HINT)
+    magic, version, _, _, first_index, term, node_id, index, salt, crc = _SEGMENT_HEADER.unpack_from(data)
+    if magic == _MAGIC and version > VERSION:
+        raise NewerFormat(f"log format {version} is newer than this program knows ({VERSION})", path=path)
+    if magic != _MAGIC or version < 1 or zlib.crc32(data[: SEGMENT_HEADER_BYTES - 4]) != crc or index + 1 != first_index:
+        raise Damaged("the log segment's header is damaged", path=path, offset=0, hint=REBUILD_NODE_HINT)
+    return SegmentHeader(
+        LogIndex(first_index), LogId(Term(term), NodeId(node_id), LogIndex(index)), salt, version == VERSION
+    )
+
+
+def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
+    data: bytes, header: SegmentHeader, path: str, upto: LogIndex | None = None, durable_upto: int = 0
+) -> Scan:
+    """Return the content of a whole segment with every checksum verified. Entries after `upto` are
+    ignored.
+
+    This is a single loop, as a call per record would double the duration of a restart with a
+    million entries.
+
+    Args:
+        durable_upto: entries up to this one were durable, whatever the seals say.
+
+    Raises: NewerFormat: a record of a later version.
+    """
+    seals, is_reused = header.seals, header.is_reused
+    scan = Scan(array("I"), header.previous, [], [], SEGMENT_HEADER_BYTES, len(data) if is_reused else _data_end(data))
+    offset, index, data_end = SEGMENT_HEADER_BYTES, int(header.first_index), scan.data_end
+    believed_until = offset if is_reused else data_end
+    written, batch = offset, 0
+    run, term_min = (-1, -1), header.previous.term
+    last_index = index + len(data) if upto is None else upto
+    last_header_at = len(data) - HEADER_BYTES
+    view, unpack, crc32, note = memoryview(data), HEADER.unpack_from, zlib.crc32, scan.offsets.append
+    seal_mark = seals.mark
+    reason = ""
+    while offset < data_end and index <= last_index:
+        length, crc, version, kind, _reserved, term, node_id, found = (
+            unpack(data, offset) if offset <= last_header_at else (seal_mark, 0, 0, 0, 0, 0, 0, 0)
+        )
+        if length == seal_mark:
+            seal = seals.at(data, offset)
+            if seal is not None:
+                scan.durable = max(scan.durable, seal.durable)
+                offset += seals.size
+                written, batch = offset + seal.batch_bytes, seal.batch_bytes
+                if batch and seals.is_whole(data, offset, seal):
+                    believed_until = written
+                continue
+        if offset >= believed_until and index > durable_upto:
+            behind = seals.behind(data, offset)
+            written = max(written, behind.written)
+            if behind.durable <= offset:
+                reason = "the batch was cut short" if batch else ""
+                break
+            believed_until = behind.durable
+        if offset > last_header_at:
+            reason = "the record is cut short"
+            break
+        if not HEADER_BYTES <= length <= RECORD_BYTES_MAX or offset + length > len(data):
+            reason = f"impossible record length {length}"
+            break
+        if crc32(view[offset + _RECORD_CRC_FROM : offset + length]) != crc:
+            reason = "checksum does not match"
+            break
+        if version != RECORD_VERSION:
+            if version < RECORD_VERSION:
+                reason = f"record version {version} was never one"
+                break
+            raise NewerFormat(f"record version {version} at byte {offset} is newer than this program knows", path=path)
+        if found != index or term < term_min:
+            reason = f"entry T{term}-N{node_id}.{found} stands where index {index} belongs"
+            break
+        if kind >= _MEMBERSHIP:
+            if kind > _MEMBERSHIP:
+                reason = f"unknown entry kind {kind}"
+                break
+            try:
+                membership = decode_membership(data[offset + HEADER_BYTES : offset + length])
+            except msgspec.MsgspecError as error:
+                reason = f"the membership cannot be read: {error}"
+                break
+            scan.memberships.append(StoredMembership(LogId(Term(term), NodeId(node_id), LogIndex(index)), membership))
+        if (term, node_id) != run:
+            run, term_min = (term, node_id), term
+            scan.runs.append(LogRun(LogIndex(index), Term(term), NodeId(node_id)))
+        note(offset)
+        batch = 0
+        offset += length
+        index += 1
+        scan.end = offset
+    if run[0] >= 0:
+        scan.last = LogId(Term(run[0]), NodeId(run[1]), LogIndex(index - 1))
+    if is_reused:
+        scan.data_end = min(len(data), max(written, scan.end))
+    if reason:
+        scan.problem = Problem(reason, offset, LogIndex(index), is_rot=seals.behind(data, offset).durable > offset)
+    return scan
+
+
+def _data_end(data: bytes) -> int:
+    """Return the length of `data` without the zeros at its end."""
+    end = len(data)
+    zeros = bytes(_ZERO_STEP_BYTES)
+    while end >= _ZERO_STEP_BYTES and data[end - _ZERO_STEP_BYTES : end] == zeros:
+        end -= _ZERO_STEP_BYTES
+    start = max(0, end - _ZERO_STEP_BYTES)
+    return start + len(data[start:end].rstrip(b"\0"))

@@ -1,0 +1,212 @@
+"""The index of a full segment, which a start reads instead of the records.
+
+    head      magic, version, length of the summary, CRC-32 of all that and of the summary
+    summary   msgpack, see `SegmentIndex`
+    table     where each record begins: little-endian, 4 bytes each; its CRC-32 is in the summary
+
+An index is stored beside its segment, and written when the next segment has begun. It is derived
+data: it is never synced, errors with it are not fatal, and it can be rebuilt from the records. It
+is only used for exactly this segment followed by exactly the same next segment; both have random
+salts, so after a truncation and new writes the index no longer matches. When a record is read, its
+own checksum decides; `content_crc` shows whether any byte of the segment has changed.
+Source: own; the summary is what etcd and LevelDB rebuild at each start, the table is Kafka's offset
+index, dense.
+"""
+
+from __future__ import annotations
+
+import logging
+import struct
+import sys
+import zlib
+from array import array
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raft_engine.storage.files import Files
+from raft_engine.storage.interface import LogRun
+from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES, Scan, SegmentHeader
+from raft_engine.types.entry import HEADER_BYTES
+from raft_engine.types.log_id import LogId
+from raft_engine.types.membership import StoredMembership
+from raft_engine.types.unreadable import UNREADABLE
+
+INDEX_VERSION: Final = 1
+INDEX_SUFFIX: Final = ".idx"
+_MAGIC: Final = b"RAFTSIDX"
+_HEAD: Final = struct.Struct("<8sHHII")
+_CRC_BYTES: Final = 4
+_OFFSET_BYTES: Final = 4
+_READ_BYTES: Final = 1024 * 1024
+UNKNOWN_CRC: Final = -1
+"""Replaces the checksum of the content in memory while a thread computes it; never on disk."""
+_FIRST_READ_BYTES: Final = 4096
+"""Nearly every summary is shorter, and the disk reads a whole page anyway."""
+
+_logger = logging.getLogger("raft_engine.storage")
+
+
+class SegmentIndex(msgspec.Struct, frozen=True):
+    """The summary of a full segment.
+
+    `end`: no record lies after this byte. `next_salt`: the salt of the next segment. `content_crc`:
+    CRC-32 of the bytes before `end`, or `UNKNOWN_CRC`.
+    """
+
+    header: SegmentHeader
+    last: LogId
+    end: int
+    next_salt: int
+    table_crc: int
+    content_crc: int
+    runs: tuple[LogRun, ...] = ()
+    memberships: tuple[StoredMembership, ...] = ()
+
+    @property
+    def count(self) -> int:
+        """Return the number of records."""
+        return self.last.index - self.header.first_index + 1
+
+    def describes(self, header: SegmentHeader, size: int, following: SegmentHeader) -> bool:
+        """Return whether this is the index of a segment of `size` bytes that is followed by
+        `following`.
+        """
+        return (
+            self.header == header
+            and SEGMENT_HEADER_BYTES + self.count * HEADER_BYTES <= self.end <= size
+            and self.last == following.previous
+            and self.next_salt == following.salt
+        )
+
+
+def index_path(segment: Path) -> Path:
+    return segment.with_suffix(INDEX_SUFFIX)
+
+
+def make_index(header: SegmentHeader, found: Scan, next_salt: int, content_crc: int) -> SegmentIndex:
+    """Return the index of a segment with the records `found`; `next_salt` is that of the next
+    segment.
+    """
+    return SegmentIndex(
+        header,
+        found.last,
+        found.end,
+        next_salt,
+        zlib.crc32(_to_bytes(found.offsets)),
+        content_crc,
+        tuple(found.runs),
+        tuple(found.memberships),
+    )
+
+
+def encode_index(index: SegmentIndex, offsets: array[int]) -> bytes:
+    summary = msgspec.msgpack.encode(index)
+    covered = _HEAD.pack(_MAGIC, INDEX_VERSION, 0, len(summary), 0)[:-_CRC_BYTES]
+    crc = zlib.crc32(summary, zlib.crc32(covered))
+    return covered + crc.to_bytes(_CRC_BYTES, "little") + summary + _to_bytes(offsets)
+
+
+def write_index(files: Files, segment: Path, index: SegmentIndex, offsets: array[int]) -> None:
+    """Write the index beside its segment. A failure only makes a later start slower."""
+    path = index_path(segment)
+    data = encode_index(index, offsets)
+    try:
+        descriptor = files.open(path, create=True)
+        try:
+            files.cut(descriptor, 0)
+            files.pwrite(descriptor, data, 0)
+        finally:
+            files.close(descriptor)
+    except OSError as error:
+        _logger.warning("no index for %s, the next start reads the segment instead: %s", segment, error)
+
+
+def read_index(files: Files, segment: Path, size: int) -> SegmentIndex | None:
+    """Return the summary beside a segment of `size` bytes; None: there is no valid one."""
+    data = _read(files, segment, 0, _FIRST_READ_BYTES)
+    summary_bytes = _summary_bytes(data)
+    if summary_bytes is None or summary_bytes > size:
+        return None
+    missing = _HEAD.size + summary_bytes - len(data)
+    if missing > 0:
+        data += _read(files, segment, len(data), missing)
+    return _decode_summary(data, summary_bytes)
+
+
+def read_table(files: Files, segment: Path, index: SegmentIndex) -> array[int] | None:
+    """Return where each record begins; None: the table beside the segment does not match
+    `index`.
+    """
+    summary_bytes = _summary_bytes(_read(files, segment, 0, _HEAD.size))
+    if summary_bytes is None:
+        return None
+    table = _read(files, segment, _HEAD.size + summary_bytes, index.count * _OFFSET_BYTES)
+    if len(table) != index.count * _OFFSET_BYTES or zlib.crc32(table) != index.table_crc:
+        return None
+    return _from_bytes(table)
+
+
+def content_crc(files: Files, descriptor: int, end: int) -> int:
+    """Return the CRC-32 of a file's bytes before `end`. Other threads run during reading and
+    computing.
+
+    Raises: OSError: the disk fails.
+    """
+    crc = 0
+    for offset in range(0, end, _READ_BYTES):
+        crc = zlib.crc32(files.pread(descriptor, min(_READ_BYTES, end - offset), offset), crc)
+    return crc
+
+
+def _read(files: Files, segment: Path, offset: int, count: int) -> bytes:
+    """Return bytes of the index beside a segment; fewer, or none, if they do not exist or are
+    unreadable.
+    """
+    try:
+        descriptor = files.open(index_path(segment), write=False)
+        try:
+            return files.pread(descriptor, count, offset)
+        finally:
+            files.close(descriptor)
+    except FileNotFoundError:
+        return b""
+    except OSError as error:
+        _logger.warning("the index beside %s cannot be read, the segment is read instead: %s", segment, error)
+        return b""
+
+
+def _summary_bytes(data: bytes) -> int | None:
+    """Return the length of the summary from an index's head; None: the head is unknown."""
+    if len(data) < _HEAD.size:
+        return None
+    magic, version, _reserved, summary_bytes, _crc = _HEAD.unpack_from(data)
+    return int(summary_bytes) if (magic, version) == (_MAGIC, INDEX_VERSION) else None
+
+
+def _decode_summary(data: bytes, summary_bytes: int) -> SegmentIndex | None:
+    summary = data[_HEAD.size : _HEAD.size + summary_bytes]
+    crc = zlib.crc32(summary, zlib.crc32(data[: _HEAD.size - _CRC_BYTES]))
+    if crc != _HEAD.unpack_from(data)[-1]:
+        return None
+    try:
+        index = msgspec.msgpack.decode(summary, type=SegmentIndex)
+    except UNREADABLE:
+        return None
+    return index if index.count >= 1 and index.content_crc != UNKNOWN_CRC else None
+
+
+def _to_bytes(offsets: array[int]) -> bytes:
+    if sys.byteorder == "big":
+        offsets = offsets[:]
+        offsets.byteswap()
+    return offsets.tobytes()
+
+
+def _from_bytes(table: bytes) -> array[int]:
+    offsets = array("I")
+    offsets.frombytes(table)
+    if sys.byteorder == "big":
+        offsets.byteswap()
+    return offsets

@@ -1,0 +1,70 @@
+"""Writes the index of a full segment in a separate thread.
+
+The checksum over 16 MiB would take the log's writer longer than the rest of a batch, and no caller
+waits for an index: a start without it reads the segment instead.
+Source: own.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from array import array
+
+import msgspec
+
+from raft_engine.storage.files import Files
+from raft_engine.storage.log.index import SegmentIndex, content_crc, write_index
+from raft_engine.storage.log.reader import SegmentReader
+from raft_engine.storage.log.state import Segment
+
+_logger = logging.getLogger("raft_engine.storage")
+
+
+class IndexWriter:
+    """Writes one index after the other, each in a separate thread. Used only by the log's
+    writer.
+    """
+
+    def __init__(self, files: Files, reader: SegmentReader, *, beside: bool) -> None:
+        """
+        Args:
+            beside: False: everything runs in the caller's thread.
+        """
+        self._files = files
+        self._reader = reader
+        self._beside = beside
+        self._thread: threading.Thread | None = None
+
+    def begin(self, segment: Segment, index: SegmentIndex, descriptor: int, offsets: array[int]) -> None:
+        """Begin to write the index of a segment. `descriptor` is its open file, which is closed
+        afterwards.
+        """
+        self.wait()
+        if not self._beside:
+            self._write(segment, index, descriptor, offsets)
+            return
+        self._thread = threading.Thread(
+            target=self._write, args=(segment, index, descriptor, offsets), name="raft-log-seal", daemon=True
+        )
+        self._thread.start()
+
+    def wait(self) -> None:
+        """Return when no index is being written. Call this before segments are removed or reopened
+        for writing.
+        """
+        if self._thread is not None:
+            self._thread.join()
+            self._thread = None
+
+    def _write(self, segment: Segment, index: SegmentIndex, descriptor: int, offsets: array[int]) -> None:
+        try:
+            whole = msgspec.structs.replace(index, content_crc=content_crc(self._files, descriptor, segment.end))
+        except OSError as error:
+            _logger.warning("no index for %s, the next start reads the segment instead: %s", segment.path, error)
+        else:
+            with self._reader.lock:
+                segment.index = whole
+            write_index(self._files, segment.path, whole, offsets)
+        finally:
+            self._files.close(descriptor)

@@ -1,0 +1,92 @@
+"""Removes purged segments one by one in a separate thread.
+
+Removing a file waits for the journal of the file system, and the disk then frees its blocks. For
+all segments of a purge this takes hundreds of milliseconds for each GiB, in which the log's writer
+would acknowledge nothing. The log's marks are durable before, so the next start completes what a
+crash interrupts.
+Source: own design; `gradual_delete` does the same with a single large file.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import deque
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from raft_engine.storage.files import Files
+from raft_engine.storage.log.index import index_path
+
+REST_S: Final = 0.005
+"""The pause after each segment, in which other users of the disk have priority."""
+
+_logger = logging.getLogger("raft_engine.storage")
+
+
+def remove_segment(files: Files, path: Path) -> None:
+    """Remove a segment and its index. Raises: OSError."""
+    files.unlink(path)
+    if files.exists(index_path(path)):
+        files.unlink(index_path(path))
+
+
+class SegmentRemoval:
+    """Used only by the log's writer. No later segment may have the name of one that is removed
+    here.
+    """
+
+    def __init__(self, files: Files, *, beside: bool) -> None:
+        """
+        Args:
+            beside: False: everything runs in the caller's thread.
+        """
+        self._files = files
+        self._beside = beside
+        self._waiting: deque[Path] = deque()
+        self._gate = threading.Lock()
+        self._thread: threading.Thread | None = None
+        self._hurry = threading.Event()
+        """Set while the writer waits for the end; there are no pauses then."""
+
+    def begin(self, paths: Iterable[Path]) -> None:
+        """Remove these segments in this order. Raises: OSError: only in the caller's thread."""
+        if not self._beside:
+            for path in paths:
+                self._remove(path)
+            return
+        with self._gate:
+            self._waiting.extend(paths)
+            if self._thread is None and self._waiting:
+                self._thread = threading.Thread(target=self._run, name="raft-log-purge", daemon=True)
+                self._thread.start()
+
+    def finish(self) -> None:
+        """Return when everything is removed."""
+        self._hurry.set()
+        with self._gate:
+            thread = self._thread
+        if thread is not None:
+            thread.join()
+        self._hurry.clear()
+
+    def _run(self) -> None:
+        while True:
+            with self._gate:
+                if not self._waiting:
+                    self._thread = None
+                    return
+                path = self._waiting.popleft()
+            try:
+                self._remove(path)
+            except OSError as error:
+                _logger.warning("%s was purged, but cannot be removed; the next start tries again: %s", path, error)
+            self._hurry.wait(REST_S)
+
+    def _remove(self, path: Path) -> None:
+        """Remove one segment durably: the disk frees its blocks now, and not those of all segments
+        with a later sync of the log.
+        """
+        remove_segment(self._files, path)
+        self._files.fsync_dir(path.parent)

@@ -1,0 +1,635 @@
+"""The log on disk: append-only segments, with one write and one sync per batch.
+
+Rules:
+- After a crash the log is in the state after some prefix of the calls: writes to the hard state and
+  to the log wait for each other.
+- A segment is synced before the next one begins, so only the last one can end with an incomplete
+  write.
+- `marks` durably contains the purge point, the newest segment, and a truncation in progress, which
+  the segments must match. It is written before files are removed. So the next start completes an
+  interrupted removal, and detects files that are missing for other reasons.
+- Every full segment has an index beside it (`segment_index`). A start reads the indexes and decodes
+  only the records of the newest segment. It verifies as many bytes of the others as its budget
+  allows, the newest first. An index may be missing or damaged; the records decide.
+- After a failed call the content of the disk is unknown, so every later write fails too.
+Source: dissertation 11.7.3; etcd `server/storage/wal`; fsyncgate (2018); formats in
+`segment_format` and `two_slots`.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from functools import wraps
+from itertools import accumulate, pairwise
+from pathlib import Path
+from typing import Concatenate, Final, ParamSpec
+from zlib import crc32
+
+import msgspec
+
+from raft_engine.errors import Damaged, RaftError, StorageFailed
+from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.hard_state import HardStateFile
+from raft_engine.storage.interface import LogState
+from raft_engine.storage.log.checks import (
+    LOST_HINT,
+    MARKS_MAGIC,
+    MARKS_NAME,
+    SEGMENT_SUFFIX,
+    Marks,
+    check_purge_mark,
+    check_segment_header,
+    check_segment_names,
+    decode_marks,
+    load_segment,
+    read_segment_header,
+    segment_paths,
+)
+from raft_engine.storage.log.damage_note import NOTE_NAME, load_note
+from raft_engine.storage.log.format import (
+    SEGMENT_HEADER_BYTES,
+    Scan,
+    SegmentHeader,
+    encode_segment_header,
+)
+from raft_engine.storage.log.index import (
+    INDEX_SUFFIX,
+    index_path,
+    make_index,
+    read_index,
+    write_index,
+)
+from raft_engine.storage.log.index_writer import IndexWriter
+from raft_engine.storage.log.outline import Outline, memberships_in
+from raft_engine.storage.log.reader import SegmentReader
+from raft_engine.storage.log.removal import SegmentRemoval, remove_segment
+from raft_engine.storage.log.seal import checksums_of
+from raft_engine.storage.log.spare_segment import SpareSegment
+from raft_engine.storage.log.state import Segment
+from raft_engine.storage.log.tail import Tail
+from raft_engine.storage.log.verification import Verification, is_unchanged
+from raft_engine.storage.two_slots import TwoSlots
+from raft_engine.types.entry import Entry
+from raft_engine.types.hard_state import HardState
+from raft_engine.types.ids import LogIndex
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+
+LOG_DIRECTORY: Final = "log"
+SEGMENT_BYTES: Final = 16 * 1024 * 1024
+"""16 MiB: filling a segment with zeros takes tens of milliseconds, and a purge frees space in steps
+of this size."""
+VERIFIED_BYTES: Final = 256 * 1024 * 1024
+"""The number of bytes in full segments that a start verifies. It takes less than half a second, and
+covers a log that is purged regularly."""
+_SPARE_WHEN_FILLED: Final = 4
+"""The next segment is prepared when a quarter of the active one is used: early enough, but never
+for a log that stays small."""
+
+_logger = logging.getLogger("raft_engine.storage")
+_P = ParamSpec("_P")
+
+
+def _fail_stop(method: Callable[Concatenate[SegmentLog, _P], None]) -> Callable[Concatenate[SegmentLog, _P], None]:
+    """After the first failed disk call, raise `StorageFailed` in this and every later write."""
+    action = method.__name__.removesuffix("_unsealed")
+
+    @wraps(method)
+    def guarded(self: SegmentLog, /, *args: _P.args, **kwargs: _P.kwargs) -> None:
+        if self.failure is not None:
+            raise StorageFailed(str(self.failure), error_name=self.failure.error_name)
+        try:
+            method(self, *args, **kwargs)
+        except StorageFailed as error:
+            self.failure = error
+            raise
+        except OSError as error:
+            self.failure = storage_failed(error, f"log {action}", self.directory)
+            raise self.failure from error
+
+    return guarded
+
+
+class SegmentLog:
+    """A `LogStorage` in a directory: `hard_state` in it, segments and marks in `log/` below it."""
+
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        files: Files | None = None,
+        segment_bytes: int = SEGMENT_BYTES,
+        prepare_ahead: bool = True,
+        verified_bytes: int = VERIFIED_BYTES,
+        before_first_segment: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Open the log, verify the newest segment and as many earlier ones as the budget allows,
+        and complete what a crash interrupted.
+
+        Older segments are verified when they are read, and by `verify`.
+
+        Args:
+            prepare_ahead: prepare the next segment, verify old ones and remove purged ones in
+                threads; False: everything runs in the caller's thread.
+            verified_bytes: how many bytes of the full segments are verified now, the newest first.
+            before_first_segment: called before the first segment is created; from then on a missing
+                log is a loss.
+
+        Raises: Damaged: an acknowledged entry may be missing or altered; NewerFormat;
+        StorageFailed.
+        """
+        self.directory = directory / LOG_DIRECTORY
+        self.failure: StorageFailed | None = None
+        self._files = files or Files()
+        self._segment_bytes = segment_bytes
+        self._prepare_ahead = prepare_ahead
+        self._verified_bytes = verified_bytes
+        self._before_first_segment = before_first_segment
+        self._marks = Marks()
+        self._segments: list[Segment] = []
+        self._reader = SegmentReader(self.directory, self._segments, self._files)
+        self._verification = Verification(self._reader.verify)
+        self._index_writer = IndexWriter(self._files, self._reader, beside=prepare_ahead)
+        self._removal = SegmentRemoval(self._files, beside=prepare_ahead)
+        self._is_unsealed = False
+        """The last durable record has no seal after it yet."""
+        self._last = BEFORE_LOG
+        self._lent: Tail | None = None
+        self._outline = Outline(LogIndex(0))
+        try:
+            self._open(directory)
+        except OSError as error:
+            raise storage_failed(error, "opening the log", self.directory) from error
+        if self._prepare_ahead and not self._segments:
+            # after a wipe: before entries arrive, and gradually, so that syncs of other nodes are
+            # not delayed
+            self._spare.prepare()
+
+    # --- reading ----------------------------------------------------------------------------------
+
+    def state(self) -> LogState:
+        lent = self._lent
+        last = self._last if lent is None else lent.last
+        return LogState(self._marks.purged, last, tuple(self._outline.runs), tuple(self._outline.memberships))
+
+    def sizes(self) -> tuple[tuple[int, int], ...]:
+        return tuple((segment.last_index, segment.end) for segment in self._segments if segment.count)
+
+    def hard_state(self) -> HardState:
+        return self._hard_state.value
+
+    def read(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry]:
+        return self._reader.read(after, upto, bytes_max)
+
+    def verify(self) -> None:
+        """Verify the full segments that exceeded the budget of the start.
+
+        May be called in any thread at any time. Raises: Damaged, StorageFailed.
+        """
+        self._reader.verify()
+
+    def watch_failure(self, on_failure: Callable[[RaftError], None]) -> None:
+        """Run `verify` in a thread, and call `on_failure` if something is damaged."""
+        if self._prepare_ahead:
+            self._verification.begin(on_failure)
+
+    # --- writing (one thread) ---------------------------------------------------------------------
+
+    @_fail_stop
+    def append(self, entries: Sequence[Entry]) -> None:
+        if not entries:
+            return
+        assert entries[0].index == self._last.index + 1, f"{entries[0]} does not follow {self._last}"
+        assert entries[-1].index == entries[0].index + len(entries) - 1, "entries are not consecutive"
+        self._hard_state.forbid_restore(entries[-1].index)
+        self._hard_state.sync()
+        while entries:
+            segment = self._segment_with_room(len(entries[0].record))
+            count = self._write(segment, [entry.record for entry in entries])
+            written = entries if count == len(entries) else entries[:count]
+            memberships = memberships_in(written)
+            segment.outline.add(written, memberships)
+            self._outline.add(written, memberships)
+            self._last = written[-1].log_id
+            entries = entries[count:]
+        self._prepare_spare()
+
+    def lend_tail(self) -> Tail | None:
+        """Return the end of the log, right after `sync`; None: the next append is no plain one. The
+        next call must be `append_lent`.
+        """
+        is_real = type(self._files) is Files  # the tail would bypass any other disk
+        continues_run = self._outline.runs and self._segments[-1].count
+        if is_real and continues_run and not self._hard_state.generations.retired:
+            self._lent = Tail(self._segments[-1], self._last, self._prepare_spare(), self._reader.lock)
+        return self._lent
+
+    @_fail_stop
+    def append_lent(self, serve: Callable[[], tuple[str, int] | None]) -> None:
+        """Call `serve`, which writes, syncs and seals every append of the lent tail, and then take
+        the tail back. `serve` returns the step that failed, if one did, and its errno.
+        """
+        if (failure := serve()) is not None:
+            step, number = failure
+            raise storage_failed(OSError(number, os.strerror(number)), f"log {step}", self.directory)
+        if self._lent is not None:
+            self._lent.note_durable()
+            self._last = self._lent.last
+            self._outline.upto = self._segments[-1].outline.upto = self._last.index
+            self._lent = None
+
+    @_fail_stop
+    def truncate(self, after: LogIndex) -> None:
+        after = max(after, self._marks.purged.index)
+        if after >= self._last.index:
+            return
+        self._sync()
+        self._index_writer.wait()
+        kept_count = max(1, sum(segment.first_index <= after for segment in self._segments))
+        kept = self._segments[kept_count - 1]
+        last = self._id_at(after)
+        if kept is not self._segments[-1]:
+            self._reactivate(kept)
+        self._mark(newest=kept.first_index, truncate_after=after, durable=after)
+        with self._reader.cutting():
+            removed = self._segments[kept_count:]
+            del self._segments[kept_count:]
+            old_end = kept.end
+            kept.cut(after + 1 - kept.first_index)
+        self._last = last
+        self._outline.forget_after(after)
+        kept.outline.forget_after(after)
+        self._remove(removed)
+        self._zero_tail(kept, min(old_end + kept.seals.size, self._files.size(_open_file(kept))))
+        self._mark(truncate_after=None, durable=after)
+
+    @_fail_stop
+    def purge(self, upto: LogId) -> None:
+        if upto.index <= self._marks.purged.index:
+            return
+        if upto.index > self._last.index:
+            self._reset(upto)
+            return
+        self._sync()
+        self._index_writer.wait()
+        self._mark(purged=upto, durable=self._last.index)
+        with self._reader.cutting():
+            gone = sum(segment.last_index <= upto.index for segment in self._segments[:-1])
+            removed = self._segments[:gone]
+            del self._segments[:gone]
+        self._remove_purged(removed)
+        self._outline.forget_upto(upto.index)
+
+    @_fail_stop
+    def reset(self, upto: LogId) -> None:
+        self._reset(upto)
+
+    @_fail_stop
+    def save_hard_state(self, hard_state: HardState) -> None:
+        self._sync_segment()
+        self._hard_state.save(hard_state)
+
+    @_fail_stop
+    def sync(self) -> None:
+        self._sync()
+
+    @_fail_stop
+    def sync_unsealed(self) -> None:
+        self._hard_state.sync()
+        self._make_segment_durable()
+
+    @_fail_stop
+    def seal(self) -> None:
+        if self._is_unsealed:
+            self._write_seal(self._segments[-1])
+
+    def close(self) -> None:
+        self._verification.stop()
+        self._spare.close()
+        self._index_writer.wait()
+        self._removal.finish()
+        if self.failure is None:
+            with suppress(StorageFailed):
+                self.seal()
+        self._mark_end()
+        self._close_segments()
+        self._marks_file.close()
+        self._hard_state.close()
+
+    # --- helpers for writing ----------------------------------------------------------------------
+
+    def _prepare_spare(self) -> int:
+        """Prepare the next segment if it is time. Return how far the active one may be filled
+        without another call.
+        """
+        active = self._segments[-1]
+        if active.end * _SPARE_WHEN_FILLED <= active.size:
+            return active.size // _SPARE_WHEN_FILLED
+        if self._prepare_ahead:
+            self._spare.prepare()
+        return active.size
+
+    def _sync(self) -> None:
+        self._hard_state.sync()
+        self._sync_segment()
+
+    def _sync_segment(self) -> None:
+        self._make_segment_durable()
+        if self._is_unsealed:
+            self._write_seal(self._segments[-1])
+
+    def _make_segment_durable(self) -> None:
+        active = self._segments[-1] if self._segments else None
+        if active is not None and active.durable < active.end:
+            self._files.fdatasync(_open_file(active))
+            active.durable = active.end
+            self._is_unsealed = True
+
+    def _write_seal(self, segment: Segment) -> None:
+        """Write a seal after the last record, for a later start. The seal of the next batch takes
+        its place.
+
+        In a full segment the seal lies after the end, so that corruption of the last record is
+        detected there too.
+        """
+        self._files.pwrite(_open_file(segment), segment.seals.encode(segment.end, segment.end), segment.end)
+        self._is_unsealed = False
+
+    def _write(self, segment: Segment, records: list[bytes]) -> int:
+        """Write as many records as fit, at least one, and return their number."""
+        offsets = list(accumulate(map(len, records), initial=segment.end + segment.seals.size))
+        if offsets[-1] > segment.size:
+            records = records[: max(1, bisect_right(offsets, segment.size) - 1)]
+        count = len(records)
+        checksums = checksums_of(records) if segment.seals.covers_batches else b""
+        seal = segment.seals.encode(segment.end, segment.durable, offsets[count] - offsets[0], checksums)
+        self._files.pwrite(_open_file(segment), b"".join((seal, *records)), segment.end)
+        self._is_unsealed = False
+        with self._reader.lock:
+            segment.add(offsets[:count], offsets[count])
+        return count
+
+    def _segment_with_room(self, record_bytes: int) -> Segment:
+        """Return the active segment if the record fits, otherwise begin a new one, which accepts
+        any single record.
+        """
+        active = self._segments[-1] if self._segments else None
+        if active is not None:
+            if active.count == 0 or active.end + active.seals.size + record_bytes <= active.size:
+                return active
+            self._sync_segment()
+            # includes the last seal: if that were incomplete, a later start would report corruption
+            self._files.fdatasync(_open_file(active))
+        if self._marks.newest == 0:
+            self._before_first_segment()
+        header = SegmentHeader(
+            LogIndex(self._last.index + 1), self._last, self._files.random_bits(32), self._spare.is_reused
+        )
+        path = self._segment_path(header.first_index)
+        encoded = encode_segment_header(header)
+        descriptor = self._spare.take(path, encoded)
+        segment = Segment(path, header, self._files.size(descriptor))
+        segment.descriptor, segment.durable = descriptor, segment.end
+        self._mark(newest=header.first_index, durable=self._last.index)
+        if active is not None:
+            self._seal(active, header)
+        self._reader.add(segment)
+        return segment
+
+    def _seal(self, segment: Segment, following: SegmentHeader) -> None:
+        """Let the index of a full segment be written, for later starts."""
+        descriptor, offsets = _open_file(segment), segment.offsets
+        assert offsets is not None, "the active segment's table is in memory"
+        segment.descriptor = None
+        self._index_writer.begin(segment, segment.seal(following), descriptor, offsets)
+
+    def _reactivate(self, segment: Segment) -> None:
+        """Reopen a full segment for writing; the later ones are about to be removed."""
+        index = self._reader.reactivate(segment)
+        segment.outline.add_scanned(index.runs, index.memberships, index.last.index)
+        segment.descriptor = self._files.open(segment.path)
+        self._unlink_index(segment)
+
+    def _reset(self, upto: LogId) -> None:
+        self._hard_state.forbid_restore(upto.index)
+        self._sync()
+        self._index_writer.wait()
+        self._mark(purged=upto, newest=LogIndex(0), truncate_after=None, durable=upto.index)
+        with self._reader.cutting():
+            removed = self._segments[:]
+            self._segments.clear()
+        self._last = upto
+        # Segments whose indexes may be written again are deleted; the others may be reused, as
+        # after a purge.
+        self._remove([segment for segment in removed if segment.last_index > upto.index])
+        self._remove_purged([segment for segment in removed if segment.last_index <= upto.index])
+        self._outline = Outline(upto.index)
+
+    def _mark(self, *, durable: int, **changes: object) -> None:
+        """Change the marks, durably. Entries up to `durable` are durable already."""
+        marks = msgspec.structs.replace(self._marks, durable=LogIndex(durable), **changes)
+        self._marks_file.write(msgspec.msgpack.encode(marks))
+        self._marks_file.sync()
+        self._marks = marks
+        self._reader.purged = marks.purged
+
+    def _mark_end(self) -> None:
+        """Also store in the marks how far the log is durable. Otherwise corruption of the last
+        sector would look like an incomplete write.
+        """
+        active = self._segments[-1] if self._segments else None
+        if self.failure is not None or active is None or active.durable < active.end:
+            return
+        if self._last.index > self._marks.durable:
+            with suppress(OSError):
+                self._mark(durable=self._last.index)
+
+    def _remove(self, segments: list[Segment]) -> None:
+        """Remove files whose names may be used again, newest first, so that a crash leaves no
+        gap.
+        """
+        for segment in reversed(segments):
+            remove_segment(self._files, segment.path)
+            self._close(segment)
+        if segments:
+            self._files.fsync_dir(self.directory)
+
+    def _remove_purged(self, segments: list[Segment]) -> None:
+        """Keep some files for later segments, and let the others be removed, newest first."""
+        unwanted: list[Path] = []
+        for segment in reversed(segments):
+            if self._spare.keep(segment.path, max(segment.size, segment.end)):
+                self._unlink_index(segment)
+            else:
+                unwanted.append(segment.path)
+            self._close(segment)
+        if segments:
+            self._files.fsync_dir(self.directory)
+        self._removal.begin(unwanted)
+
+    def _unlink_index(self, segment: Segment) -> None:
+        if self._files.exists(index_path(segment.path)):
+            self._files.unlink(index_path(segment.path))
+
+    def _close(self, segment: Segment) -> None:
+        self._reader.forget(segment)
+        if segment.descriptor is not None:
+            descriptor, segment.descriptor = segment.descriptor, None
+            self._files.close(descriptor)
+
+    def _zero_tail(self, segment: Segment, until: int) -> None:
+        self._files.zero(_open_file(segment), segment.end, until)
+        self._files.fdatasync(_open_file(segment))
+        segment.durable = segment.end
+        self._write_seal(segment)
+
+    def _close_segments(self) -> None:
+        with self._reader.cutting():
+            segments = self._segments[:]
+            self._segments.clear()
+        for segment in segments:
+            self._close(segment)
+
+    def _segment_path(self, first_index: LogIndex) -> Path:
+        return self.directory / f"{first_index:020d}{SEGMENT_SUFFIX}"
+
+    def _id_at(self, index: int) -> LogId:
+        if index == self._marks.purged.index:
+            return self._marks.purged
+        return self.read(LogIndex(index - 1), LogIndex(index), 0)[0].log_id
+
+    # --- opening ----------------------------------------------------------------------------------
+
+    def _open(self, directory: Path) -> None:
+        files = self._files
+        if not files.exists(directory):
+            files.mkdir(directory)
+        if not files.exists(self.directory):
+            files.mkdir(self.directory)
+        with ExitStack() as undo:
+            self._hard_state = HardStateFile(directory, files)
+            undo.callback(self._hard_state.close)
+            segments = segment_paths(self.directory, files)
+            marks_path = self.directory / MARKS_NAME
+            if segments and not files.exists(marks_path):
+                raise Damaged("the log's marks are missing, but there are segments", path=str(marks_path), hint=LOST_HINT)
+            self._marks_file = TwoSlots(files, marks_path, MARKS_MAGIC, msgspec.msgpack.encode(Marks()))
+            undo.callback(self._marks_file.close)
+            self._marks = decode_marks(self._marks_file.value, marks_path)
+            self._reader.purged = self._marks.purged
+            self._spare = SpareSegment(self.directory, self._segment_bytes, files)
+            undo.callback(self._close_segments)
+            self._load(self._without_leftovers(segments))
+            files.fsync_dir(self.directory)
+            files.fsync_dir(directory)
+            undo.pop_all()
+
+    def _without_leftovers(self, paths: dict[LogIndex, Path]) -> list[Path]:
+        """Return the valid segments, after removing those whose removal a crash interrupted."""
+        firsts = sorted(paths)
+        unfinished = [first for first in firsts if first > self._marks.newest]
+        following = pairwise(firsts)
+        purged = [first for first, next_first in following if next_first <= self._marks.purged.index + 1]
+        for first in sorted({*unfinished, *purged}, reverse=True):
+            self._files.unlink(paths.pop(first))
+        sealed = {index_path(path).name for first, path in paths.items() if first != self._marks.newest}
+        for name in self._files.names(self.directory):
+            if name.endswith(INDEX_SUFFIX) and name not in sealed:
+                self._files.unlink(self.directory / name)
+        return [paths[first] for first in sorted(paths)]
+
+    def _load(self, paths: list[Path]) -> None:
+        marks = self._marks
+        check_segment_names(paths, marks, self.directory)
+        self._refuse_noted_damage(paths)
+        self._last = marks.purged
+        heads = [read_segment_header(path, self._files) for path in paths]
+        left = [self._verified_bytes - size for size in accumulate(size for _, size in reversed(heads[:-1]))][::-1]
+        for path, head, (following, _), bytes_left in zip(paths, heads, heads[1:], left, strict=False):
+            self._load_sealed(path, *head, following, is_verified=bytes_left >= 0)
+        if paths:
+            self._load_newest(paths[-1])
+        check_purge_mark(marks, self._last, self._outline.runs, self.directory)
+        self._outline.forget_upto(marks.purged.index)
+
+    def _refuse_noted_damage(self, paths: list[Path]) -> None:
+        """Refuse a log with recorded damage, unless the segment is no longer part of it."""
+        note = load_note(self.directory, self._files)
+        if note is None:
+            return
+        if any(path.name == note.segment for path in paths):
+            raise note.error(self.directory)
+        self._files.unlink(self.directory / NOTE_NAME)
+
+    def _load_sealed(
+        self, path: Path, header: SegmentHeader, size: int, following: SegmentHeader, *, is_verified: bool
+    ) -> None:
+        """Add a full segment from its index or, without a valid index, from its records."""
+        last = self._last if self._segments else None
+        check_segment_header(header, path, last)
+        index = read_index(self._files, path, size)
+        if (
+            index is None
+            or not index.describes(header, size, following)
+            or (is_verified and not is_unchanged(self._files, path, index))
+        ):
+            is_verified = True
+            data = self._files.read_whole(path)
+            _, scan = load_segment(data, path, last, self._marks, is_newest=False)
+            index = make_index(header, scan, following.salt, crc32(memoryview(data)[: scan.end]))
+            write_index(self._files, path, index, scan.offsets)
+        self._segments.append(Segment.sealed(path, size, index, is_verified=is_verified))
+        self._last = index.last
+        self._outline.add_scanned(index.runs, index.memberships, index.last.index)
+
+    def _load_newest(self, path: Path) -> None:
+        data = self._files.read_whole(path)
+        last = self._last if self._segments else None
+        header, scan = load_segment(data, path, last, self._marks, is_newest=True)
+        segment = Segment.scanned(path, len(data), header, scan)
+        segment.descriptor = self._files.open(path)
+        self._segments.append(segment)
+        self._last = scan.last
+        self._outline.add_scanned(scan.runs, scan.memberships, scan.last.index)
+        self._finish_newest(segment, scan, data)
+
+    def _finish_newest(self, segment: Segment, scan: Scan, data: bytes) -> None:
+        """Remove what a crash left after the last valid record, and make the rest durable.
+
+        The previous process may have been killed between a write and its sync: the data is in the
+        kernel's memory and readable, but a power failure would lose it. After a failed sync the
+        kernel even treats those pages as clean, and another sync has no effect. So everything that
+        no seal marks as durable is written again.
+        """
+        if scan.problem is not None:
+            _logger.warning(
+                "a write to the log was incomplete: dropped %d bytes after entry %d, which were never acknowledged (%s, byte %d: %s)",
+                scan.data_end - scan.end,
+                segment.last_index,
+                segment.path,
+                scan.problem.offset,
+                scan.problem.reason,
+            )
+        descriptor = _open_file(segment)
+        if self._marks.truncate_after is not None:
+            self._files.zero(descriptor, scan.end, segment.size)
+        elif scan.data_end > scan.end:
+            self._files.zero(descriptor, scan.end, scan.data_end)
+        durable = max(scan.durable, SEGMENT_HEADER_BYTES)
+        if durable < scan.end:
+            self._files.pwrite(descriptor, data[durable : scan.end], durable)
+        self._files.fdatasync(descriptor)
+        segment.durable = segment.end
+        self._write_seal(segment)
+        if self._marks.truncate_after is not None or (scan.problem is not None and segment.seals.covers_batches):
+            # The seal no longer covers the remaining part of a batch, and an entry that was visible
+            # once must exist at the next start.
+            self._mark(truncate_after=None, durable=segment.last_index)
+
+
+def _open_file(segment: Segment) -> int:
+    assert segment.descriptor is not None, "only the active segment is written to"
+    return segment.descriptor

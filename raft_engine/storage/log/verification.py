@@ -1,0 +1,115 @@
+"""Verifies that a full segment has not changed since it was filled, and that its index matches the
+records.
+
+A start decodes no old records. It compares the bytes of as many segments as its budget allows with
+the checksums in their indexes. The others are verified while the node runs, and when a reader finds
+damage.
+Source: own.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+from zlib import crc32
+
+from raft_engine.errors import Damaged, RaftError
+from raft_engine.storage.files import Files
+from raft_engine.storage.log.checks import Marks, load_segment
+from raft_engine.storage.log.index import UNKNOWN_CRC, SegmentIndex, content_crc, index_path, make_index
+
+REST_PER_WORK: Final = 9
+"""The pause after each segment, in multiples of its duration: verification while the node runs
+takes at most a tenth of one core."""
+
+_logger = logging.getLogger("raft_engine.storage")
+
+
+class Verification:
+    """Verifies once, in a thread, what the start has not read."""
+
+    def __init__(self, verify: Callable[[Callable[[], bool]], None]) -> None:
+        """
+        Args:
+            verify: does the work; calls its argument before each segment and continues if it
+                returns true. Raises: RaftError.
+        """
+        self._verify = verify
+        self._thread: threading.Thread | None = None
+        self._stopping = threading.Event()
+        self._on_failure: Callable[[RaftError], None] = _ignore
+        self._worked_since = 0.0
+
+    def begin(self, on_failure: Callable[[RaftError], None]) -> None:
+        """Begin, unless it has begun already. `on_failure` is called in the thread if something is
+        damaged.
+        """
+        self._on_failure = on_failure
+        if self._thread is None:
+            self._worked_since = time.monotonic()
+            self._thread = threading.Thread(target=self._run, name="raft-log-verify", daemon=True)
+            self._thread.start()
+
+    def stop(self) -> None:
+        self._stopping.set()
+        if self._thread is not None:
+            self._thread.join()
+
+    def _run(self) -> None:
+        try:
+            self._verify(self._pause)
+        except RaftError as error:
+            _logger.critical("the verification of the log failed: %s", error)
+            self._on_failure(error)
+
+    def _pause(self) -> bool:
+        self._stopping.wait(REST_PER_WORK * (time.monotonic() - self._worked_since))
+        self._worked_since = time.monotonic()
+        return not self._stopping.is_set()
+
+
+def _ignore(_error: RaftError) -> None:
+    """Ignore the error, as there is no callback yet."""
+
+
+def verify_segment(files: Files, segment: Path, index: SegmentIndex) -> None:
+    """Read a whole segment and check that no byte has changed since its index was written.
+
+    Raises: Damaged: a record or the index is altered; OSError: the disk fails.
+    """
+    if not is_unchanged(files, segment, index):
+        check_index(files, segment, index)
+
+
+def is_unchanged(files: Files, segment: Path, index: SegmentIndex) -> bool:
+    """Read a whole segment and return whether no byte has changed since its index was written.
+
+    Raises: OSError.
+    """
+    descriptor = files.open(segment, write=False)
+    try:
+        return content_crc(files, descriptor, index.end) == index.content_crc
+    finally:
+        files.close(descriptor)
+
+
+def check_index(files: Files, segment: Path, index: SegmentIndex) -> None:
+    """Check each record of a segment, and that the index matches them.
+
+    Raises: Damaged: as `verify_segment`; a wrong index is removed. OSError.
+    """
+    data = files.read_whole(segment)
+    header, scan = load_segment(data, segment, index.header.previous, Marks(), is_newest=False)
+    crc = UNKNOWN_CRC if index.content_crc == UNKNOWN_CRC else crc32(memoryview(data)[: scan.end])
+    if make_index(header, scan, index.next_salt, crc) != index:
+        if files.exists(index_path(segment)):
+            files.unlink(index_path(segment))
+        raise Damaged(
+            "the records are undamaged, but their index does not match them",
+            path=str(index_path(segment)),
+            hint="it was removed: start the node again, which rebuilds it from the records",
+        )

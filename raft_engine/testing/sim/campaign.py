@@ -1,0 +1,135 @@
+"""Runs many simulated clusters, one for each seed, and adds up the results."""
+
+from __future__ import annotations
+
+import multiprocessing
+import multiprocessing.pool
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+
+from raft_engine.testing.sim.failure import SimulationFailed
+from raft_engine.testing.sim.fault_profile import simulate
+from raft_engine.testing.sim.faults import COUNTED_ALONE, KINDS, PAIRS
+from raft_engine.testing.sim.rejoin_tracking import COPIED, WAYS
+
+
+@dataclass(frozen=True)
+class Setting:
+    """What is the same for every seed.
+    `seconds`: virtual time with faults. `nodes`: None: drawn from the seed. `weather`: see
+    `sim/weather`.
+    """
+
+    seconds: float
+    nodes: int | None = None
+    weather: str = "any"
+
+
+@dataclass
+class Tally:
+    """The result of one seed, or the sum of all."""
+
+    seeds: int = 0
+    virtual_s: float = 0.0
+    acknowledged: int = 0
+    reads: int = 0
+    rejoins: int = 0
+    """Nodes that were wiped, lost or restored from a copy."""
+    returns: Counter[str] = field(default_factory=Counter)
+    """How many of those were full members again, by the way in which they came back."""
+    kinds: Counter[str] = field(default_factory=Counter)
+    pairs: Counter[tuple[str, str]] = field(default_factory=Counter)
+    failed: list[int] = field(default_factory=list)
+    failure: str = ""
+    hashes: dict[int, str] = field(default_factory=dict)
+
+    def add(self, other: Tally) -> None:
+        self.seeds += other.seeds
+        self.virtual_s += other.virtual_s
+        self.acknowledged += other.acknowledged
+        self.reads += other.reads
+        self.rejoins += other.rejoins
+        self.returns.update(other.returns)
+        self.kinds.update(other.kinds)
+        self.pairs.update(other.pairs)
+        self.failed += other.failed
+        self.hashes.update(other.hashes)
+
+
+def tally_of(seed: int, setting: Setting) -> Tally:
+    """Run one seed."""
+    try:
+        simulation = simulate(seed, setting.seconds, setting.nodes, weather=setting.weather)
+    except SimulationFailed as failure:
+        return Tally(1, failed=[seed], failure=f"seed {seed}: {failure.what}")
+    return Tally(
+        1,
+        simulation.now / 1000,
+        len(simulation.acknowledged),
+        simulation.clients.reads,
+        simulation.returns.begun.total(),
+        simulation.returns.completed.copy(),
+        Counter(simulation.chaos.counts),
+        Counter(simulation.chaos.pairs),
+        hashes={seed: simulation.trace_hash.hexdigest()},
+    )
+
+
+def tallies(seeds: Iterator[int], run: Callable[[int], Tally], jobs: int) -> Iterator[Tally]:
+    """Yield the result of each seed, in the order of the seeds."""
+    if jobs == 1:
+        yield from map(run, seeds)
+        return
+    with multiprocessing.get_context("spawn").Pool(jobs) as pool:
+        waiting: list[multiprocessing.pool.AsyncResult[Tally]] = []
+        for seed in seeds:
+            waiting.append(pool.apply_async(run, (seed,)))
+            if len(waiting) >= 16 * jobs:  # a long seed must not leave the other jobs idle
+                yield waiting.pop(0).get()
+        for result in waiting:
+            yield result.get()
+
+
+def progress(total: Tally) -> str:
+    """Return one line about the results so far."""
+    hours = total.virtual_s / 3600
+    return (
+        f"{total.seeds} seeds, {hours:.2f} virtual cluster hours, {total.acknowledged} writes acknowledged, "
+        f"{total.reads} reads, {total.rejoins} nodes wiped, lost or set back, {total.returns.total()} returned"
+    )
+
+
+def report(total: Tally) -> str:
+    """Return a table of the faults that occurred."""
+    lines = [f"  {kind:20} {total.kinds[kind]:9}" for kind in (*KINDS, *COUNTED_ALONE)]
+    rarest = sorted(PAIRS, key=lambda pair: (total.pairs[pair], pair))[:5]
+    lines += [f"  rarest pair: {one} + {other}: {total.pairs[one, other]}" for one, other in rarest]
+    lines += [f"  back after: {way:28} {total.returns[way]}" for way in (*WAYS, COPIED)]
+    met = sum(total.pairs[pair] > 0 for pair in PAIRS)
+    lines.append(f"  {met} of {len(PAIRS)} pairs occurred within two virtual seconds")
+    lines.append(f"failed: {total.failed}" if total.failed else "no seed failed")
+    return "\n".join(lines)
+
+
+def missing(total: Tally, hours: float) -> list[str]:
+    """Return what a campaign must cover and did not: each kind of fault, each pair, the virtual
+    hours.
+    """
+    complaints = [f"no {kind} happened" for kind in KINDS if not total.kinds[kind]]
+    complaints += [f"{one} and {other} did not occur together" for one, other in PAIRS if not total.pairs[one, other]]
+    if total.virtual_s < hours * 3600:
+        complaints.append(f"{total.virtual_s / 3600:.2f} virtual cluster hours were simulated, not {hours:g}")
+    return complaints
+
+
+def repeat(seeds: Iterable[int], setting: Setting, total: Tally) -> list[str]:
+    """Run seeds again in a process with another hash seed. Return the seeds with another result."""
+    run = partial(tally_of, setting=setting)
+    # a new process draws a new hash seed
+    with multiprocessing.get_context("spawn").Pool(2) as pool:
+        again = {seed: digest for tally in pool.map(run, seeds) for seed, digest in tally.hashes.items()}
+    differing = [seed for seed, digest in again.items() if digest != total.hashes[seed]]
+    print(f"{len(again)} seeds run twice, in two processes: {len(differing)} differ")  # noqa: T201
+    return [f"seed {seed} gave another run the second time" for seed in differing]

@@ -1,0 +1,1 @@
+"""The built-in runbooks for raft_engine clusters."""

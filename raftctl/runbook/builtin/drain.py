@@ -1,0 +1,140 @@
+"""drain: prepares a node for maintenance. It neither leads nor campaigns, but still votes and
+follows.
+
+Its elections are switched off first, so that it does not regain leadership. The switch is in the
+memory of the node, so a restart or `raftctl drain NODE --undo` reverses it.
+Source: openraft `runtime_config().elect`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from raftctl.checks.findings import LockHolder
+from raftctl.checks.member_rules import no_lock
+from raftctl.checks.trigger_rules import check_member
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.steps.leadership import hand_over
+from raftctl.runbook.steps.node_outage import away_rules, check_rules, target_member
+from raftctl.session import Session
+
+_WAIT_S = 10.0
+
+
+class DrainParams(msgspec.Struct, frozen=True, kw_only=True):
+    """`undo`: let the node campaign again."""
+
+    node: int
+    undo: bool = False
+
+
+class Drain(Runbook):
+    """The runbook for one node, or its reversal."""
+
+    name = "drain"
+
+    def __init__(self, params: DrainParams) -> None:
+        self.params: DrainParams = params
+        self._node = params.node
+
+    def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        node = self._node
+        check_member(observed, node)
+        status = observed.status(node)
+        if self.params.undo:
+            findings = [target_member(observed, node), no_lock(observed, node, lock_holder)]
+            steps = [f"let node {node} campaign again when there is no leader"]
+            what = f"undoing the drain of node {node} of cluster {observed.cluster}"
+        else:
+            findings = away_rules(observed, node, lock_holder)
+            leads = observed.leader is not None and observed.leader.node_id == node
+            steps = [
+                f"switch off elections on node {node} (enable_elect), until it restarts or until drain --undo",
+                f"transfer leadership from node {node}, preferably to the undrained voter with the smallest lag"
+                if leads
+                else f"node {node} does not lead",
+                "the node still votes and follows; it may be stopped while the others have a quorum",
+            ]
+            what = f"draining node {node} of cluster {observed.cluster}"
+        campaigned = status is None or status.runtime_config.enable_elect
+        facts = {"cluster": observed.cluster, "campaigned": campaigned}
+        return Plan(
+            cluster=observed.cluster, what=what, findings=findings, steps=steps, tier=Tier.MODERATE, node=node, facts=facts
+        )
+
+    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the parameters are sufficient)
+        node = self._node
+        if self.params.undo:
+            return [Step(name="campaign", title=f"Let node {node} campaign again", do=self._enable_elections)]
+        return [
+            Step(name="preflight", title="Check all rules again", do=self._preflight),
+            Step(
+                name="mute",
+                title=f"Keep node {node} from campaigning",
+                do=self._disable_elections,
+                undo=self._enable_elections_again,
+            ),
+            Step(
+                name="hand-over",
+                title=f"Transfer leadership away from node {node}",
+                do=self._hand_over,
+                verify=self._ensure_not_leader,
+            ),
+        ]
+
+    def _preflight(self, run: Run) -> Facts:
+        observed = run.session.observe(full_timeout_for=ALL_NODES)
+        return check_rules(run, away_rules(observed, self._node, None), f"drain {self._node}")
+
+    def _disable_elections(self, run: Run) -> Facts:
+        self._set(run, campaigns=False)
+        return {"summary": f"node {self._node} does not campaign"}
+
+    def _enable_elections_again(self, run: Run) -> None:
+        if run.facts["campaigned"]:
+            self._set(run, campaigns=True)
+
+    def _enable_elections(self, run: Run) -> Facts:
+        self._set(run, campaigns=True)
+        return {"summary": f"node {self._node} campaigns again when there is no leader"}
+
+    def _set(self, run: Run, *, campaigns: bool) -> None:
+        """Change the setting, and check it, even after a lost reply."""
+        try:
+            run.client.set_runtime_config(self._node, {"enable_elect": campaigns}, wait_s=_WAIT_S)
+        except CtlError as error:
+            if not error.outcome_unknown:
+                raise
+        again = run.poll(_WAIT_S)
+        while run.client.status(self._node).runtime_config.enable_elect is not campaigns:
+            if not again():
+                raise CtlError(
+                    "not_observed", f"node {self._node} still does not have enable_elect = {str(campaigns).lower()}"
+                )
+
+    def _hand_over(self, run: Run) -> Facts:
+        return hand_over(run, self._node)
+
+    def _ensure_not_leader(self, run: Run) -> None:
+        leader = run.client.observe().leader
+        if leader is None or leader.node_id == self._node:
+            raise CtlError("not_observed", "no other node leads")
+
+    def receipt(self, run: Run) -> Facts:
+        return {"undo": self.params.undo, "handed_to": run.facts.get("handed_to")}
+
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+        node = data["node"]
+        if data["undo"]:
+            return [f"Node {node} of cluster {data['cluster']} campaigns again."]
+        to = f"node {data['handed_to']} leads" if data["handed_to"] else "it did not lead"
+        return [
+            f"Node {node} of cluster {data['cluster']} is drained: {to}; it does not campaign until it is started again.",
+            f"  undo:      raftctl drain {node} --undo",
+        ]

@@ -1,0 +1,225 @@
+"""recover-finish: from the one voter of a new cluster to all of its members, and the proof that
+they hold the same.
+
+Every other node is empty, joins as a learner, catches up, and becomes a voter with all others in
+one joint change. Nothing is undone after a failure: a learner changes no quorum, and the run
+continues where it ended.
+Source: docs/disaster.md.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from raftctl.checks.findings import Finding, LockHolder, finding
+from raftctl.checks.member_rules import no_lock, one_leader
+from raftctl.cluster.models import Address, Expect, NodeStatus
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.steps.catch_up import wait_for_learner
+from raftctl.runbook.steps.digest_proof import prove_equal
+from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, retry_on_leader_change
+from raftctl.runbook.steps.node_outage import check_rules
+from raftctl.session import Session
+from raftctl.text import are, human_seconds, node_list
+
+_POLL_EVERY_S: Final = 0.2
+
+
+class GrowParams(msgspec.Struct, frozen=True, kw_only=True):
+    """`first`: the node that holds the state. `members`: all voters that there shall be.
+    `timeout_s`: for each catch-up.
+    """
+
+    cluster_id: str
+    first: int
+    members: dict[int, Address]
+    timeout_s: float
+
+
+class FinishRecovery(Runbook):
+    """The runbook for one new cluster."""
+
+    name = "recover-finish"
+    awaits = frozenset({"all-running", "one-leader"})
+
+    def __init__(self, params: GrowParams) -> None:
+        self.params: GrowParams = params
+
+    @property
+    def others(self) -> list[int]:
+        return sorted(self.params.members.keys() - {self.params.first})
+
+    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        others, voters = self.others, sorted({self.params.first, *self.params.members})
+        steps = [
+            f"add {node_list(others, 'as a learner', 'as learners')}, which changes no quorum",
+            "wait until each has received all data",
+            f"make {node_list(voters)} voters in one joint change",
+            f"compare the data of {node_list(others)} with the leader",
+        ]
+        return Plan(
+            cluster=observed.cluster,
+            what=f"bringing cluster {observed.cluster} to {len(voters)} voters: {node_list(voters)}",
+            findings=[
+                *self._rules(session, observed),
+                one_leader(observed),
+                no_lock(observed, self.params.first, lock_holder),
+            ],
+            tier=Tier.MODERATE,
+            node=self.params.first,
+            steps=steps if others else ["nothing to add: the cluster has one voter; name others with --add ID=RAFT,URL"],
+            facts={"cluster": observed.cluster},
+        )
+
+    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (always the same)
+        others = self.others
+        return [
+            Step(name="preflight", title="Check all rules again", do=self._preflight),
+            Step(name="add", title=f"Add {node_list(others, 'as a learner', 'as learners')}", do=self._add),
+            Step(name="catch-up", title="Wait until each has received all data", do=self._catch_up),
+            Step(name="promote", title="Make them voters in one joint change", do=self._promote, verify=self._are_voters),
+            Step(name="prove", title="Compare the data with the leader", do=self._prove),
+        ]
+
+    def _rules(self, session: Session, observed: Observation) -> list[Finding]:
+        wanted = self.params.cluster_id
+        nodes = sorted({self.params.first, *self.params.members})
+        statuses = {node: observed.status(node) for node in nodes} | self._at_new_addresses(session, observed)
+        strangers = {
+            node: f"{report.management} {report.silence}"
+            for node in nodes
+            if (report := observed.report(node)) and report.is_misplaced
+        }
+        strangers |= {
+            node: f"node {node} belongs to cluster {status.cluster_id[:8]}"
+            for node, status in statuses.items()
+            if status is not None and status.cluster_id not in {"", wanted}
+        }
+        silent = [node for node, status in sorted(statuses.items()) if status is None and node not in strangers]
+        emptied = [node for node, status in statuses.items() if status is not None and observed.is_new_incarnation(status)]
+        text = "; ".join(strangers[node] for node in sorted(strangers))
+        return [
+            finding(
+                "all-prepared",
+                not strangers,
+                text or f"all belong to cluster {wanted[:8]}, or to none",
+                f"every node is part of cluster {wanted[:8]}, or empty",
+                hint=f"stop it, then on its machine: raft-engine new-cluster --config node.toml --join {wanted}",
+            ),
+            finding(
+                "all-running",
+                not silent,
+                node_list(silent, "does not answer", "do not answer") if silent else "every node answers",
+                "every node runs",
+                hint=f"start {node_list(silent)}" if silent else "",
+            ),
+            finding(
+                "members-kept-data",
+                not emptied,
+                f"{node_list(emptied)} returned without data" if emptied else "every member has its data",
+                "no member came back with another data directory",
+                hint=f"raftctl rejoin-node {emptied[0]} --blank" if emptied else "",
+            ),
+        ]
+
+    def _at_new_addresses(self, session: Session, observed: Observation) -> dict[int, NodeStatus]:
+        """Return the status of nodes that are neither endpoints nor members yet."""
+        urls = [address.management for node, address in self.params.members.items() if observed.report(node) is None]
+        if not urls:
+            return {}
+        found = session.client_of(urls).observe(full_timeout_for=ALL_NODES)
+        return {status.node_id: status for status in found.statuses if status.node_id in self.params.members}
+
+    def _preflight(self, run: Run) -> Facts:
+        return check_rules(run, self._rules(run.session, self._observe(run)), "finishing the recovery")
+
+    def _observe(self, run: Run) -> Observation:
+        return run.session.observe(full_timeout_for=ALL_NODES)
+
+    # -- steps -------------------------------------------------------------------------------------
+
+    def _add(self, run: Run) -> Facts:
+        for node in self.others:
+            retry_on_leader_change(run, lambda node=node: self._add_one(run, node))  # type: ignore[misc]
+        return {"summary": node_list(self.others, "is a member", "are members")}
+
+    def _add_one(self, run: Run, node: int) -> None:
+        observed = run.client.observe()
+        if observed.role(node) != "-":
+            return
+        run.client.add_learner(node, self.params.members[node], expect=self._expectation(observed), wait_s=0.0)
+
+    def _catch_up(self, run: Run) -> Facts:
+        begun = time.monotonic()
+        for node in self.others:
+            why_not = wait_for_learner(run, node, self.params.timeout_s)
+            if why_not:
+                raise CtlError("needs_attention", why_not)
+        seconds = round(time.monotonic() - begun, 3)
+        return {"catch_up_s": seconds, "summary": f"all have caught up in {human_seconds(seconds)}"}
+
+    def _promote(self, run: Run) -> Facts:
+        voters = sorted({self.params.first, *self.params.members})
+
+        def attempt() -> None:
+            observed = run.client.observe()
+            if set(observed.membership.voters) != set(voters):
+                run.client.set_voters(voters, retain=False, expect=self._expectation(observed), wait_s=BARRIER_WAIT_S)
+
+        retry_on_leader_change(run, attempt)
+        return {"summary": are("voter", voters)}
+
+    def _are_voters(self, run: Run) -> None:
+        again = run.poll(BARRIER_WAIT_S, every_s=_POLL_EVERY_S)
+        while True:
+            membership = run.client.observe().membership
+            is_settled = membership.committed and len(membership.configs) == 1
+            if is_settled and set(membership.voters) == {self.params.first, *self.params.members}:
+                return
+            if not again():
+                raise CtlError("needs_attention", f"{are('voter', membership.voters)}, still")
+
+    def _prove(self, run: Run) -> Facts:
+        proofs = {}
+        for node in self._others_than_leader(run):
+            proofs[str(node)] = prove_equal(run, node)["proof"]
+        return {"proofs": proofs, "summary": f"equal on {len(proofs) + 1} nodes"}
+
+    def _others_than_leader(self, run: Run) -> list[int]:
+        leader = run.client.observe().leader
+        return [node for node in sorted(self.params.members) if leader is None or node != leader.node_id]
+
+    def _expectation(self, observed: Observation) -> Expect:
+        leader = observed.leader
+        if leader is None:
+            raise CtlError("no_leader", "no node leads at the moment")
+        if leader.cluster_id != self.params.cluster_id:
+            raise CtlError(
+                "refused", f"node {leader.node_id} leads cluster {leader.cluster_id}, not {self.params.cluster_id}"
+            )
+        return Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
+
+    # -- the receipt -------------------------------------------------------------------------------
+
+    def receipt(self, run: Run) -> Facts:
+        return {
+            "cluster_id": self.params.cluster_id,
+            "voters": sorted({self.params.first, *self.params.members}),
+            "catch_up_s": run.facts.get("catch_up_s"),
+            "proofs": run.facts.get("proofs", {}),
+        }
+
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+        proof = next(iter(data["proofs"].values()), None)
+        return [
+            f"Cluster {data['cluster']} ({data['cluster_id'][:8]}) has {len(data['voters'])} voters: {node_list(data['voters'])}.",
+            *([f"  proof:     {proof['algorithm']} {proof['digest']} on each of them"] if proof is not None else []),
+            "  next:      take a backup: raftctl backup save DIR/",
+        ]

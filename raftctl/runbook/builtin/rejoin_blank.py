@@ -1,0 +1,237 @@
+"""rejoin-node --blank: re-admits a voter that lost its data directory, and with it its vote.
+
+For Raft a blank node is a new server with the id and addresses of the old one. With permission, the
+leader adds it as a learner, and once it has caught up, replaces the old incarnation with the new
+one in one joint change. This runbook grants the permission, again if the leader changes before it
+is used, waits, and compares the data. Undo: the permission is revoked, until the new incarnation is
+in the configuration. From then on every leader finishes the change.
+Source: docs/rejoin.md; docs/decisions/0009-incarnations-and-bootstrap.md.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from raftctl.checks.findings import LockHolder, refusal, with_overrides
+from raftctl.checks.member_rules import tolerance_left
+from raftctl.checks.rejoin_rules import blank_rules
+from raftctl.cluster.models import Expect, index_of
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.errors import CtlError
+from raftctl.output.progress import CatchUpBar
+from raftctl.output.prompt import Tier
+from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines
+from raftctl.runbook.drivers.interface import status_if_up
+from raftctl.runbook.drivers.selection import driver_of
+from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, progress_text, show_catch_up
+from raftctl.runbook.steps.digest_proof import prove_equal
+from raftctl.runbook.steps.leadership import ARM_TTL_S, disarm, leader_without, retry_on_leader_change
+from raftctl.session import Session
+from raftctl.text import human_seconds
+
+ADMIT_S: Final = 60.0
+"""The leader notices a blank node when it next connects to it, perhaps after a back-off."""
+_POLL_EVERY_S: Final = 0.2
+
+
+class RejoinBlank(Runbook):
+    """The runbook for one node."""
+
+    name = "rejoin-node"
+
+    def __init__(self, params: RejoinParams) -> None:
+        self.params: RejoinParams = params
+        self._target = params.node
+
+    def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        node = self._target
+        status = observed.status(node)
+        starts = status is None and self.params.driver != "http"
+        left = tolerance_left(observed, node)
+        tolerance = f"{left} more may fail" if left > 0 else "no other voter may fail"
+        first = [f"start the process of node {node} ({self.params.driver})"] if starts else []
+        return Plan(
+            cluster=observed.cluster,
+            what=f"rejoin node {node} of cluster {observed.cluster} with a new incarnation",
+            findings=blank_rules(observed, node, lock_holder, starts=starts),
+            tier=Tier.SEVERE,
+            node=node,
+            steps=[
+                *first,
+                f"permit the leader to admit the blank node {node}; until it votes again, {tolerance}",
+                "the leader adds it as a learner, sends it all data, and replaces the old incarnation in one joint change",
+                "wait for that, and compare its data with the leader",
+            ],
+            notes=[
+                "until the node is admitted, a failure or Ctrl-C undoes everything; afterwards the run can only be finished"
+            ],
+            facts={
+                "cluster": observed.cluster,
+                "driver": self.params.driver,
+                "starts": starts,
+                "old_lives": list(observed.membership.incarnations.get(node, ())),
+            },
+        )
+
+    def steps(self, run: Run) -> Sequence[Step]:
+        node = self._target
+        first = Step(name="start", title=f"Start node {node} ({self.params.driver})", do=self._start)
+        return [
+            *([first] if run.facts["starts"] else []),
+            Step(name="preflight", title="Check all rules again", do=self._preflight),
+            Step(name="allow", title=f"Permit the leader to admit node {node}", do=self._allow, undo=self._take_back),
+            Step(name="admit", title="Wait until it is a learner", do=self._admit),
+            Step(name="replace", title="Wait until it has caught up and votes again", do=self._replace),
+            Step(name="prove", title="Compare the data with the leader", do=lambda run: prove_equal(run, node)),
+            Step(name="disarm", title="Revoke the permission if it was not used", do=self._disarm_if_unused),
+        ]
+
+    def attention_hint(self, run: Run, *, way_back: bool) -> str:
+        if run.progress.undoing:
+            return super().attention_hint(run, way_back=way_back)
+        return (
+            f"once node {self._target} is admitted, the leader continues by itself; to wait for it: "
+            f"raftctl runs resume {run.run_id}; what was done: raftctl runs show {run.run_id}"
+        )
+
+    def _start(self, run: Run) -> Facts:
+        limit_s = self.params.timeout_s
+        driver_of(run, self._target, self.params.driver, str(run.facts["cluster"]), limit_s).start()
+        return {"summary": f"node {self._target} answers"}
+
+    def _preflight(self, run: Run) -> Facts:
+        """Only the incarnation seen here will be admitted."""
+        observed = run.session.observe(full_timeout_for=ALL_NODES)
+        error = refusal(
+            with_overrides(blank_rules(observed, self._target, None, starts=False), run.overrides),
+            f"rejoin-node {self._target} --blank",
+        )
+        status = observed.status(self._target)
+        if error is not None:
+            raise error
+        assert status is not None, "a rule requires that it answers"
+        return {
+            "incarnation": status.incarnation,
+            "summary": f"all rules hold; the new incarnation is {status.incarnation[:8]}",
+        }
+
+    # -- the permission ----------------------------------------------------------------------------
+
+    def _allow(self, run: Run) -> Facts:
+        def attempt() -> Facts:
+            observed = run.client.observe()
+            if self._is_admitted(run, observed):
+                return {"summary": "the leader has already admitted it"}
+            self._check_incarnation(run)
+            leader = leader_without(observed, self._target)
+            expect = Expect(term=leader.term, leader=leader.node_id)
+            run.client.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
+            return {"summary": f"node {leader.node_id}, leader of term {leader.term}, may admit it once"}
+
+        return retry_on_leader_change(run, attempt)
+
+    def _take_back(self, run: Run) -> None:
+        disarm(run, self._target)
+
+    def _admit(self, run: Run) -> Facts:
+        """The permission ends with the leader, so a new leader is granted another one."""
+        again = run.poll(ADMIT_S, every_s=_POLL_EVERY_S)
+        times = 0
+        while not self._is_admitted(run, observed := run.client.observe()):
+            replication = observed.replication(self._target)
+            if replication is not None and not replication.revert_armed:
+                times += 1
+                run.note(f"the leader of term {observed.term} has no permission; it is granted again")
+                self._allow(run)
+            if not again():
+                self._check_incarnation(run)
+                raise CtlError("not_observed", f"no leader admitted node {self._target} within {human_seconds(ADMIT_S)}")
+        return {"allowed_again": times, "summary": f"the configuration contains the new incarnation of node {self._target}"}
+
+    def _is_admitted(self, run: Run, observed: Observation) -> bool:
+        return run.facts["incarnation"] in observed.membership.incarnations.get(self._target, ())
+
+    def _check_incarnation(self, run: Run) -> None:
+        """Raises: CtlError: refused, the incarnation has changed again."""
+        status = status_if_up(run.client, self._target)
+        if status is not None and status.incarnation != run.facts["incarnation"]:
+            message = (
+                f"node {self._target} now has incarnation {status.incarnation[:8]}, "
+                f"but the run was started for {str(run.facts['incarnation'])[:8]}"
+            )
+            raise CtlError("refused", message, rule_ids=["blank-target"], hint="make a new plan: run the command again")
+
+    # -- catch-up ----------------------------------------------------------------------------------
+
+    def _replace(self, run: Run) -> Facts:
+        begun = time.monotonic()
+        again = run.poll(self.params.timeout_s, every_s=_POLL_EVERY_S)
+        seen: tuple[int, ...] = ()
+        moved_at, shipped = begun, 0
+        with CatchUpBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
+            while not self._is_replaced(run, observed := run.client.observe(full_timeout_for=[self._target])):
+                self._check_incarnation(run)
+                now, shipped = self._progress(observed), max(shipped, self._snapshot_bytes(observed))
+                if now != seen:
+                    seen, moved_at = now, time.monotonic()
+                show_catch_up(bar, observed, self._target)
+                is_still = time.monotonic() - moved_at > STALL_S
+                if is_still or not again():
+                    why = "no progress" if is_still else "timeout"
+                    raise CtlError(
+                        "needs_attention",
+                        f"node {self._target} does not vote yet: {why} ({progress_text(observed, self._target)})",
+                    )
+        status = observed.status(self._target)
+        applied = index_of(status.applied) if status is not None else 0
+        seconds = round(time.monotonic() - begun, 3)
+        caught_up = CatchUp(seconds, applied, observed.lag(self._target) or 0, shipped, 0)
+        return {
+            "catch_up": msgspec.to_builtins(caught_up),
+            "summary": f"node {self._target} votes again, after {human_seconds(seconds)}",
+        }
+
+    def _is_replaced(self, run: Run, observed: Observation) -> bool:
+        """The committed configuration names only the new incarnation, and the node follows and
+        knows that it was admitted.
+        """
+        membership = observed.membership
+        incarnations = membership.incarnations.get(self._target, ())
+        is_only = list(incarnations) == [run.facts["incarnation"]] and self._target in membership.voters
+        is_settled = len(membership.configs) == 1 and membership.committed and observed.leader is not None
+        replication = observed.replication(self._target)
+        follows = replication is None or (replication.state == "replicate" and replication.lag <= LAG_SMALL)
+        status = observed.status(self._target)
+        knows_it = status is None or all(alarm.code != "not_admitted" for alarm in status.alarms)
+        return is_only and is_settled and follows and knows_it
+
+    def _progress(self, observed: Observation) -> tuple[int, ...]:
+        return (*observed.progress(self._target), index_of(observed.membership.log_id))
+
+    def _snapshot_bytes(self, observed: Observation) -> int:
+        replication = observed.replication(self._target)
+        return replication.snapshot_size_bytes if replication is not None else 0
+
+    def _disarm_if_unused(self, run: Run) -> Facts:
+        unused = disarm(run, self._target)
+        return {"permission_unused": unused, "summary": "it is revoked" if unused else "it was used"}
+
+    def why_no_undo(self, run: Run) -> str | None:
+        if "incarnation" in run.facts and self._is_admitted(run, run.client.observe()):
+            return f"the configuration contains the new incarnation of node {self._target}, and every leader finishes the change"
+        return None
+
+    # -- the receipt -------------------------------------------------------------------------------
+
+    def receipt(self, run: Run) -> Facts:
+        kept = ("incarnation", "old_lives", "driver", "allowed_again", "catch_up", "proof")
+        return {name: run.facts.get(name) for name in kept} | {"old_incarnations": run.facts.get("old_lives"), "blank": True}
+
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+        old = ", ".join(incarnation[:8] for incarnation in data["old_lives"])
+        return [*proof_lines(data), f"  incarnation: {data['incarnation'][:8]} replaces {old}"]

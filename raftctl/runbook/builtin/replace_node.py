@@ -1,0 +1,250 @@
+"""replace-node: replaces a voter with a new node, in one joint change.
+
+The new node catches up as a learner first, so the failure tolerance does not drop; the old one may
+be dead. One joint change adds the new voter and removes the old one, so the number of voters stays
+the same. Undo: until the change of voters is committed, the new node is removed again. Afterwards,
+reversing it is another run.
+Source: dissertation 4.2 to 4.4; etcd operations guide (replace a failed member: remove, then add;
+here the other way round).
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from raftctl.checks.findings import Finding, LockHolder, finding
+from raftctl.checks.member_rules import (
+    config_settled,
+    no_lock,
+    no_other_recovering,
+    one_leader,
+    others_healthy,
+    quorum_without_target,
+)
+from raftctl.checks.trigger_rules import check_member
+from raftctl.cluster.models import Address, Expect
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step, point_of_no_return
+from raftctl.runbook.steps.catch_up import wait_for_learner
+from raftctl.runbook.steps.digest_proof import prove_equal
+from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, hand_over, leader_without, retry_on_leader_change
+from raftctl.runbook.steps.node_outage import check_rules
+from raftctl.session import Session
+from raftctl.text import are, human_bytes, human_seconds, listed, node_list
+
+_POLL_EVERY_S: Final = 0.2
+
+
+class ReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
+    """`timeout_s`: for the catch-up."""
+
+    old: int
+    new: int
+    address: Address
+    timeout_s: float
+
+
+class ReplaceNode(Runbook):
+    """The runbook for one replacement."""
+
+    name = "replace-node"
+
+    def __init__(self, params: ReplaceParams) -> None:
+        self.params: ReplaceParams = params
+
+    def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        old, new, address = self.params.old, self.params.new, self.params.address
+        check_member(observed, old)
+        voters = observed.membership.voters
+        after = sorted({*voters, new} - {old})
+        leads = observed.leader is not None and observed.leader.node_id == old
+        size = (observed.leader.data_bytes or 0) if observed.leader is not None else 0
+        return Plan(
+            cluster=observed.cluster,
+            what=f"replacing node {old} of cluster {observed.cluster} with node {new}",
+            findings=self._rules(observed, lock_holder),
+            tier=Tier.SEVERE,
+            node=old,
+            steps=[
+                f"add node {new} ({address.raft}, {address.management}) as a learner, which changes no quorum",
+                f"wait until it has caught up ({human_bytes(size)} of data)",
+                *([f"transfer leadership from node {old} to another voter"] if leads else []),
+                f"change the voters from {listed(voters)} to {listed(after)} in one joint change; this removes node {old}",
+                f"compare the data of node {new} with the leader",
+                f"afterwards stop the process of node {old}, and keep its data directory until you are sure that you do not need it",
+            ],
+            notes=[
+                "until the joint change is committed, a failure or Ctrl-C removes the new node again; afterwards there is no undo"
+            ],
+            facts={"cluster": observed.cluster, "was_learner": new in observed.membership.learners},
+        )
+
+    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (always the same)
+        old, new = self.params.old, self.params.new
+        return [
+            Step(name="preflight", title="Check all rules again", do=self._preflight),
+            Step(name="add", title=f"Add node {new} as a learner", do=self._add, undo=self._remove_new_node),
+            Step(name="catch-up", title=f"Wait until node {new} has caught up", do=self._catch_up),
+            Step(name="hand-over", title=f"Transfer leadership away from node {old}", do=lambda run: hand_over(run, old)),
+            Step(
+                name="replace",
+                title=f"Replace node {old} with node {new} in one joint change",
+                do=self._replace,
+                verify=self._is_replaced,
+                undo=self._not_replaced,
+            ),
+            Step(name="prove", title="Compare the data with the leader", do=lambda run: prove_equal(run, new)),
+        ]
+
+    def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
+        old, new = self.params.old, self.params.new
+        membership = observed.membership
+        voters = membership.voters
+        is_new = new not in voters and new != old
+        known = membership.nodes.get(new)
+        same = new not in membership.learners or known == self.params.address
+        measured = "it is a voter" if new in voters else "not a member" if known is None else f"a learner at {known.raft}"
+        taken = [
+            node
+            for node, address in membership.nodes.items()
+            if node != new
+            and {address.raft, address.management} & {self.params.address.raft, self.params.address.management}
+        ]
+        return [
+            finding("target-voter", old in voters, are("voter", voters), f"node {old} is a voter"),
+            finding(
+                "new-node", is_new and same, f"node {new}: {measured}", "not a member yet, or a learner at this address"
+            ),
+            finding(
+                "new-address",
+                not taken,
+                node_list(taken, "uses it", "use it") if taken else "unused",
+                "an unused address",
+            ),
+            one_leader(observed),
+            config_settled(observed, old),
+            others_healthy(observed, old),
+            no_other_recovering(observed, old),
+            quorum_without_target(observed, old),
+            no_lock(observed, old, lock_holder),
+        ]
+
+    # -- before the change -------------------------------------------------------------------------
+
+    def _preflight(self, run: Run) -> Facts:
+        return check_rules(
+            run, self._rules(run.session.observe(full_timeout_for=ALL_NODES), None), f"replace-node {self.params.old}"
+        )
+
+    def _add(self, run: Run) -> Facts:
+        new, address = self.params.new, self.params.address
+
+        def attempt() -> None:
+            observed = run.client.observe()
+            if new in {*observed.membership.voters, *observed.membership.learners}:
+                return
+            leader = leader_without(observed, new)
+            expect = Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
+            run.client.add_learner(new, address, expect=expect, wait_s=0.0)
+
+        retry_on_leader_change(run, attempt)
+        self._until(
+            run, lambda observed: new in {*observed.membership.voters, *observed.membership.learners}, "is not a member"
+        )
+        return {"summary": f"node {new} is a learner"}
+
+    def _remove_new_node(self, run: Run) -> None:
+        """Remove the new node, unless it was a learner before the run."""
+        new = self.params.new
+        if run.facts["was_learner"]:
+            return
+
+        def attempt() -> None:
+            observed = run.client.observe()
+            if new in observed.membership.voters:
+                raise point_of_no_return(f"node {new} is already a voter")
+            if new in observed.membership.learners:
+                leader = leader_without(observed, new)
+                expect = Expect(term=leader.term, leader=leader.node_id)
+                run.client.remove_member(new, expect=expect, wait_s=BARRIER_WAIT_S)
+
+        retry_on_leader_change(run, attempt)
+        self._until(run, lambda observed: new not in observed.membership.learners, "is still a learner")
+
+    def _catch_up(self, run: Run) -> Facts:
+        new = self.params.new
+        begun = time.monotonic()
+        why_not = wait_for_learner(run, new, self.params.timeout_s)
+        if why_not:
+            hint = f"is its process running with an empty data directory, and reachable at {self.params.address.raft}?"
+            raise CtlError("not_observed", why_not, hint=hint)
+        seconds = round(time.monotonic() - begun, 3)
+        return {"catch_up_s": seconds, "summary": f"node {new} has caught up in {human_seconds(seconds)}"}
+
+    # -- the change --------------------------------------------------------------------------------
+
+    def _replace(self, run: Run) -> Facts:
+        old, new = self.params.old, self.params.new
+
+        def attempt() -> None:
+            observed = run.client.observe()
+            voters = observed.membership.voters
+            if new in voters and old not in voters:
+                return
+            leader = leader_without(observed, old)
+            expect = Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
+            wanted = sorted({*voters, new} - {old})
+            run.client.set_voters(wanted, retain=False, expect=expect, wait_s=BARRIER_WAIT_S)
+
+        retry_on_leader_change(run, attempt)
+        return {"summary": f"node {new} votes instead of node {old}"}
+
+    def _is_replaced(self, run: Run) -> None:
+        self._until(run, self._done, "is not replaced")
+
+    def _done(self, observed: Observation) -> bool:
+        membership = observed.membership
+        members = {*membership.voters, *membership.learners}
+        is_settled = membership.committed and len(membership.configs) == 1
+        return is_settled and self.params.new in membership.voters and self.params.old not in members
+
+    def _not_replaced(self, run: Run) -> None:
+        if self.params.new in run.client.observe().membership.voters:
+            raise point_of_no_return(f"node {self.params.new} is a voter: the change of voters is in progress or done")
+
+    def why_no_undo(self, run: Run) -> str | None:
+        if self.params.new in run.client.observe().membership.voters:
+            return f"node {self.params.new} is a voter: the change of voters is in progress or done"
+        return None
+
+    def _until(self, run: Run, seen: Any, what: str) -> None:
+        again = run.poll(BARRIER_WAIT_S, every_s=_POLL_EVERY_S)
+        while not seen(run.client.observe()):
+            if not again():
+                raise CtlError("not_observed", f"node {self.params.new} {what} after {human_seconds(BARRIER_WAIT_S)}")
+
+    # -- the receipt -------------------------------------------------------------------------------
+
+    def receipt(self, run: Run) -> Facts:
+        return {
+            "new": self.params.new,
+            "address": msgspec.to_builtins(self.params.address),
+            "catch_up_s": run.facts.get("catch_up_s"),
+            "proof": run.facts.get("proof"),
+        }
+
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+        proof = data["proof"]
+        return [
+            f"Node {data['new']} of cluster {data['cluster']} votes instead of node {data['node']}, and its data equals the leader's.",
+            f"  proof:     {proof['algorithm']} {proof['digest']}",
+            f"             at entry {proof['index']} on node {data['new']} and on leader {proof['leader']}",
+            f"  left over: process and data directory of node {data['node']}; the cluster no longer uses them",
+            "  next:      raftctl context refresh, so that the context names the current members",
+        ]

@@ -1,0 +1,232 @@
+"""rolling-restart: restarts all nodes one at a time, while the cluster accepts writes.
+
+Followers come first, the leader last, after a transfer of leadership. The next node follows once
+the last one is back and the cluster is healthy. The driver `http` restarts the engine inside the
+process, which reads node.toml again; the others restart the process, which an upgrade needs.
+Undo: a stopped node is started.
+After a crash: the engine run of a node is recorded before the stop. A node with another engine run
+was restarted.
+Source: etcd operations guide (one member at a time, the leader last).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from raftctl.checks.findings import Finding, LockHolder, finding
+from raftctl.checks.member_rules import config_settled, no_lock, no_other_recovering, one_leader
+from raftctl.checks.trigger_rules import check_member
+from raftctl.cluster.models import EngineRun
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from raftctl.runbook.drivers.interface import Driver, status_if_up
+from raftctl.runbook.drivers.selection import check_driver, driver_of
+from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.steps.leadership import hand_over, wait_for_writes
+from raftctl.runbook.steps.node_outage import not_healthy, wait_until_healthy
+from raftctl.session import Session
+from raftctl.text import are, node_list
+
+NO_NODE: Final = 0
+"""For rules that exclude one node, if there is none to exclude."""
+
+
+class RestartParams(msgspec.Struct, frozen=True, kw_only=True):
+    """`only`: these nodes; empty: all members. `drivers`: by node. `timeout_s`: for one node to
+    return and follow.
+    """
+
+    only: list[int] = []
+    drivers: dict[int, str]
+    timeout_s: float
+
+
+class RollingRestart(Runbook):
+    """The runbook for all nodes, or some."""
+
+    name = "rolling-restart"
+
+    def __init__(self, params: RestartParams) -> None:
+        self.params: RestartParams = params
+
+    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        for node in self.params.only:
+            check_member(observed, node)
+        order = restart_order(observed, self.params.only)
+        for node in order:
+            check_driver(session, node, self.params.drivers.get(node, "http"))
+        leader = observed.leader
+        inside = [node for node in order if self.params.drivers.get(node, "http") == "http"]
+        steps = [_sentence(node, self.params.drivers.get(node, "http"), observed) for node in order]
+        return Plan(
+            cluster=observed.cluster,
+            what=f"restarting {node_list(order)} of cluster {observed.cluster}",
+            findings=self._rules(observed, lock_holder),
+            steps=steps,
+            notes=[
+                *_what_is_reloaded(observed, inside),
+                "a failure or Ctrl-C starts the stopped node, and leaves the others as they are",
+            ],
+            tier=Tier.MODERATE,
+            facts={"cluster": observed.cluster, "order": order, "leader": leader.node_id if leader is not None else None},
+        )
+
+    def steps(self, run: Run) -> Sequence[Step]:
+        order: list[int] = run.facts["order"]
+        return [self.step_of(node) for node in order]
+
+    def step_of(self, node: int) -> Step:
+        """Restart one node; also a step of other runbooks."""
+        return Step(
+            name=f"restart-{node}",
+            title=f"Restart node {node} ({self.params.drivers.get(node, 'http')})",
+            precheck=partial(self._wait_until_safe_to_stop, node=node),
+            do=partial(self._restart, node=node),
+            undo=partial(self._ensure_running, node=node),
+        )
+
+    def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
+        members = sorted({*observed.membership.voters, *observed.membership.learners})
+        unknown = [node for node in self.params.only if node not in members]
+        voters = observed.membership.voters
+        lacking = not_healthy(observed)
+        going = restart_order(observed, self.params.only)
+        findings = [
+            finding(
+                "target-member",
+                not unknown and bool(going),
+                are("member", members),
+                "all nodes are members",
+            ),
+            one_leader(observed),
+            config_settled(observed, None),
+            finding(
+                "settings-valid",
+                not (refused := _with_alarm(observed, going, "settings_invalid")),
+                "; ".join(refused) or "no node reports a node.toml that it would refuse",
+                "every node can start with its node.toml",
+                hint="correct the file; raft-engine check-config --config FILE checks it",
+            ),
+            finding(
+                "all-healthy",
+                not lacking,
+                "; ".join(lacking) or "every member runs and follows",
+                "every member runs and follows",
+            ),
+            no_other_recovering(observed, NO_NODE),
+            no_lock(observed, NO_NODE, lock_holder),
+        ]
+        if len(voters) < 3 and set(going) & set(voters):
+            measured = f"{len(voters)} voter{'s' if len(voters) != 1 else ''}: writes stop while a node is away"
+            findings.append(
+                finding("writes-go-on", False, measured, "at least 3 voters", overridable=True),
+            )
+        return findings
+
+    # -- one node ----------------------------------------------------------------------------------
+
+    def _driver(self, run: Run, node: int) -> Driver:
+        name = self.params.drivers.get(node, "http")
+        return driver_of(run, node, name, str(run.facts["cluster"]), self.params.timeout_s)
+
+    def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
+        """Wait until the cluster is healthy, as the last node has only just returned."""
+        if f"life_{node}" in run.facts:
+            return  # its restart had already started
+        self._driver(run, node)  # fails now if its settings are missing
+        wait_until_healthy(run, self.params.timeout_s)
+
+    def _restart(self, run: Run, *, node: int) -> Facts:
+        before = run.fact(f"life_{node}", EngineRun)
+        now = status_if_up(run.client, node)
+        if before is None:
+            before = run.client.status(node).engine_run
+            run.record(**{f"life_{node}": before})
+        if now is not None and not now.stopped and now.engine_run == before:
+            hand_over(run, node, self.params.timeout_s)
+            wait_for_writes(run, node, self.params.timeout_s)  # a resumed run may find leadership already transferred
+            wait_until_healthy(run, self.params.timeout_s)
+        if now is None or now.stopped or now.engine_run == before:
+            driver = self._driver(run, node)
+            driver.stop()
+            driver.start()
+        observed = wait_until_healthy(run, self.params.timeout_s)
+        status = observed.status(node)
+        if status is None or status.engine_run == before:
+            raise CtlError("not_observed", f"node {node} is running, but was not restarted")
+        if left := _with_alarm(observed, [node], "settings_invalid", "settings_need_process"):
+            hint = "correct node.toml, or restart the process: --driver command, local or manual"
+            raise CtlError("not_observed", f"the engine was restarted with its earlier settings: {left[0]}", hint=hint)
+        return {
+            "summary": f"node {node} is back ({_boots(before, status.engine_run)}) and follows",
+            f"restarted_{node}": True,
+        }
+
+    def _ensure_running(self, run: Run, *, node: int) -> None:
+        if f"life_{node}" not in run.facts:
+            return
+        status = status_if_up(run.client, node)
+        if status is None or status.stopped:
+            self._driver(run, node).start()
+
+    def attention_hint(self, run: Run, *, way_back: bool) -> str:
+        return f"check that every node runs (raftctl status); then {run.how_to_continue(self, way_back=way_back)}"
+
+    def receipt(self, run: Run) -> Facts:
+        order: list[int] = run.facts["order"]
+        return {"order": order, "restarted": [node for node in order if run.facts.get(f"restarted_{node}")]}
+
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+        parts = [f"Restarted {node_list(data['restarted'])} of cluster {data['cluster']}. All members follow."]
+        inside = [node for node in data["restarted"] if self.params.drivers.get(node, "http") == "http"]
+        if inside:
+            parts.append(f"  reloaded:  node.toml of {node_list(inside)}; the processes and their version are the same")
+        return parts
+
+
+def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
+    """Return learners, then followers (by increasing lag), then the leader."""
+    membership = observed.membership
+    members = [node for node in {*membership.voters, *membership.learners} if not only or node in only]
+    leader = observed.leader.node_id if observed.leader is not None else None
+
+    def place(node: int) -> tuple[bool, bool, int, int]:
+        return (node == leader, node in membership.voters, observed.lag(node) or 0, node)
+
+    return sorted(members, key=place)
+
+
+def _sentence(node: int, driver: str, observed: Observation) -> str:
+    leads = observed.leader is not None and observed.leader.node_id == node
+    first = "transfer leadership, then " if leads else ""
+    return f"{first}restart node {node} ({driver}), and wait until it follows again"
+
+
+def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]:
+    """Return what the driver `http` applies, and what it does not."""
+    old = [node for node in inside if (status := observed.status(node)) is not None and status.version.startswith("0.1.")]
+    new = [node for node in inside if node not in old]
+    parts = []
+    if new:
+        parts.append(f"the driver http restarts the engine of {node_list(new)} inside the process; it reads node.toml again")
+    if old:
+        parts.append(f"{node_list(old, 'runs', 'run')} version 0.1, which reads node.toml only when its process starts")
+    if inside:
+        parts.append("a new version needs a new process: --driver command, local or manual")
+    return parts
+
+
+def _with_alarm(observed: Observation, nodes: Sequence[int], *codes: str) -> list[str]:
+    found = [(node, alarm) for node in nodes if (status := observed.status(node)) is not None for alarm in status.alarms]
+    return [f"node {node}: {alarm.detail}" for node, alarm in found if alarm.code in codes]
+
+
+def _boots(before: EngineRun, now: EngineRun) -> str:
+    if now.boot_count != before.boot_count:
+        return f"boot {before.boot_count} -> {now.boot_count}"
+    return f"engine start {before.engine_starts} -> {now.engine_starts}"

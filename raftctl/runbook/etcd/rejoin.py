@@ -1,0 +1,311 @@
+"""rejoin-node on etcd: remove a member that is dead, wiped or corrupt, and add it again with an
+empty directory.
+
+A member that lost its data must never return under its old id: it has forgotten its votes and what
+it acknowledged, and etcd lets it in, so acknowledged writes can be lost. So the old id is removed
+before the directory is emptied: whatever restarts the process in between cannot bring the old id
+back.
+Source: Raft paper 5.2 and 5.4 (a vote and an acknowledged entry are kept); dissertation 4.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+import msgspec
+
+from raftctl.actions.digest_comparison import check_allowed
+from raftctl.actions.etcd.snapshot import save
+from raftctl.checks.etcd.rebuild import Digests, rebuild_rules
+from raftctl.checks.findings import LockHolder
+from raftctl.checks.trigger_rules import check_member
+from raftctl.client.etcd.naming import options_to_join
+from raftctl.cluster.models import DigestReply
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.errors import CtlError
+from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts
+from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.journal import runs_path
+from raftctl.session import Session
+from raftctl.text import human_bytes
+
+if TYPE_CHECKING:
+    from raftctl.client.etcd.etcd_client import EtcdClient
+    from raftctl.client.etcd.messages import Member
+
+T = TypeVar("T")
+_SETTLED_S: Final = 30.0
+"""etcd refuses a new member for 5 s after another one has returned."""
+_NEW_ID_S: Final = 1.2
+"""The id of a member is made of its URL and the time in seconds."""
+LAG_MAX: Final = 100
+_HASH_WAIT_S: Final = 600.0
+_COPY_S: Final = 3600.0
+
+
+class EtcdRejoinParams(msgspec.Struct, frozen=True, kw_only=True):
+    """`backup`: file for the snapshot; None: beside the journal."""
+
+    node: int
+    driver: str
+    timeout_s: float
+    backup: str | None = None
+
+
+class EtcdRejoin(Runbook):
+    """The runbook for one member."""
+
+    name = "etcd-rejoin-node"
+
+    def __init__(self, params: EtcdRejoinParams) -> None:
+        self.params: EtcdRejoinParams = params
+        self._node = params.node
+
+    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        node = self._node
+        check_member(observed, node)
+        client = cast("EtcdClient", session.client)
+        others = [status.node_id for status in observed.of_members if status.node_id != node]
+        digests: Digests = client.digests(others, None, wait_s=session.deadline.server_wait_s(_HASH_WAIT_S))
+        check_allowed(digests)
+        voters = len(observed.membership.voters)
+        role = "voter" if voters % 2 else "learner"
+        facts = {"cluster": observed.cluster, "as_learner": role == "learner"}
+        if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
+            member = client.place_of(node)
+            facts |= member | driver_facts(session, node, self.params.driver, member)
+            facts["members_before"] = initial_cluster(client.members(), member["name"])
+        steps = [
+            f"save a snapshot{f' to {self.params.backup}' if self.params.backup else ''}; if node {node} leads, it hands over",
+            f"stop node {node}",
+            f"remove its id {facts.get('old_id', '')} from the cluster: from here on there is no way back",
+            "empty its data directory",
+            f"add the same peer URL as a {role}",
+            f"start node {node} with the new member list",
+            "wait until it has caught up" + (", and promote it" if role == "learner" else ""),
+            "compare the data of all members",
+        ]
+        return Plan(
+            cluster=observed.cluster,
+            what=f"rebuilding node {node} of cluster {observed.cluster} from the others",
+            findings=rebuild_rules(observed, node, digests, lock_holder),
+            steps=steps,
+            node=node,
+            facts=facts,
+        )
+
+    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the facts are sufficient)
+        node = self._node
+        return [
+            Step(name="preflight", title="Check all rules again, and save a snapshot", do=self._prepare),
+            Step(name="stop", title=f"Stop node {node}", do=self._stop, undo=self._start_again),
+            Step(name="remove", title=f"Remove the old id of node {node}", do=remove_old),
+            Step(name="wipe", title=f"Empty the data directory of node {node}", do=self._wipe),
+            Step(name="add", title=f"Add node {node} again", do=add_again),
+            Step(name="start", title=f"Start node {node}", do=self._start),
+            Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
+            Step(name="prove", title="Compare the data of all members", do=self._prove),
+        ]
+
+    def _prepare(self, run: Run) -> Facts:
+        client = client_of(run)
+        observed = client.observe(full_timeout_for=ALL_NODES)
+        up, needed = observed.up_without(self._node), len(observed.membership.voters) // 2 + 1
+        if len(up) < needed:
+            raise CtlError("refused", f"other voters that are up now: {len(up)}, needed: {needed}", hint="raftctl status")
+        client.hand_over(self._node)
+        path = Path(self.params.backup) if self.params.backup else runs_path() / f"{run.run_id}.db"
+        size, sha256 = save(_renewing(run, client.snapshot_pieces(up[0])), path)
+        return {"backup": str(path), "sha256": sha256, "summary": f"{human_bytes(size)} in {path}"}
+
+    def _stop(self, run: Run) -> Facts:
+        seen = functools.partial(client_of(run).is_silent, run.facts["client_url"])
+        request = f"stop the process of node {self._node} ({run.facts['name']}), and keep it stopped"
+        self._driver(run).act("stop", _values(run), request, seen, polls=POLLS_UNTIL_DOWN)
+        return {"summary": f"node {self._node} is silent"}
+
+    def _start_again(self, run: Run) -> None:
+        """With its old data: only while its old id is a member."""
+        request = f"start the process of node {self._node} again, with its old data"
+        members = run.facts.get("members_before") or initial_cluster(client_of(run).members(), run.facts["name"])
+        self._driver(run, as_before=True).act("start", _values(run) | {"initial_cluster": members}, request)
+
+    def why_no_undo(self, run: Run) -> str | None:
+        return why_removed_for_good(run, f"the old id of node {self._node}")
+
+    def _wipe(self, run: Run) -> Facts:
+        request = (
+            f"move the data directory of node {self._node} ({run.facts['name']}) away, and that of --wal-dir, if it has one; "
+            "the next step continues at once"
+        )
+        self._driver(run).act("wipe", _values(run), request)
+        again = run.poll(_NEW_ID_S)
+        while again():
+            pass
+        return {}
+
+    def _start(self, run: Run) -> Facts:
+        client, facts = client_of(run), run.facts
+        request = (
+            f"start node {self._node} with an empty directory and: "
+            f"{options_to_join(facts['name'], facts['initial_cluster'])}"
+        )
+        seen = functools.partial(client.answers_as, facts["client_url"], int(facts["new_id"], 16))
+        if not seen():  # a resumed run may have started it
+            self._driver(run).act("start", _values(run), request, seen)
+        return {"summary": f"node {self._node} answers as {facts['new_id']}"}
+
+    def _catch_up(self, run: Run) -> Facts:
+        client = client_of(run)
+        again = run.poll(self.params.timeout_s)
+        while True:
+            observed = client.observe()
+            lag = observed.lag(self._node)
+            if lag is not None and lag <= LAG_MAX:
+                if self._node in observed.membership.voters:
+                    return {"summary": f"node {self._node} is a voter, {lag} entries behind"}
+                client.promote_if_ready(self._node)
+            if not again():
+                raise CtlError("needs_attention", f"node {self._node} has not caught up (lag: {lag})", hint="raftctl status")
+
+    def _prove(self, run: Run) -> Facts:
+        return prove_equal(run, self._node)
+
+    def _driver(self, run: Run, *, as_before: bool = False) -> MemberDriver:
+        url = run.facts["client_url"]
+        return MemberDriver(run, self._node, self.params.driver, url, self.params.timeout_s, as_before=as_before)
+
+    def receipt(self, run: Run) -> Facts:
+        return {name: run.facts.get(name) for name in ("name", "old_id", "new_id", "backup", "sha256", "hash")}
+
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+        return [
+            f"Node {data['node']} ({data['name']}) of cluster {data['cluster']} is rebuilt, and its data equals the others'.",
+            f"  id:        {data['new_id']}, before {data['old_id']}",
+            f"  snapshot:  {data['backup']}",
+        ]
+
+
+def client_of(run: Run) -> EtcdClient:
+    return cast("EtcdClient", run.client)
+
+
+def _values(run: Run) -> dict[str, str]:
+    """The placeholders of commands."""
+    facts = run.facts
+    return {
+        "cluster": facts["cluster"],
+        "name": facts["name"],
+        "member_id": facts.get("new_id", facts["old_id"]),
+        "initial_cluster": facts.get("initial_cluster", ""),
+    }
+
+
+def with_id(members: Sequence[Member], member_id: str) -> Member | None:
+    return next((member for member in members if f"{member.id:x}" == member_id), None)
+
+
+def initial_cluster(members: Sequence[Member], name: str) -> str:
+    """Return the value of --initial-cluster: all members; `name`: of the one that has never
+    started.
+    """
+    return ",".join(f"{member.name or name}={url}" for member in members for url in member.peer_urls)
+
+
+def _renewing(run: Run, pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Keep the lock while a snapshot is copied."""
+    again = run.poll(_COPY_S, every_s=0.0)
+    for piece in pieces:
+        again()
+        yield piece
+
+
+def why_removed_for_good(run: Run, what: str) -> str | None:
+    """Return why a run can no longer be undone, None if the old id is still a member."""
+    is_removed = "remove" in run.progress.done or (
+        run.has_begun("remove") and with_id(client_of(run).members(), run.facts["old_id"]) is None
+    )
+    return f"{what} is removed, and etcd refuses its old directory for ever" if is_removed else None
+
+
+def _until(run: Run, attempt: Callable[[], T | None]) -> T:
+    """Repeat `attempt` until it returns something, also while members elect a leader or have just
+    returned. Raises: CtlError: its last error; not_observed.
+    """
+    again, message = run.poll(_SETTLED_S, every_s=1.0), ""
+    while True:
+        error = CtlError("not_observed", f"etcd shows no change within {_SETTLED_S:g} s", hint="raftctl status")
+        try:
+            if (found := attempt()) is not None:
+                return found
+        except CtlError as refused:
+            if not client_of(run).may_pass(refused):
+                raise
+            error = refused
+            if error.message != message:
+                message = error.message
+                run.note(message)
+        if not again():
+            raise error
+
+
+def remove_old(run: Run) -> Facts:
+    """Remove the member `old_id` with its alarms, and see that it is gone."""
+    client, old_id = client_of(run), run.facts["old_id"]
+
+    def removed() -> Facts | None:
+        if with_id(client.members(), old_id) is not None:
+            client.remove_id(int(old_id, 16))
+            if with_id(client.members(), old_id) is not None:
+                return None
+        client.clear_alarms_of(int(old_id, 16))
+        return {"summary": f"{old_id} is no longer a member"}
+
+    return _until(run, removed)
+
+
+def add_again(run: Run) -> Facts:
+    """Add the peer URLs. They can be added only once, so a lost reply shows in the list."""
+    client = client_of(run)
+    urls: Sequence[str] = run.facts.get("peer_urls") or [run.facts["peer_url"]]
+
+    def added() -> Facts | None:
+        members = client.members()
+        member = next((one for one in members if {*urls} & {*one.peer_urls}), None)
+        if member is None:
+            client.add_urls(urls, as_learner=run.facts["as_learner"])
+            members = client.members()
+            member = next((one for one in members if {*urls} & {*one.peer_urls}), None)
+        if member is None:
+            return None
+        new_id = f"{member.id:x}"
+        if member.name and "wipe" in run.progress.done:
+            message = f"{member.name} was started as {new_id} by somebody else, and this run has emptied its directory since"
+            raise CtlError("needs_attention", message, hint=f"raftctl member remove {member.name} --yes")
+        if new_id == run.facts["old_id"]:
+            raise CtlError("needs_attention", f"the id {new_id} was given again", hint="remove it, then resume")
+        return {
+            "new_id": new_id,
+            "initial_cluster": initial_cluster(members, run.facts["name"]),
+            "summary": f"its new id is {new_id}",
+        }
+
+    return _until(run, added)
+
+
+def prove_equal(run: Run, node: int) -> Facts:
+    """Compare the data of all members. Raises: CtlError: digest_mismatch; needs_attention, there
+    were too few hashes.
+    """
+    client = client_of(run)
+    nodes = [status.node_id for status in client.observe(full_timeout_for=ALL_NODES).of_members]
+    found = client.digests(nodes, None, wait_s=_HASH_WAIT_S)
+    hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
+    if node not in hashes or len(hashes) < 2:
+        raise CtlError("needs_attention", "too few members returned a hash, so nothing is proved", hint="raftctl status")
+    if len(set(hashes.values())) > 1:
+        raise CtlError("digest_mismatch", f"the members have different data: {hashes}", hint="raftctl verify digest")
+    return {"hash": hashes[node], "summary": f"equal on {len(hashes)} members: {hashes[node]}"}

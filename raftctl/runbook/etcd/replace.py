@@ -1,0 +1,157 @@
+"""replace-node on etcd: a new member on another machine takes the place of one that is dead or to
+be retired.
+
+A running member is removed last, so that the failure tolerance does not drop. A dead one is removed
+first, as etcd adds no member while a voter is down, and so is one with an alarm, as etcd refuses
+writes until it is gone. Source: etcd's operations guide (replace a failed
+member).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, cast
+
+import msgspec
+
+from raftctl.actions.digest_comparison import check_allowed
+from raftctl.actions.etcd.members import parse_member
+from raftctl.checks.etcd.rebuild import rebuild_rules
+from raftctl.checks.findings import LockHolder, finding
+from raftctl.checks.trigger_rules import check_member
+from raftctl.client.etcd.naming import options_to_join
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError
+from raftctl.runbook.etcd.rejoin import (
+    LAG_MAX,
+    add_again,
+    client_of,
+    initial_cluster,
+    prove_equal,
+    remove_old,
+    why_removed_for_good,
+    with_id,
+)
+from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.session import Session
+from raftctl.text import human_seconds
+
+if TYPE_CHECKING:
+    from raftctl.client.etcd.etcd_client import EtcdClient
+
+_HASH_WAIT_S: Final = 600.0
+
+
+class EtcdReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
+    """`new`: `NAME=PEER-URL`."""
+
+    old: int
+    new: str
+    timeout_s: float
+
+
+class EtcdReplace(Runbook):
+    """The runbook for one replacement."""
+
+    name = "etcd-replace-node"
+
+    def __init__(self, params: EtcdReplaceParams) -> None:
+        self.params: EtcdReplaceParams = params
+
+    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        old, (name, url) = self.params.old, parse_member(self.params.new)
+        check_member(observed, old)
+        client = cast("EtcdClient", session.client)
+        others = [status.node_id for status in observed.of_members if status.node_id != old]
+        digests = client.digests(others, None, wait_s=session.deadline.server_wait_s(_HASH_WAIT_S))
+        check_allowed(digests)
+        has_alarm = any(
+            alarm.node == old or alarm.code == "corrupt" for status in observed.of_members for alarm in status.alarms
+        )
+        old_first = has_alarm or observed.status(old) is None
+        places = {address.raft for address in observed.membership.nodes.values()}
+        names = {status.etcd.name for status in observed.statuses if status.etcd is not None}
+        facts: Facts = {"cluster": observed.cluster, "old_first": old_first, "name": name, "peer_url": url}
+        facts["as_learner"] = not old_first or len(observed.membership.voters) % 2 == 0
+        if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
+            facts["old_id"] = client.place_of(old)["old_id"]
+        remove, join = (
+            f"remove node {old}",
+            [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"],
+        )
+        is_free = url.partition("://")[2] not in places and name not in names
+        return Plan(
+            cluster=observed.cluster,
+            what=f"replacing node {old} of cluster {observed.cluster} with {name}",
+            findings=[
+                *rebuild_rules(observed, old, digests, lock_holder),
+                finding("new-member", is_free, "free" if is_free else "in use", "no member has this name or peer URL"),
+            ],
+            steps=[*([remove, *join] if old_first else [*join, remove]), "compare the data of all members"],
+            node=old,
+            facts=facts,
+        )
+
+    def steps(self, run: Run) -> Sequence[Step]:
+        name = run.facts["name"]
+        remove = Step(name="remove", title=f"Remove node {self.params.old}", do=self._remove)
+        join = [
+            Step(name="add", title=f"Add {name}", do=add_again, undo=self._take_back),
+            Step(name="start", title=f"Start {name}", do=self._start),
+            Step(name="catch-up", title=f"Wait until {name} has caught up", do=self._catch_up),
+        ]
+        prove = Step(name="prove", title="Compare the data of all members", do=self._prove)
+        return [remove, *join, prove] if run.facts["old_first"] else [*join, remove, prove]
+
+    def why_no_undo(self, run: Run) -> str | None:
+        return why_removed_for_good(run, f"node {self.params.old}")
+
+    def _take_back(self, run: Run) -> None:
+        url = run.facts["peer_url"]
+        for member in client_of(run).members():
+            if url in member.peer_urls:
+                client_of(run).remove_id(member.id)
+
+    def _remove(self, run: Run) -> Facts:
+        client = client_of(run)
+        if with_id(client.members(), run.facts["old_id"]) is not None:
+            client.hand_over(self.params.old)
+        return remove_old(run)
+
+    def _start(self, run: Run) -> Facts:
+        """It is known to run once it has published its name."""
+        client, facts = client_of(run), run.facts
+        initial = initial_cluster(client.members(), run.facts["name"])
+        run.output.say(
+            f"please start {facts['name']} with an empty directory and: {options_to_join(facts['name'], initial)}; "
+            f"waiting for {human_seconds(self.params.timeout_s)}"
+        )
+        again = run.poll(self.params.timeout_s, every_s=0.5)
+        while (member := with_id(client.members(), facts["new_id"])) is None or not member.name:
+            if not again():
+                raise CtlError("not_observed", f"{facts['name']} was not started in time", hint="raftctl status")
+        return {"summary": f"{member.name} has started"}
+
+    def _catch_up(self, run: Run) -> Facts:
+        client = client_of(run)
+        again = run.poll(self.params.timeout_s)
+        while True:
+            observed = client.observe()
+            node = next((status.node_id for status in observed.statuses if status.incarnation == run.facts["new_id"]), None)
+            lag = None if node is None else observed.lag(node)
+            if node is not None and lag is not None and lag <= LAG_MAX:
+                if node in observed.membership.voters:
+                    return {"new_node": node, "summary": f"it is node {node}, a voter, {lag} entries behind"}
+                client.promote_if_ready(node)
+            if not again():
+                raise CtlError("needs_attention", f"{run.facts['name']} has not caught up", hint="raftctl status")
+
+    def _prove(self, run: Run) -> Facts:
+        return prove_equal(run, run.facts["new_node"])
+
+    def receipt(self, run: Run) -> Facts:
+        return {name: run.facts.get(name) for name in ("name", "new_node", "old_id", "new_id", "hash")}
+
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+        new, old = f"Node {data['new_node']} ({data['name']})", f"node {data['node']} of cluster {data['cluster']}"
+        return [f"{new} has replaced {old}, and its data equals the others'."]

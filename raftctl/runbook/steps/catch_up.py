@@ -1,0 +1,196 @@
+"""Waits until a wiped node has caught up: shows progress, and detects a stall.
+
+Source: docs/rejoin.md.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+import msgspec
+
+from raftctl.cluster.models import LogId, Replication, index_of
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError
+from raftctl.output.progress import CatchUpBar
+from raftctl.runbook.framework import Run
+from raftctl.runbook.steps.leadership import allow_revert
+from raftctl.text import human_seconds
+
+STALL_S: Final = 30.0
+"""Without progress for this time the node is stuck: far longer than an election or a slow disk
+write.
+"""
+LAG_SMALL: Final = 500
+"""Entries that a node may lag behind and still count as caught up: under load some are always in
+flight.
+"""
+_POLL_EVERY_S: Final = 0.2
+
+
+class CatchUp(msgspec.Struct, frozen=True):
+    """The result of a catch-up. `rearmed`: how often the permission was granted again."""
+
+    seconds: float
+    matching: int
+    lag: int
+    snapshot_bytes: int
+    rearmed: int
+
+
+class _Watch:
+    """The progress so far."""
+
+    def __init__(self) -> None:
+        self.begun = time.monotonic()
+        self.moved_at = self.begun
+        self.progress: tuple[int, ...] = ()
+        self.snapshot_bytes = 0
+        self.rearmed = 0
+
+    def note(self, progress: tuple[int, ...]) -> None:
+        if progress != self.progress:
+            self.progress = progress
+            self.moved_at = time.monotonic()
+
+    def result(self, replication: Replication | None, until: LogId) -> CatchUp:
+        lag = replication.lag if replication is not None else 0
+        matching = index_of(replication.matching) if replication is not None else until.index
+        return CatchUp(round(time.monotonic() - self.begun, 3), matching, lag, self.snapshot_bytes, self.rearmed)
+
+    @property
+    def still_s(self) -> float:
+        return time.monotonic() - self.moved_at
+
+
+def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeout_s: float) -> CatchUp:
+    """Return when the node has recovered, and holds `until` and the entries after it.
+
+    A new leader fences the node, because the permission belonged to its predecessor; it is granted
+    again. The acknowledgements of the old data are protected by the barrier, under every leader.
+    Raises: CtlError: `needs_attention`: the node failed, is stuck, or did not finish in time.
+    """
+    watch = _Watch()
+    again = run.poll(timeout_s + STALL_S, every_s=_POLL_EVERY_S)
+    with CatchUpBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
+        while True:
+            observed = run.client.observe(full_timeout_for=[target])
+            replication = observed.replication(target)
+            if _is_done(observed, target, until):
+                return watch.result(replication, until)
+            _check_incarnation(observed, target, incarnation)
+            if replication is not None and replication.state == "reverted" and not replication.revert_armed:
+                _allow_again(run, observed, target, watch)
+            _show(bar, watch, observed, replication, target, until)
+            _check_time(watch, observed, target, timeout_s)
+            again()
+
+
+def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
+    """Return when a learner has caught up: nothing, or why it did not in time."""
+    again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
+    watch = _Watch()
+    with CatchUpBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
+        while True:
+            observed = run.client.observe(full_timeout_for=[node])
+            replication = observed.replication(node)
+            if replication is not None and replication.state == "replicate" and replication.lag <= LAG_SMALL:
+                return ""
+            watch.note(observed.progress(node))
+            show_catch_up(bar, observed, node)
+            is_still = watch.still_s > STALL_S
+            if is_still or not again():
+                why = "no progress" if is_still else f"not done after {human_seconds(timeout_s)}"
+                return f"node {node} has not caught up: {why} ({progress_text(observed, node)})"
+
+
+def _is_done(observed: Observation, target: int, until: LogId) -> bool:
+    status = observed.status(target)
+    replication = observed.replication(target)
+    if status is None or replication is None or status.recovering is not None or status.stopped:
+        return False
+    holds = index_of(replication.matching) >= until.index and index_of(status.applied) >= until.index
+    return holds and replication.lag <= LAG_SMALL and replication.state == "replicate"
+
+
+def _check_incarnation(observed: Observation, target: int, incarnation: str) -> None:
+    status = observed.status(target)
+    if status is not None and status.fatal is not None:
+        raise CtlError(
+            "needs_attention", f"node {target} failed: {status.fatal}", hint="check its log, fix the cause, and restart it"
+        )
+    if status is not None and status.incarnation != incarnation:
+        raise CtlError(
+            "needs_attention",
+            f"node {target} returned with another incarnation, so its vote is lost",
+            hint="raftctl doctor shows the fix",
+        )
+
+
+def _allow_again(run: Run, observed: Observation, target: int, watch: _Watch) -> None:
+    """Only while the node is recovering: if it loses data again later, that is another case."""
+    status = observed.status(target)
+    if status is None or status.recovering is None:
+        return
+    watch.rearmed += 1
+    run.note(f"the leader of term {observed.term} fenced the node; the permission is granted again")
+    allow_revert(run, target)
+
+
+def _show(
+    bar: CatchUpBar, watch: _Watch, observed: Observation, replication: Replication | None, target: int, until: LogId
+) -> None:
+    watch.note(observed.progress(target))
+    if replication is not None:
+        watch.snapshot_bytes = max(watch.snapshot_bytes, replication.snapshot_size_bytes)
+    show_catch_up(bar, observed, target, until.index)
+
+
+def show_catch_up(bar: CatchUpBar, observed: Observation, target: int, until: int = 1) -> None:
+    """Show the present phase: snapshot transfer, installation of the snapshot, or log entries."""
+    status, replication = observed.status(target), observed.replication(target)
+    restoring = status.restoring if status is not None else None
+    if restoring is not None and restoring.size_bytes:
+        bar.update(restoring.restored_bytes, restoring.size_bytes, "bytes restored")
+    elif replication is not None and replication.state == "snapshot" and replication.snapshot_size_bytes:
+        bar.update(replication.snapshot_sent_bytes, replication.snapshot_size_bytes, "bytes")
+    elif replication is not None:
+        applied = index_of(status.applied) if status is not None else 0
+        end = index_of(observed.leader.last_log) if observed.leader is not None else until
+        bar.update(min(index_of(replication.matching), applied), max(end, until), "entries")
+
+
+def progress_text(observed: Observation, target: int) -> str:
+    """Return the progress according to the leader, and why the node itself does not report it."""
+    status, replication = observed.status(target), observed.replication(target)
+    text = f"{replication.state}, {replication.behind}" if replication is not None else "no leader reports on it"
+    if status is None:
+        return (
+            f"it does not answer; according to the leader: {text}"
+            if replication is not None
+            else f"it does not answer; {text}"
+        )
+    if status.stopped:
+        return f"its engine is stopped; {text}"
+    return f"{text}; it is recovering up to {status.recovering.until}" if status.recovering is not None else text
+
+
+def _check_time(watch: _Watch, observed: Observation, target: int, timeout_s: float) -> None:
+    waited_s = time.monotonic() - watch.begun
+    if watch.still_s < STALL_S and waited_s < timeout_s:
+        return
+    why = (
+        f"no progress for {human_seconds(watch.still_s)}"
+        if watch.still_s >= STALL_S
+        else f"not done after {human_seconds(waited_s)}; --timeout allows {human_seconds(timeout_s)}"
+    )
+    measured = {
+        "stalled_s": round(watch.still_s, 1),
+        "stall_limit_s": STALL_S,
+        "waited_s": round(waited_s, 1),
+        "limit_s": timeout_s,
+    }
+    raise CtlError(
+        "needs_attention", f"node {target} has not caught up: {why} ({progress_text(observed, target)})", measured=measured
+    )

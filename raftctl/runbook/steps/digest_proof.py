@@ -1,0 +1,99 @@
+"""Proves that the data of a node is complete, by comparing its digest with that of the leader at
+one log entry.
+
+Source: docs/rejoin.md.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+import msgspec
+
+from raftctl.cluster.models import DigestReply
+from raftctl.errors import CtlError
+from raftctl.runbook.framework import Facts, Run
+from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, LEADER_CHANGED, leader_without
+
+DIGEST_WAIT_S: Final = 45.0
+"""How long to wait for a digest before asking again. Shorter than the lock lasts."""
+PROOF_S: Final = 1800.0
+"""Time limit per mark. A node computes the digest of a mark once, while writes go on: 8 s for a
+million keys, minutes for ten million.
+"""
+MARKS_MAX: Final = 5
+"""A node that installs a snapshot may skip a mark; that happens at most once or twice in a row."""
+
+
+class Proof(msgspec.Struct, frozen=True):
+    """Two state machines had this digest at this applied index."""
+
+    index: int
+    digest: str
+    algorithm: str
+    leader: int
+
+
+def prove_equal(run: Run, target: int) -> Facts:
+    """Compare the state machine of the target with that of the leader.
+
+    Raises: CtlError: `digest_mismatch`; `needs_attention`, there was no digest.
+    """
+    again = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
+    for attempt in range(1, MARKS_MAX + 1):
+        proof = _compare(run, target)
+        if proof is not None:
+            summary = f"equal at entry {proof.index}: {proof.algorithm} {proof.digest[:16]}…"
+            return {"proof": msgspec.to_builtins(proof), "marks": attempt, "summary": summary}
+        again()
+    message = f"node {target} has caught up, but returned no digest at any of {MARKS_MAX} marks, so nothing is proved"
+    raise CtlError("needs_attention", message)
+
+
+def _compare(run: Run, target: int) -> Proof | None:
+    """Return the proof, None if another mark is needed."""
+    begun = time.monotonic()
+    try:
+        mark = run.client.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
+        leader = leader_without(run.client.observe(), target)
+        found = _digests_at(run, [leader.node_id, target], mark.log_id.index)
+    except CtlError as error:
+        if error.code not in LEADER_CHANGED | {"digest_not_available", "unreachable"} and not error.outcome_unknown:
+            raise
+        run.note(f"no proof after {time.monotonic() - begun:.1f} s: {error.message}")
+        return None
+    ours, theirs = found[leader.node_id], found[target]
+    if ours.digest != theirs.digest:
+        message = (
+            f"at entry {mark.log_id.index} node {target} has the digest {theirs.digest[:16]}…, "
+            f"but node {leader.node_id} has {ours.digest[:16]}…"
+        )
+        hint = f"keep clients away from node {target}, and keep its old data; see: raftctl status"
+        raise CtlError("digest_mismatch", message, hint=hint, measured={"leader": ours.digest, "target": theirs.digest})
+    return Proof(mark.log_id.index, ours.digest, ours.algorithm, leader.node_id)
+
+
+def _digests_at(run: Run, nodes: list[int], index: int) -> dict[int, DigestReply]:
+    """Return the digest of each node at a mark, computed in parallel.
+
+    Raises: CtlError: a node has none, or not in time.
+    """
+    found: dict[int, DigestReply] = {}
+    again = run.poll(PROOF_S, every_s=0.2)
+    while True:
+        late: list[CtlError] = []
+        for node, reply in run.client.digests(
+            [node for node in nodes if node not in found], index, wait_s=DIGEST_WAIT_S
+        ).items():
+            if isinstance(reply, DigestReply):
+                found[node] = reply
+            elif reply.code == "timed_out":
+                late.append(reply)
+            else:
+                raise reply
+        if not late:
+            return found
+        run.note(f"{late[0].message}; still waiting")
+        if not again():
+            raise late[0]

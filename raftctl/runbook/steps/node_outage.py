@@ -1,0 +1,109 @@
+"""Runbooks that take one node away for a while: their common rules, and the check that the cluster
+is healthy again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftctl.checks.findings import Finding, LockHolder, finding, refusal, with_overrides
+from raftctl.checks.member_rules import (
+    config_settled,
+    no_lock,
+    no_other_recovering,
+    one_leader,
+    others_healthy,
+    quorum_without_target,
+)
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.errors import CtlError
+from raftctl.runbook.framework import Facts, Run
+from raftctl.runbook.steps.catch_up import LAG_SMALL
+from raftctl.text import are, human_seconds
+
+_POLL_EVERY_S: Final = 0.2
+
+
+def away_rules(observed: Observation, node: int, lock_holder: LockHolder | None) -> list[Finding]:
+    """The rules before this node may be away: among others, a quorum without it."""
+    return [
+        target_member(observed, node),
+        one_leader(observed),
+        config_settled(observed, node),
+        others_healthy(observed, node),
+        no_other_recovering(observed, node),
+        *([quorum_without_target(observed, node)] if node in observed.membership.voters else []),
+        no_lock(observed, node, lock_holder),
+    ]
+
+
+def check_rules(run: Run, findings: Sequence[Finding], what: str) -> Facts:
+    """Check the rules again when a run starts: the cluster may have changed since the plan was
+    made.
+
+    Raises: CtlError: `refused`.
+    """
+    error = refusal(with_overrides(findings, run.overrides), what)
+    if error is not None:
+        raise error
+    return {"summary": "all rules hold"}
+
+
+def target_member(observed: Observation, node: int) -> Finding:
+    """The node is a member, answers, and has the expected incarnation."""
+    members = sorted({*observed.membership.voters, *observed.membership.learners})
+    status = observed.status(node)
+    if node not in members:
+        return finding("target-member", False, are("member", members), f"node {node} is a member")
+    report = observed.report(node)
+    if report is not None and report.is_misplaced and report.error is not None:
+        return finding("target-member", False, f"node {node} {report.silence}", "the node runs", hint=report.error.hint)
+    if status is None or node in observed.down:
+        measured = (
+            "it does not answer"
+            if status is None
+            else "its engine does not run, or its data directory is not the expected one"
+        )
+        hint = f"start node {node} first, or restart it if it hangs; raftctl doctor shows its problems"
+        return finding("target-member", False, f"node {node}: {measured}", "the node runs", hint=hint)
+    return finding("target-member", True, f"a {observed.role(node)}, {status.state}", f"node {node} is a member and runs")
+
+
+def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
+    """Return what is missing for a healthy cluster: a leader, and every member up and following.
+    `but`: this node may be away.
+    """
+    if observed.leader is None:
+        return ["no node leads"]
+    found = []
+    for node in sorted({*observed.membership.voters, *observed.membership.learners} - {but}):
+        if node == observed.leader.node_id:
+            continue
+        status, replication = observed.status(node), observed.replication(node)
+        if status is None or node in observed.down:
+            found.append(f"node {node} is down")
+        elif status.recovering is not None:
+            found.append(f"node {node} is recovering up to {status.recovering.until}")
+        elif replication is None or replication.state != "replicate" or replication.lag > LAG_SMALL:
+            text = f"{replication.behind} ({replication.state})" if replication is not None else "not replicated to"
+            found.append(f"node {node} is {text}")
+    return found
+
+
+def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
+    """Return the observation once the cluster is healthy. Raises: CtlError: `not_observed`, it is
+    not in time.
+    """
+    again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
+    while True:
+        observed = run.client.observe(full_timeout_for=ALL_NODES)
+        lacking = not_healthy(observed)
+        if not lacking:
+            return observed
+        if not again():
+            raise CtlError(
+                "not_observed",
+                f"the cluster is not healthy after {human_seconds(timeout_s)}: {'; '.join(lacking)}",
+                hint="raftctl doctor shows the problems and their fixes",
+            )

@@ -1,0 +1,1 @@
+"""Runbooks that users write in TOML."""

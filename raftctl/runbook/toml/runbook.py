@@ -1,0 +1,322 @@
+"""Runs a runbook from a TOML file: each step on each of its nodes, with journal, undo and receipt.
+
+The nodes of each step are fixed when the plan is made. The journal contains the file, so a run can
+be resumed on any machine, even if the file has changed.
+Source: docs/runbooks.md.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from raftctl.actions import triggers
+from raftctl.actions.action import Action
+from raftctl.checks.findings import LockHolder, finding, refusal
+from raftctl.checks.member_rules import config_settled, no_lock, one_leader
+from raftctl.cluster.observation import Observation
+from raftctl.config.durations import parse_duration
+from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from raftctl.runbook.builtin.drain import Drain, DrainParams
+from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RollingRestart
+from raftctl.runbook.drivers.command import is_down, is_up, run_words
+from raftctl.runbook.drivers.selection import check_driver
+from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.shell_syntax import check_program
+from raftctl.runbook.shell_values import check_harmless, fill_parameters
+from raftctl.runbook.steps.node_outage import not_healthy, wait_until_healthy
+from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, filled, nodes_of, parse, place_of
+from raftctl.session import Session
+from raftctl.text import human_seconds, node_list
+
+_TIMEOUT_S: Final = 120.0
+_TIER: Final[Mapping[str, Tier]] = {
+    "heartbeat": Tier.MILD,
+    "snapshot": Tier.MILD,
+    "wait": Tier.MILD,
+}
+"""The others are moderate."""
+
+
+class FileParams(msgspec.Struct, frozen=True, kw_only=True):
+    """`text`: the whole file; `values`: of its parameters; `drivers`: by node, for restarts."""
+
+    text: str
+    where: str
+    values: dict[str, str] = {}
+    drivers: dict[int, str] = {}
+    timeout_s: float = _TIMEOUT_S
+
+
+class FileRunbook(Runbook):
+    """The runbook in a file."""
+
+    name = "runbook"
+
+    def __init__(self, params: FileParams) -> None:
+        self.params: FileParams = params
+        self._file: RunbookFile = parse(params.text, params.where)
+
+    # -- the plan ----------------------------------------------------------------------------------
+
+    def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+        values = self._values(observed.cluster)
+        nodes = [
+            nodes_of(step, values, observed, place_of(self.params.text, self.params.where, number))
+            for number, step in enumerate(self._file.steps, start=1)
+        ]
+        for number, (step, on) in enumerate(zip(self._file.steps, nodes, strict=True), start=1):
+            self._check(session, observed, step, on, partial(place_of, self.params.text, self.params.where, number))
+        lacking = not_healthy(observed)
+        healthy = finding(
+            "all-healthy",
+            not lacking,
+            "; ".join(lacking) or "every member runs and follows",
+            "every member runs and follows",
+        )
+        tiers = [_TIER.get(step.do, Tier.MODERATE) for step in self._file.steps]
+        return Plan(
+            cluster=observed.cluster,
+            what=f"running {self._file.name} on cluster {observed.cluster}",
+            findings=[
+                one_leader(observed),
+                config_settled(observed, None),
+                msgspec.structs.replace(healthy, overridable=True),
+                no_lock(observed, NO_NODE, lock_holder),
+            ],
+            steps=[self._sentence(step, on, values) for step, on in zip(self._file.steps, nodes, strict=True)],
+            tier=Tier.MODERATE if Tier.MODERATE in tiers else Tier.MILD,
+            facts={
+                "cluster": observed.cluster,
+                "file": {"name": self._file.name, "path": self.params.where, "sha256": digest_of(self.params.text)},
+                "nodes": nodes,
+            },
+        )
+
+    def _check(
+        self, session: Session, observed: Observation, step: StepEntry, nodes: Sequence[int], place: Callable[[str], str]
+    ) -> None:
+        """Check with its values what a step would otherwise find out after earlier steps have
+        changed nodes.
+
+        Raises: CtlError: config, naming file and line.
+        """
+        values = {**self._values(observed.cluster), "node": nodes[0] if nodes else ""}
+        if step.upto is not None:
+            entry_of(step, values, place("upto"))
+        for key, template in (("run", step.run), ("undo", step.undo)):
+            if template:
+                if "{cluster}" in template:
+                    check_harmless(observed.cluster, "the cluster's name", f"{place(key)}: {key}")
+                check_program(_words(template, values, f"{place(key)}: {key}")[0], f"{place(key)}: {key}")
+        if step.do in {"elect", "transfer-leader"} and (learners := sorted({*nodes} & {*observed.membership.learners})):
+            raise CtlError("config", f"{place('nodes')}: node {learners[0]} is a learner, and cannot lead")
+        if step.do == "restart":
+            for node in nodes:
+                try:
+                    check_driver(session, node, self._driver(step, node))
+                except CtlError as error:
+                    raise CtlError("config", f"{place('driver')}: {error.message}", hint=error.hint) from error
+
+    def _driver(self, step: StepEntry, node: int) -> str:
+        return (
+            filled(step.driver, {**self.params.values, "node": node})
+            if step.driver
+            else self.params.drivers.get(node, "http")
+        )
+
+    def _values(self, cluster: str) -> dict[str, object]:
+        return {"cluster": cluster, "node": "{node}", **self.params.values}
+
+    def _sentence(self, step: StepEntry, nodes: Sequence[int], values: Mapping[str, object]) -> str:
+        label = f"{step.name}: " if step.name else ""
+        on = f" on {node_list(nodes)}" if nodes else "" if step.nodes is None else " on no node"
+        match step.do:
+            case "command":
+                back = "" if step.undo else " (no undo)"
+                return f"{label}run {filled(step.run or '', values)}{on}{back}"
+            case "manual":
+                return f"{label}ask a person: {filled(step.say or '', values)}{on}, until {step.until}"
+            case "wait":
+                return f"{label}wait until {step.until}"
+            case _:
+                upto = f" up to {filled(str(step.upto), values)}" if step.upto is not None else ""
+                return f"{label}{step.do}{upto}{on}"
+
+    def steps(self, run: Run) -> Sequence[Step]:
+        found: list[Step] = []
+        nodes: list[list[int]] = run.facts["nodes"]
+        for number, (entry, on) in enumerate(zip(self._file.steps, nodes, strict=True), start=1):
+            each: list[int | None] = list(on) if entry.nodes is not None else [None]
+            found += [self._step(number, entry, node) for node in each]
+        return found or [
+            Step(name="nothing", title="Nothing to do", do=lambda _run: {"summary": "no step applies to any node"})
+        ]
+
+    def _step(self, number: int, entry: StepEntry, node: int | None) -> Step:
+        title = entry.name or entry.do
+        return Step(
+            name=f"{number}-{entry.do}" + (f"-{node}" if node is not None else ""),
+            title=title + (f" (node {node})" if node is not None else ""),
+            do=partial(self._do, entry=entry, node=node, number=number),
+            undo=self._undo_of(entry, node),
+        )
+
+    def commands(self, cluster: str) -> list[str]:
+        values = self._values(cluster)
+        return [filled(template, values) for step in self._file.steps for template in (step.run, step.undo) if template]
+
+    # -- doing -------------------------------------------------------------------------------------
+
+    def _do(self, run: Run, *, entry: StepEntry, node: int | None, number: int) -> Facts:
+        match entry.do:
+            case "wait":
+                return self._wait(run, entry)
+            case "command":
+                return self._command(run, entry.run or "", entry, node)
+            case "manual":
+                return self._manual(run, entry, node)
+            case "restart":
+                return self._restart(run, entry, node or 0)
+            case "drain" | "undrain":
+                return _campaigns(run, node or 0, campaigns=entry.do == "undrain")
+            case _:
+                return self._trigger(run, entry, node, number)
+
+    def _trigger(self, run: Run, entry: StepEntry, node: int | None, number: int) -> Facts:
+        """Run a trigger with its rules, and wait for its effect."""
+        action = self._action(run, entry, node, number)
+        error = refusal(action.findings, action.what)
+        if error is not None:
+            raise error
+        try:
+            action.send()
+        except CtlError as trouble:
+            if not trouble.outcome_unknown:
+                raise
+        again = run.poll(self._limit_s(entry))
+        while (seen := action.seen(run.client.observe())) is None:
+            if not again():
+                raise CtlError("not_observed", f"{action.what} was requested, but not observed")
+        return {"summary": seen}
+
+    def _action(self, run: Run, entry: StepEntry, node: int | None, number: int) -> Action:
+        observed = run.session.observe()
+        match entry.do:
+            case "heartbeat":
+                return triggers.heartbeat(run.session, observed)
+            case "snapshot":
+                return triggers.snapshot(run.session, observed, node or 0)
+            case "elect":
+                return triggers.elect(run.session, observed, node or 0, pre_vote=True)
+            case "transfer-leader":
+                return triggers.transfer_leader(run.session, observed, node or 0)
+            case _:
+                upto = entry_of(entry, self._values(observed.cluster), f"step {number}")
+                return triggers.purge_log(run.session, observed, node or 0, upto, strict=False)
+
+    def _wait(self, run: Run, entry: StepEntry) -> Facts:
+        limit_s = self._limit_s(entry)
+        if entry.until == "healthy":
+            wait_until_healthy(run, limit_s)
+            return {"summary": "every member runs and follows"}
+        again = run.poll(limit_s)
+        while (leader := run.client.observe().leader) is None:
+            if not again():
+                raise CtlError("not_observed", f"no node leads after {human_seconds(limit_s)}")
+        return {"summary": f"node {leader.node_id} leads term {leader.term}"}
+
+    def _command(self, run: Run, template: str, entry: StepEntry, node: int | None) -> Facts:
+        values = {**self._values(str(run.facts["cluster"])), "node": "" if node is None else node}
+        where = f"step {entry.name or entry.do}"
+
+        def report(line: str) -> None:
+            run.output.note(f"      | {line}")
+
+        run_words(_words(template, values, where), where, self._limit_s(entry), run.poll, report)
+        return {"summary": "exit status 0"}
+
+    def _manual(self, run: Run, entry: StepEntry, node: int | None) -> Facts:
+        values = {**self._values(str(run.facts["cluster"])), "node": "" if node is None else node}
+        instruction = filled(entry.say or "", values)
+        limit_s = self._limit_s(entry)
+        seen: Callable[[], bool]
+        match entry.until:
+            case "up":
+                seen = is_up(run.client, node or 0)
+            case "down":
+                seen = is_down(run.client, node or 0)
+            case "leader":
+                seen = lambda: run.client.observe().leader is not None  # noqa: E731 (one of four)
+            case _:
+                seen = lambda: not not_healthy(run.client.observe())  # noqa: E731
+        run.output.say(f"please {instruction}; waiting until {entry.until} (at most {human_seconds(limit_s)})")
+        again = run.poll(limit_s)
+        while not seen():
+            if not again():
+                raise CtlError("not_observed", f"not {entry.until} within {human_seconds(limit_s)}: {instruction}")
+        return {"summary": f"{entry.until}"}
+
+    def _restart(self, run: Run, entry: StepEntry, node: int) -> Facts:
+        step = self._restart_step(entry, node)
+        step.precheck(run)
+        return step.do(run)
+
+    def _restart_step(self, entry: StepEntry, node: int) -> Step:
+        params = RestartParams(only=[node], drivers={node: self._driver(entry, node)}, timeout_s=self._limit_s(entry))
+        return RollingRestart(params).step_of(node)
+
+    def _undo_of(self, entry: StepEntry, node: int | None) -> Callable[[Run], None] | None:
+        if entry.do == "command" and entry.undo:
+            template = entry.undo
+            return lambda run: _forget(self._command(run, template, entry, node))
+        if entry.do == "drain":
+            return lambda run: _forget(_campaigns(run, node or 0, campaigns=True))
+        if entry.do == "restart":
+            return lambda run: _undo(self._restart_step(entry, node or 0), run)
+        return None
+
+    def _limit_s(self, entry: StepEntry) -> float:
+        return self.params.timeout_s if entry.time_limit is None else parse_duration(entry.time_limit, "time-limit")
+
+    # -- the receipt -------------------------------------------------------------------------------
+
+    def receipt(self, run: Run) -> Facts:
+        return {"file": run.facts["file"], "values": self.params.values, "steps": list(run.progress.done)}
+
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+        file = data["file"]
+        count = len(data["steps"])
+        return [
+            f"{file['name']} is done on cluster {data['cluster']}: {count} step{'s' if count != 1 else ''}.",
+            f"  file:      {file['path']}, sha256 {file['sha256'][:16]}…",
+        ]
+
+
+def _words(template: str, values: Mapping[str, object], where: str) -> list[str]:
+    return fill_parameters(shlex.split(template), values, where)
+
+
+def _campaigns(run: Run, node: int, *, campaigns: bool) -> Facts:
+    """Drain a node, or undo that, like `raftctl drain`."""
+    steps = {step.name: step for step in Drain(DrainParams(node=node, undo=campaigns)).steps(run)}
+    if campaigns:
+        return steps["campaign"].do(run)
+    steps["mute"].do(run)
+    facts = steps["hand-over"].do(run)
+    steps["hand-over"].verify(run)
+    return {"summary": facts["summary"]}
+
+
+def _undo(step: Step, run: Run) -> None:
+    assert step.undo is not None
+    step.undo(run)
+
+
+def _forget(_facts: Facts) -> None:
+    """An undo returns nothing."""
