@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from raft_engine.types.metrics import RaftMetrics, ServerState
     from raft_engine.types.outcomes import BarrierOutcome, Expectation, Refusal, RefusalCode, TriggerOutcome, WriteOutcome
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 _HOMES = {
     "AllowNextRevertError": "raft_engine.errors",
