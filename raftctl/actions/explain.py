@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from raftctl.actions.action import Action
-from raftctl.checks.findings import Finding, Verdict
+from raftctl.checks.findings import Finding
 from raftctl.cluster import quorum
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -109,7 +109,7 @@ def explanation_of(
         data_to_send=list(meaning.data_to_send),
         undo=meaning.undo,
         rules=list(findings),
-        refused=any(item.verdict is Verdict.FAIL for item in findings),
+        refused=any(item.verdict.refuses for item in findings),
     )
 
 

@@ -21,13 +21,22 @@ TRANSIENT_RULES: Final = frozenset({"one-leader", "config-settled", "others-heal
 
 
 class Verdict(enum.StrEnum):
-    """`step`: does not hold yet; the first step of the runbook establishes it."""
+    """`step`: does not hold yet; the first step of the runbook establishes it.
+
+    `unknown`: could not be checked. It refuses an action as `fail` does, but reports no fault.
+    """
 
     OK = "ok"
     WARN = "warn"
     STEP = "step"
     FAIL = "fail"
+    UNKNOWN = "unknown"
     OVERRIDDEN = "overridden"
+
+    @property
+    def refuses(self) -> bool:
+        """Whether the action must not be carried out."""
+        return self in {Verdict.FAIL, Verdict.UNKNOWN}
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,6 +68,11 @@ def finding(rule: str, holds: bool, measured: str, threshold: str, *, hint: str 
     return Finding(rule=rule, verdict=verdict, measured=measured, threshold=threshold, hint=hint, overridable=overridable)
 
 
+def unknown(rule: str, why: str, threshold: str, *, hint: str = "", overridable: bool = False) -> Finding:
+    """Return the result of a rule that could not be checked."""
+    return Finding(rule=rule, verdict=Verdict.UNKNOWN, measured=why, threshold=threshold, hint=hint, overridable=overridable)
+
+
 def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> list[Finding]:
     """Return the findings with the named rules overridden.
 
@@ -73,7 +87,7 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
             raise usage(f"--override {rule}: this rule cannot be overridden", f"rules that can: {may}")
     return [
         msgspec.structs.replace(item, verdict=Verdict.OVERRIDDEN)
-        if item.verdict is Verdict.FAIL and item.rule in overrides
+        if item.verdict.refuses and item.rule in overrides
         else item
         for item in findings
     ]
@@ -81,7 +95,7 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
 
 def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:
     """Return the refusal, None if every rule holds."""
-    failed = [item for item in findings if item.verdict is Verdict.FAIL]
+    failed = [item for item in findings if item.verdict.refuses]
     if not failed:
         return None
     reasons = "; ".join(f"{item.rule}: {item.measured} (required: {item.threshold})" for item in failed)

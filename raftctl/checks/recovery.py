@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from raftctl.checks.findings import Finding, finding
+from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.cluster.models import Address, LogId
 from raftctl.errors import usage
 from raftctl.text import by_count, node_list
@@ -138,8 +138,12 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     def configurations(self) -> list[Configuration]:
         """Every configuration that the directory knows, oldest first; the first members' has no
         entry.
+
+        That of a snapshot ranks as the snapshot's last entry, at which it was in force: it also
+        supersedes a change that a deposed leader appended and never committed.
         """
-        covered = [self.snapshot.membership] if self.snapshot is not None else []
+        snapshot = self.snapshot
+        covered = [] if snapshot is None else [msgspec.structs.replace(snapshot.membership, log_id=snapshot.last_log_id)]
         return [self.identity.membership, *covered, *(self.log.memberships if self.log is not None else ())]
 
 
@@ -273,8 +277,13 @@ def _leader_at(log: _Log, index: int) -> tuple[int, int] | None:
 # --- the rules ------------------------------------------------------------------------------------
 
 
-def rules(choice: Choice, answering: Collection[int]) -> list[Finding]:
-    """Return what must hold before a cluster is given up. `answering`: nodes given up that run."""
+def rules(choice: Choice, answering: Collection[int], unidentified: Mapping[int, str] | None = None) -> list[Finding]:
+    """Return what must hold before a cluster is given up.
+
+    Args:
+        answering: the lost nodes that run.
+        unidentified: the lost nodes at whose address something listens, and why it gave no status.
+    """
     configuration = choice.configuration
     present = {report.node_id: report.identity.incarnation for report in choice.survivors}
     left = [
@@ -301,13 +310,7 @@ def rules(choice: Choice, answering: Collection[int]) -> list[Finding]:
             "a report or a reason for each voter",
             hint=" ".join(f'--lost {node}="WHY"' for node in missing) + ", if it is destroyed; else name its report",
         ),
-        finding(
-            "lost-silent",
-            not answering,
-            node_list(sorted(answering), "answers", "answer") if answering else "none of the lost nodes answers",
-            "no lost node runs",
-            hint="it is not lost: stop it, and name its report",
-        ),
+        _lost_silent(answering, unidentified or {}),
         finding(
             "stopped",
             not running,
@@ -316,3 +319,18 @@ def rules(choice: Choice, answering: Collection[int]) -> list[Finding]:
             hint="stop it, and make its report again",
         ),
     ]
+
+
+def _lost_silent(answering: Collection[int], unidentified: Mapping[int, str]) -> Finding:
+    rule, required = "lost-silent", "no lost node runs"
+    if unidentified and not answering:
+        return unknown(
+            rule,
+            "; ".join(f"something listens at the address of node {node}: {why}" for node, why in unidentified.items()),
+            required,
+            hint="repeat this with the cluster's token and certificates (--context, or --token-file and --cacert); "
+            f"if what listens there is certainly not the node: --override {rule}",
+            overridable=True,
+        )
+    measured = node_list(sorted(answering), "answers", "answer") if answering else "none of the lost nodes answers"
+    return finding(rule, not answering, measured, required, hint="it is not lost: stop it, and name its report")

@@ -15,7 +15,7 @@ import msgspec
 
 from raftctl import __version__, signals
 from raftctl.actions.perform import warn_of
-from raftctl.checks.findings import TRANSIENT_RULES, Finding, Verdict, refusal, with_overrides
+from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal, with_overrides
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import STARTED_WITHIN_S, Deadline, poll
 from raftctl.errors import CtlError
@@ -104,7 +104,7 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
         session.check_name(observed.cluster)
         plan = runbook.plan(session, observed, blocking_run(session.client) if observed.quorum.reached else None)
         findings = with_overrides(plan.findings, session.flags.override)
-        failed = {item.rule for item in findings if item.verdict is Verdict.FAIL}
+        failed = {item.rule for item in findings if item.verdict.refuses}
         if (
             failed
             and not with_full_timeout
@@ -120,7 +120,7 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
         if not failed <= runbook.awaits or starting.is_over or not session.deadline.again(every_s=0.5):
             return observed, plan, findings
         if not is_noted:
-            missing = "; ".join(item.measured for item in findings if item.verdict is Verdict.FAIL)
+            missing = "; ".join(item.measured for item in findings if item.verdict.refuses)
             session.output.note(f"waiting up to {STARTED_WITHIN_S:g} s: {missing}")
             is_noted = True
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 from pathlib import Path
 
 import httpx
@@ -150,6 +151,18 @@ def test_each_voter_of_a_joint_configuration_is_accounted_for():
     assert "nodes 4 and 5" in next(item.measured for item in rules(choice, ()) if item.rule == "all-accounted")
 
 
+def test_the_membership_of_a_snapshot_supersedes_the_first_one():
+    snapshot = {"last_log_id": entry(5, 30), "is_whole": True, "membership": configuration(1, 2, 3)}
+    assert failed(choose(read(report(1, entry(5, 40), (1,), snapshots=[snapshot])), {2: "x", 3: "x"})) == []
+
+
+def test_the_membership_of_a_snapshot_supersedes_a_change_that_was_never_committed():
+    five = (1, 2, 3, 4, 5)
+    snapshot = {"last_log_id": entry(5, 30), "is_whole": True, "membership": configuration(*five)}
+    deposed = report(2, entry(4, 50), memberships=[configuration(1, 2, at=entry(4, 50))])
+    assert choose(read(report(1, entry(5, 40), snapshots=[snapshot]), deposed), {}).configuration.voters == five
+
+
 def test_a_lost_node_that_answers_is_not_lost():
     assert failed(choose(read(report(1, entry(5, 40))), {2: "x", 3: "x"}), [3]) == ["lost-silent"]
 
@@ -178,6 +191,22 @@ def test_the_plan_is_written_and_says_what_to_type(raftctl, reported):
     assert [(lost.node_id, lost.reason) for lost in plan.lost] == [(2, "burnt"), (3, "burnt")]
     again = raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json", code=2)
     assert "exists already" in again.err
+
+
+@pytest.mark.parametrize("reply", [httpx.Response(401), httpx.ReadTimeout("paused")])
+def test_a_lost_node_that_listens_without_a_status_is_not_silent(raftctl, tmp_path, cluster, monkeypatch, reply):
+    document = report(1, entry(5, 40))
+    document["identity"]["membership"]["nodes"]["2"]["management"] = url(2)
+    (tmp_path / "n1.json").write_text(json.dumps(document))
+    line = f"recover plan {tmp_path}/n1.json --lost 2=burnt --lost 3=burnt"
+    cluster.answers("/v1/status", *[reply] * 10, method="GET", node=2)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        connect, address = socket.create_connection, listener.getsockname()
+        monkeypatch.setattr(socket, "create_connection", lambda _place, timeout: connect(address, timeout))
+        assert "something listens at the address of node 2" in raftctl(f"{line} --to {tmp_path}/plan.json", code=5).err
+        assert not (tmp_path / "plan.json").exists()
+        raftctl(f"{line} --override lost-silent")
+    raftctl(line)
 
 
 def test_without_a_reason_for_each_lost_node_nothing_is_written(raftctl, reported):
