@@ -199,6 +199,7 @@ class Node:
     source: Path = ROOT
     process: subprocess.Popen[bytes] | None = None
     tls: ssl.SSLContext | None = None
+    headers: dict[str, str] = field(default_factory=dict)
     client: httpx.Client = field(init=False)
 
     def __post_init__(self) -> None:
@@ -211,7 +212,11 @@ class Node:
         self.tls = tls
         self.client.close()
         self.client = httpx.Client(
-            base_url=self.url, timeout=httpx.Timeout(60, connect=20), trust_env=False, verify=tls or NO_AUTHORITIES
+            base_url=self.url,
+            headers=self.headers,
+            timeout=httpx.Timeout(60, connect=20),
+            trust_env=False,
+            verify=tls or NO_AUTHORITIES,
         )
 
     @property
@@ -649,7 +654,8 @@ class Load:
 
     def __init__(self, cluster: Cluster, prefix: str, writers: int = 2, tls: ssl.SSLContext | None = None) -> None:
         self.cluster = cluster
-        self.tls = tls
+        first = next(iter(cluster))
+        self.tls, self.headers = tls or first.tls, first.headers
         self.prefix = prefix
         self.acknowledged: dict[str, bytes] = {}
         self.revisions: dict[str, int] = {}
@@ -678,7 +684,7 @@ class Load:
         assert reached, f"only {len(self.acknowledged)} of {goal} writes were acknowledged"
 
     def _write(self, writer: int) -> None:
-        with httpx.Client(timeout=3, trust_env=False, verify=self.tls or NO_AUTHORITIES) as client:
+        with httpx.Client(timeout=3, headers=self.headers, trust_env=False, verify=self.tls or NO_AUTHORITIES) as client:
             number = 0
             at = writer
             while not self._stop.is_set():

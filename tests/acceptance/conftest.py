@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.cluster import Cluster
+from tests.acceptance.lived_in import LivedIn
 from tests.ports import free_sandbox_port
 
 ClusterMaker = Callable[..., Cluster]
@@ -22,7 +23,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if Path(__file__).parent in item.path.parents:
             item.add_marker(pytest.mark.acceptance)
-            if "make_cluster" in getattr(item, "fixturenames", ()) and not item.get_closest_marker("essential"):
+            if {"make_cluster", "lived_in"} & set(getattr(item, "fixturenames", ())) and not item.get_closest_marker(
+                "essential"
+            ):
                 item.add_marker(pytest.mark.exhaustive)
 
 
@@ -109,3 +112,33 @@ def shared(
     yield standing[0]
     if request.node.stash.get(_failed, False):
         standing.pop().end()  # the next test gets a sound one
+
+
+@pytest.fixture(scope="module")
+def standing_lived_in() -> Iterator[list[LivedIn]]:
+    """Hold the lived-in cluster that the tests of a module share."""
+    held: list[LivedIn] = []
+    yield held
+    for cluster in held:
+        cluster.end()
+        cluster.remove_data()
+
+
+@pytest.fixture
+def lived_in(
+    standing_lived_in: list[LivedIn], tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest
+) -> Iterator[LivedIn]:
+    """A cluster with TLS, tokens and a past. The next test of the module gets it as this one leaves
+    it, if nodes 1 to 3 are then its running voters, and otherwise a new one.
+    """
+    if not standing_lived_in:
+        standing_lived_in.append(LivedIn(tmp_path_factory.mktemp("lived-in")))
+        try:
+            standing_lived_in[0].begin()
+        except BaseException:
+            standing_lived_in.pop().end()
+            raise
+    cluster = standing_lived_in[0]
+    yield cluster
+    if request.node.stash.get(_failed, False) or not cluster.is_whole():
+        standing_lived_in.pop().end()
