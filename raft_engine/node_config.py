@@ -44,6 +44,7 @@ from raft_engine.types.metrics import Alarm
 
 T = TypeVar("T")
 
+TOKENS_EXPOSED = "tokens_exposed"
 CLUSTER_NAME_CHARACTERS_MAX = 64
 STATE_MACHINES = ("disk", "memory")
 """The first one is the default."""
@@ -71,6 +72,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     security: Security
     alarms: tuple[Alarm, ...]
     tls: TlsSettings | None = None
+    tokens_file: Path | None = None
 
 
 def load_node_config(path: Path) -> NodeConfig:
@@ -117,7 +119,9 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
     listen_raft = _host_port(_need(listen, "listen.raft", str), "listen.raft")
     tls = _tls(document, base, cluster)
     advertise = _advertise(document, listen_management, listen_raft, tls)
-    security, alarms = _security(document, base, target or base, advertise, tls)
+    written = _optional(_table(document, "security"), "security.tokens", str)
+    tokens_file = None if written is None else _token_path(written, base, target or base)
+    security, alarms = _security(document, tokens_file, advertise, tls)
     alarms += _check_exposure(document, listen_management, listen_raft, tls, has_tokens=bool(security.tokens))
     return NodeConfig(
         cluster=cluster,
@@ -133,6 +137,7 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         security=security,
         alarms=(*moved, *alarms),
         tls=tls,
+        tokens_file=tokens_file,
     )
 
 
@@ -262,7 +267,7 @@ def _fingerprint(written: object) -> str:
 
 
 def _security(
-    document: Mapping[str, object], base: Path, target: Path, advertise: NodeAddress, tls: TlsSettings | None
+    document: Mapping[str, object], tokens_file: Path | None, advertise: NodeAddress, tls: TlsSettings | None
 ) -> tuple[Security, tuple[Alarm, ...]]:
     table = _table(document, "security")
     hosts = _optional(table, "security.allowed_hosts", list) or []
@@ -273,7 +278,7 @@ def _security(
         allowed = allowed_hosts(listen, advertise.management, [host_named(host) for host in hosts])
     except ValueError as error:
         raise ConfigError(f"security.allowed_hosts: {error}") from error
-    tokens, alarms = _tokens(_optional(table, "security.tokens", str), base, target)
+    tokens, alarms = ((), ()) if tokens_file is None else read_tokens(tokens_file)
     return Security(allowed, tokens, tls), alarms
 
 
@@ -323,15 +328,18 @@ def _check_exposure(
     return tuple(alarms)
 
 
-def _tokens(written: str | None, base: Path, target: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
-    """Return the tokens in the file, and the alarm if others can read or change it."""
-    if written is None:
-        return (), ()
-    path = _token_path(written, base, target)
+def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
+    """Return the tokens in a file, and the alarm if others can read or change it.
+
+    Raises: ConfigError.
+    """
     tokens = load_tokens(path)
-    exposed = why_tokens_exposed(path)
+    try:
+        exposed = why_tokens_exposed(path)
+    except OSError as error:  # it was removed in between
+        raise ConfigError(f"security.tokens: {path} cannot be read: {error}") from error
     hint = f"make it belong to the user of this node, and: chmod 600 {quote(str(path))}"
-    return tokens, (Alarm("tokens_exposed", exposed, hint),) if exposed else ()
+    return tokens, (Alarm(TOKENS_EXPOSED, exposed, hint),) if exposed else ()
 
 
 # -- values ----------------------------------------------------------------------------------------

@@ -33,7 +33,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         'Where the key-value store keeps its data: `"disk"` or `"memory"`. Nodes of one cluster may differ.', '"disk"'
     ),
     "security.tokens": Setting(
-        "File with one token a line: `role name sha256:HEX`. Only its owner may be able to write it. Read again on SIGHUP.",
+        "File with one token a line: `role name sha256:HEX`. Only its owner may be able to write it. Read again when it changes.",
         "no tokens: no roles",
     ),
     "security.allowed_hosts": Setting(

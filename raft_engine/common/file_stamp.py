@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-Stamp = tuple[int, int, int] | None
+Stamp = tuple[int, int, int, int] | None
 """None: there is no such file."""
 
 
@@ -14,4 +14,4 @@ def stamp_of(path: Path | None) -> Stamp:
         found = path.stat() if path is not None else None
     except OSError:
         return None
-    return None if found is None else (found.st_mtime_ns, found.st_size, found.st_ino)
+    return None if found is None else (found.st_mtime_ns, found.st_ctime_ns, found.st_size, found.st_ino)

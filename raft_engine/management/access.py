@@ -5,7 +5,7 @@ requests to it. Therefore the Host header must be an address or a name in the al
 rebound DNS name is not, and a request with an Origin is refused.
 
 A token file has one token per line, `role name sha256:HEX`, or one client with a certificate, `role
-name cert:DNS-NAME`; `#` begins a comment. Only hashes are
+name cert:DNS-NAME`; `#` begins a comment, also after a line. Only hashes are
 stored. Tokens are random strings, so a fast hash is sufficient; the file, logs and errors never
 contain a token.
 Source: OWASP DNS rebinding.
@@ -192,13 +192,20 @@ def load_tokens(path: Path) -> tuple[Token, ...]:
     except (OSError, UnreadableTextError) as error:
         raise ConfigError(f"security.tokens: {path} cannot be read: {error}") from error
     tokens = tuple(
-        _parse_token(line.split(), f"security.tokens: {path} line {number}")
+        _parse_token(words, f"security.tokens: {path} line {number}")
         for number, line in enumerate(lines, start=1)
-        if line.strip() and not line.lstrip().startswith("#")
+        if (words := _without_comment(line.split()))
     )
     if not tokens:
         raise ConfigError(f"security.tokens: {path} has no token; a line is `role name sha256:HEX`")
     return tokens
+
+
+def _without_comment(words: list[str]) -> list[str]:
+    """Return the words before a comment. A name may begin with `#`, so the second word does not
+    start one.
+    """
+    return words[: next((at for at, word in enumerate(words) if word.startswith("#") and at != 1), len(words))]
 
 
 def _parse_token(words: list[str], where: str) -> Token:

@@ -126,3 +126,12 @@ class IoThreads:
             then()
         except Exception as error:  # noqa: BLE001 (reported as the engine's end)
             self._failed(error)
+
+
+def in_daemon_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:
+    """Start a call that may never return, in a thread that nothing else needs or waits for."""
+    workers = Workers(1, name)
+    future = asyncio.wrap_future(workers.submit(function))
+    workers.shutdown(wait=False)
+    future.add_done_callback(lambda done: done.cancelled() or done.exception())  # the caller may have given up
+    return future

@@ -20,6 +20,7 @@ from raft_engine.kv.store import KeyValueStore
 from raft_engine.management.http.server import ManagementServer
 from raft_engine.node_config import NodeConfig, why_not_reached
 from raft_engine.server.certificate_watch import load_or_refuse, why_misnamed
+from raft_engine.server.file_watch import keep_checking
 from raft_engine.server.operated_node import OperatedNode
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.storage.directory.data_dir import DataDir
@@ -116,16 +117,15 @@ class Node(OperatedNode):
             config = msgspec.structs.replace(
                 config, tls=present, security=msgspec.structs.replace(config.security, tls=present)
             )
-        self.audit.change_access(self.security, config.security)
-        self._config, self.security = config, config.security
+        self._use_config(config)
 
     async def run(self, on_end: Callable[[], None] = lambda: None) -> None:
         """Return when the node has ended, after `ending` was set. `on_end` is called when it begins
         to end.
         """
-        watches = [asyncio.ensure_future(self._certificates.watch())]
+        watches = [asyncio.ensure_future(self._certificates.watch()), self._watch_tokens()]
         if self._file is not None:
-            watches.append(asyncio.ensure_future(self._file.watch()))
+            watches.append(asyncio.ensure_future(keep_checking(self._file.check)))
         await self._ending.wait()
         for watch in watches:
             watch.cancel()

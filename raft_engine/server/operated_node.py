@@ -20,6 +20,8 @@ from raft_engine.lifecycle.uploaded_backup import Part, Received, UploadedBackup
 from raft_engine.management.audit import AuditLog
 from raft_engine.node_config import NodeConfig
 from raft_engine.server.certificate_watch import CertificateWatch
+from raft_engine.server.file_watch import keep_checking
+from raft_engine.server.token_file import TokenFile
 from raft_engine.storage.directory.audit_file import AuditFile
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.new_cluster import StateKind
@@ -72,6 +74,7 @@ class OperatedNode(ABC):
         self.security = config.security
         self.tls = NodeTls(loaded_tls)
         self._certificates = CertificateWatch(self.tls, config.node_id)
+        self._tokens = TokenFile(lambda: self._config, self._use_config)
         self.audit = AuditLog(AuditFile(config.data_dir), config.node_id)
         self.store: KeyValueStore = MemoryStore()
         """Empty until the engine starts for the first time."""
@@ -102,6 +105,15 @@ class OperatedNode(ABC):
 
     def _close_state_machine(self) -> None:
         self.store.close()
+
+    def _watch_tokens(self) -> asyncio.Task[None]:
+        """Start the task that follows changes of the tokens file."""
+        return asyncio.create_task(keep_checking(self._tokens.check), name="raft-tokens")
+
+    def _use_config(self, config: NodeConfig) -> None:
+        """Replace the settings, and with them who has access."""
+        self.audit.change_access(self.security, config.security)
+        self._config, self.security = config, config.security
 
     async def _status(self) -> bytes:
         """Return the status for another member."""
@@ -171,7 +183,13 @@ class OperatedNode(ABC):
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        return (*self._config.alarms, *self._certificates.alarms, *self._member.alarms, *self.audit.alarms)
+        return (
+            *self._config.alarms,
+            *self._certificates.alarms,
+            *self._tokens.alarms,
+            *self._member.alarms,
+            *self.audit.alarms,
+        )
 
     # -- its levers --------------------------------------------------------------------------------
 

@@ -16,15 +16,14 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.file_stamp import stamp_of
 from raft_engine.errors import ConfigError
 from raft_engine.node_config import NodeConfig, load_node_config
+from raft_engine.server.file_watch import FileWatch
 from raft_engine.types.metrics import Alarm
 
 logger = logging.getLogger("raft_engine.node")
 
-LOOK_S: Final = 1.0
-"""Between two checks whether the file was changed."""
+_INVALID: Final = "settings_invalid"
 _OF_PROCESS: Final = ("cluster", "node_id", "data_dir", "listen_management")
 
 
@@ -33,24 +32,18 @@ class SettingsFile:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._seen = stamp_of(self._path)
+        self._watch = FileWatch()
         self.alarms: tuple[Alarm, ...] = ()
         self._kept: NodeConfig | None = None
         """The settings in use, if those in the file need a restart of the process."""
         self._reading = asyncio.Lock()
         """One read at a time, so that the alarm is that of the latest content."""
 
-    async def watch(self) -> None:
-        """Check the file whenever it was changed. Never returns."""
-        while True:
-            await asyncio.sleep(LOOK_S)
-            await self.check()
-
     async def check(self) -> None:
-        """Check the file if it was changed."""
-        stamp = await asyncio.to_thread(stamp_of, self._path)
-        if stamp != self._seen:
-            self._seen = stamp
+        """Check the file if it has changed, or is invalid: the cause may be in a file that it
+        names.
+        """
+        if any(alarm.code == _INVALID for alarm in self.alarms) or await self._watch.has_changed([self._path]):
             async with self._reading:
                 await self._read(self._kept)
 
@@ -58,13 +51,16 @@ class SettingsFile:
         """Return the present settings with [security] and [tls] of the file, if they can be used
         now, whatever else needs a restart of the process.
         """
-        found = await self._load()
-        if found is None:
-            return present
-        self._usable(found, self._kept)
+        async with self._reading:
+            found = await self._load()
+            if found is None:
+                return present
+            self._usable(found, self._kept)
         names = ", ".join(token.name for token in found.security.tokens) or "none"
         logger.info("[security] in %s was read again; tokens: %s", self._path, names)
-        return msgspec.structs.replace(present, security=found.security, tls=found.tls, alarms=found.alarms)
+        return msgspec.structs.replace(
+            present, security=found.security, tls=found.tls, tokens_file=found.tokens_file, alarms=found.alarms
+        )
 
     async def take_up(self, present: NodeConfig) -> NodeConfig:
         """Return the settings in the file, or the present ones if the file cannot be used now."""
@@ -84,11 +80,10 @@ class SettingsFile:
     async def _load(self) -> NodeConfig | None:
         """Return the settings; None: the file is invalid, and an alarm says why."""
         try:
-            return await asyncio.to_thread(load_node_config, self._path)
+            return await self._watch.read([self._path], lambda: _load_without_secrets(self._path))
         except ConfigError as error:
-            what = await asyncio.to_thread(_without_token, self._path, str(error))
-            detail = f"the next start would be refused: {what}; the engine keeps its earlier settings"
-            self._warn(Alarm("settings_invalid", detail, f"raft-engine check-config --config {quote(str(self._path))}"))
+            detail = f"the next start would be refused: {error}; the engine keeps its earlier settings"
+            self._warn(Alarm(_INVALID, detail, f"raft-engine check-config --config {quote(str(self._path))}"))
             return None
 
     def _usable(self, found: NodeConfig, present: NodeConfig | None) -> NodeConfig | None:
@@ -108,6 +103,13 @@ class SettingsFile:
         if alarm not in self.alarms:
             logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
         self.alarms = (alarm,)
+
+
+def _load_without_secrets(path: Path) -> NodeConfig:
+    try:
+        return load_node_config(path)
+    except ConfigError as error:
+        raise ConfigError(_without_token(path, str(error))) from None
 
 
 def _without_token(path: Path, error: str) -> str:

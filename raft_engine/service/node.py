@@ -7,7 +7,6 @@ import logging
 import os
 import signal
 from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -15,7 +14,6 @@ import msgspec
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError, Rejected
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.management.access import Token
 from raft_engine.node_config import NodeConfig
 from raft_engine.runtime.cross_thread import Home
 from raft_engine.server.operated_node import OperatedNode
@@ -25,7 +23,6 @@ from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.state_machine import MachineMaker, MachineSource, ServiceMachine
-from raft_engine.service.token_file import TokenFile
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.transport.credentials import LoadedTls
@@ -58,12 +55,10 @@ class ServiceNode(OperatedNode):
         state_machine: MachineSource,
         *,
         is_open: bool,
-        tokens: Path | None = None,
         loaded_tls: LoadedTls | None = None,
     ) -> None:
         """
         Args:
-            tokens: the file with the tokens in `config`; it is read again when it changes.
             is_open: whether clients of other machines may use a mounted endpoint without a token.
         Raises: StorageError: the directory cannot be used.
         """
@@ -83,7 +78,6 @@ class ServiceNode(OperatedNode):
         self._is_open = is_open
         self._announcing: asyncio.Task[None] | None = None
         self._server: ManagementServer | None = None
-        self._tokens = None if tokens is None else TokenFile(tokens, self._use_tokens)
         self._watching: list[asyncio.Task[None]] = []
         self._app: Any = None
         self.raft_handle = ServiceRaft(self.close, self._management_app, lambda: self._member.failure, self._exclusion)
@@ -102,8 +96,8 @@ class ServiceNode(OperatedNode):
         Raises: StorageError, TransportError, Fatal.
         """
         await self._member.start_raft()
-        if self._tokens is not None:
-            self._watching.append(asyncio.create_task(self._tokens.watch(), name="raft-tokens"))
+        if self._config.tokens_file is not None:
+            self._watching.append(self._watch_tokens())
         if self.tls.loaded is not None:
             self._watching.append(asyncio.create_task(self._certificates.watch(), name="raft-certificates"))
         if listen_management is not None:
@@ -142,11 +136,6 @@ class ServiceNode(OperatedNode):
         if self._app is not None:
             await self._app.close()
         await self._member.close()
-
-    def _use_tokens(self, tokens: tuple[Token, ...]) -> None:
-        security = msgspec.structs.replace(self.security, tokens=tokens)
-        self.audit.change_access(self.security, security)
-        self.security = security
 
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
         """Write data that another node has forwarded."""

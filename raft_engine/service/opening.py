@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 
-from raft_engine.common.paths import expand
 from raft_engine.common.tls import default_domain
 from raft_engine.config import Config
 from raft_engine.errors import ConfigError
@@ -135,8 +134,7 @@ async def open_here(
     for alarm in settings.alarms:  # without an endpoint, only the log shows them
         logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
     loaded_tls = await asyncio.to_thread(load_or_refuse, settings.tls, settings.node_id)
-    token_file = None if tokens is None else expand(str(tokens), Path.cwd())
-    node = ServiceNode(settings, state_machine, is_open=insecure_allow_plaintext, tokens=token_file, loaded_tls=loaded_tls)
+    node = ServiceNode(settings, state_machine, is_open=insecure_allow_plaintext, loaded_tls=loaded_tls)
     raft = node.raft_handle
     try:
         await node.start(management)

@@ -431,7 +431,7 @@ async def test_the_alarm_is_that_of_the_latest_content_of_the_file(tmp_path, mon
 
 async def test_a_file_that_the_next_start_would_refuse_is_an_alarm_before_it(tmp_path, monkeypatch):
     warned = asyncio.Event()
-    monkeypatch.setattr("raft_engine.server.settings_file.LOOK_S", 0.01)
+    monkeypatch.setattr("raft_engine.server.file_watch.CHECK_INTERVAL_S", 0.01)
     monkeypatch.setattr("raft_engine.server.settings_file.logger.warning", lambda *_: warned.set())
     files = Files(tmp_path)
     async with running(files, 1) as (node,):

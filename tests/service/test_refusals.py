@@ -13,7 +13,7 @@ import pytest
 
 from raft_engine import ConfigError, Member, TransportError, open_raft
 from raft_engine.management.access import hash_token
-from raft_engine.service import token_file
+from raft_engine.server import file_watch, token_file
 from tests.ports import free_ports
 from tests.service.services import CONFIG, Counter, Services
 
@@ -63,9 +63,9 @@ async def test_without_a_token_only_the_probes_are_allowed(tmp_path):
 
 async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_soon(tmp_path, monkeypatch):
     logged = threading.Event()
-    monkeypatch.setattr(token_file, "LOOK_S", 0.01)
+    monkeypatch.setattr(file_watch, "CHECK_INTERVAL_S", 0.01)
     for level in ("info", "warning"):
-        monkeypatch.setattr(token_file.logger, level, lambda text, *_: logged.set() if "tokens" in text else None)
+        monkeypatch.setattr(token_file.logger, level, lambda text, *args: logged.set() if "tokens" in text % args else None)
     tokens = tmp_path / "tokens"
     tokens.write_text(f"monitor old {hash_token('old')}\n")
     tokens.chmod(0o600)

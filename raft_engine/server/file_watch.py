@@ -1,0 +1,78 @@
+"""Watches the files that a running node reads again: settings, tokens and certificates.
+
+They may be on a mount that stalls. So no call touches them on the event loop, or in its default
+executor, whose threads the engine needs and the end of the process waits for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from raft_engine.common.file_stamp import Stamp, stamp_of
+from raft_engine.errors import ConfigError
+from raft_engine.runtime.io_threads import in_daemon_thread
+
+T = TypeVar("T")
+
+CHECK_INTERVAL_S: Final = 1.0
+STALLED_AFTER_S: Final = 10.0
+
+
+class FileWatch:
+    """Detects changes of a group of files, also behind links, and reads them in a thread.
+
+    At most one thread is in use, however long the file system stalls.
+    """
+
+    def __init__(self) -> None:
+        self._seen: dict[Path, Stamp] | None = None
+        """The state of the files at the last `read`."""
+        self._call: asyncio.Future[Any] | None = None
+        self._one_at_a_time = asyncio.Lock()
+
+    async def has_changed(self, paths: Sequence[Path]) -> bool:
+        """Return whether the files must be read: they differ from the last `read`, there was none,
+        or they do not respond, which `read` then reports.
+        """
+        try:
+            return await self._run(paths, lambda: _stamps_of(paths)) != self._seen
+        except ConfigError:
+            return True
+
+    async def read(self, paths: Sequence[Path], load: Callable[[], T]) -> T:
+        """Return the result of `load`, which reads the files and is called in a thread.
+
+        Raises:
+            ConfigError: The files do not respond. Errors of `load` are passed on.
+        """
+        # Before the files are read, so that a change during the read is detected.
+        self._seen = await self._run(paths, lambda: _stamps_of(paths))
+        return await self._run(paths, load)
+
+    def forget(self) -> None:
+        """Make the files count as changed."""
+        self._seen = None
+
+    async def _run(self, paths: Sequence[Path], function: Callable[[], T]) -> T:
+        async with self._one_at_a_time:
+            if self._call is None or self._call.done():
+                self._call = call = in_daemon_thread(function, "raft-files")
+                if (await asyncio.wait([call], timeout=STALLED_AFTER_S))[0]:
+                    return call.result()
+            self.forget()
+            names = ", ".join(map(str, paths))
+            raise ConfigError(f"{names} cannot be read: the file system has not responded for {STALLED_AFTER_S:g} s")
+
+
+async def keep_checking(check: Callable[[], Awaitable[None]]) -> None:
+    """Call `check` every `CHECK_INTERVAL_S`, until cancelled."""
+    while True:
+        await asyncio.sleep(CHECK_INTERVAL_S)
+        await check()
+
+
+def _stamps_of(paths: Sequence[Path]) -> dict[Path, Stamp]:
+    return {path: stamp_of(path) for path in paths}

@@ -1,0 +1,66 @@
+"""The tokens file of a running node: a change takes effect without a signal or a restart."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+import msgspec
+
+from raft_engine.errors import ConfigError
+from raft_engine.node_config import TOKENS_EXPOSED, NodeConfig, read_tokens
+from raft_engine.server.file_watch import FileWatch
+from raft_engine.types.metrics import Alarm
+
+logger = logging.getLogger("raft_engine.node")
+
+
+class TokenFile:
+    """Keeps the tokens in a node's settings up to date. An invalid file changes nothing, and raises
+    an alarm.
+    """
+
+    def __init__(self, config: Callable[[], NodeConfig], use: Callable[[NodeConfig], None]) -> None:
+        """
+        Args:
+            config: Returns the settings in use, which name the file.
+            use: Called with these settings and the new tokens.
+        """
+        self.alarms: tuple[Alarm, ...] = ()
+        self._config = config
+        self._use = use
+        self._watch = FileWatch()
+        self._checked: NodeConfig | None = None
+        """Settings that were replaced since, as by SIGHUP, may have older tokens than the file."""
+
+    async def check(self) -> None:
+        """Use the file if it has changed."""
+        config = self._config()
+        path = config.tokens_file
+        if path is None:
+            self.alarms = ()
+            return
+        if config is self._checked and not await self._watch.has_changed([path]):
+            return
+        self._checked = config
+        try:
+            tokens, exposed = await self._watch.read([path], lambda: read_tokens(path))
+        except ConfigError as error:
+            self._warn(str(error).removeprefix("security.tokens: "), config)
+            return
+        self.alarms = ()
+        if self._config() is not config:
+            return
+        alarms = (*(alarm for alarm in config.alarms if alarm.code != TOKENS_EXPOSED), *exposed)
+        if tokens != config.security.tokens or set(alarms) != set(config.alarms):
+            security = msgspec.structs.replace(config.security, tokens=tokens)
+            self._checked = msgspec.structs.replace(config, security=security, alarms=alarms)
+            self._use(self._checked)
+            logger.info("tokens were read again from %s: %s", path, ", ".join(token.name for token in tokens))
+
+    def _warn(self, why: str, config: NodeConfig) -> None:
+        detail = f"{why}; the earlier tokens stay in use"
+        alarm = Alarm("tokens_not_loaded", detail, "correct the file; the node reads it again by itself", config.node_id)
+        if alarm not in self.alarms:
+            logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
+        self.alarms = (alarm,)
