@@ -9,6 +9,7 @@ Source: docs/cli.md (exit codes); docs/http-api.md (errors).
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -176,8 +177,6 @@ def without_passwords(text: str) -> str:
     """Return `text` without what stands before the @ of a URL."""
     if "@" not in text or ":/" not in text:
         return text
-    import re
-
     return re.sub(r"(:/+)[^/\s@]*@", r"\1…@", text)
 
 

@@ -325,7 +325,7 @@ class Sandbox:
         return self.directory / "certs"
 
     def _make_certificates(self) -> None:
-        from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node
+        from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node  # noqa: PLC0415 (loads cryptography)
 
         folder = CertificateFolder(self._certificates)
         folder.make_authority(self.state.cluster)

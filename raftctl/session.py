@@ -5,23 +5,29 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import Callable, Container, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from raftctl import signals
+from raftctl.client.cluster_client import HttpClusterClient
+from raftctl.client.cluster_identity import ClusterIdentity
+from raftctl.client.etcd.connecting import connect
+from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.client.etcd.verbs import check_supported
+from raftctl.client.http import Http, is_plain, no_node_answers
+from raftctl.client.http_types import Tls
+from raftctl.client.interface import ClusterClient
+from raftctl.client.tls import ending
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
+from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
+from raftctl.config.file import ConfigFile, ContextEntry
+from raftctl.config.node_number import node_number
 from raftctl.config.settings import Engine, Flags, OutputFormat, Settings
+from raftctl.credentials.renewal import how_to_renew
 from raftctl.deadline import Deadline, TimeoutMeaning, timeout_meaning_of
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier, check_name, confirm
 from raftctl.output.render import Output
 from raftctl.text import expiry, for_shell, printable
-
-if TYPE_CHECKING:
-    from raftctl.client.etcd.etcd_client import EtcdClient
-    from raftctl.client.http_types import Tls
-    from raftctl.client.interface import ClusterClient
-    from raftctl.cluster.observation import Observation
-    from raftctl.config.file import ConfigFile, ContextEntry
 
 _ELECTIONS: Final = 10
 """Election timeouts that a cluster with a quorum gets to elect a leader: votes may be split more
@@ -101,11 +107,6 @@ class Session:
     def _client(self, endpoints: Sequence[str], entry: ContextEntry | None, tls: Tls | None = None) -> ClusterClient:
         if self.settings.engine is Engine.ETCD:
             return self._client_of_etcd(endpoints, tls)
-        from raftctl.client.cluster_client import HttpClusterClient
-        from raftctl.client.cluster_identity import ClusterIdentity
-        from raftctl.client.http import Http, is_plain
-        from raftctl.client.http_types import Tls
-
         settings = self.settings
         self.changes.reason = self.flags.reason or self.changes.reason
         is_own = tls is None
@@ -131,12 +132,7 @@ class Session:
         return HttpClusterClient(http, endpoints, ClusterIdentity(context, named, self.flags.confirm, self.output.note))
 
     def _client_of_etcd(self, endpoints: Sequence[str], tls: Tls | None) -> ClusterClient:
-        from raftctl.client.etcd.verbs import check_supported
-
         check_supported(self.command)
-        from raftctl.client.etcd.connecting import connect
-        from raftctl.client.http_types import Tls
-
         settings = self.settings
         tls = tls or Tls(settings.cacert, settings.cert, settings.key, always=settings.always_tls)
         if self.warns_of_credentials:
@@ -157,11 +153,7 @@ class Session:
 
         if not tls.always:
             return
-        from raftctl.client.tls import ending
-
         for path, ends_at in ending(tls).items():
-            from raftctl.credentials.renewal import how_to_renew
-
             self.output.warn(f"{path} {expiry(ends_at)}; renew it: {how_to_renew(path)}")
 
     def _has_acted(self) -> None:
@@ -235,8 +227,6 @@ def _node_number(typed: str) -> int:
     """Return the id of a node. Raises: CtlError: usage."""
     if typed.isascii() and typed.isdigit() and typed[0] != "0" and len(typed) <= _DIGITS_MAX:
         return int(typed)
-    from raftctl.config.node_number import node_number
-
     return node_number(typed)
 
 
@@ -272,8 +262,6 @@ def no_answer_error(observed: Observation) -> CtlError:
     """Return the error for a cluster of which no node answered. A rejected token is reported as
     such.
     """
-    from raftctl.cluster.observation import NO_TIME, SUPERSEDED
-
     silent = [node for node in observed.nodes if node.error is not None]
     errors = [
         (node.error.code, f"{node.management} " * node.is_misplaced + node.error.detail) for node in silent if node.error
@@ -289,7 +277,5 @@ def no_answer_error(observed: Observation) -> CtlError:
         own = next((node.error.hint for node in silent if node.error and node.error.code == refused), "")
         hint = own if observed.is_etcd else hints.get(refused, own)
         return CtlError(refused, "; ".join(detail for _code, detail in errors), hint=hint)
-    from raftctl.client.http import no_node_answers
-
     reasons = [(node.error.detail, node.error.hint) for node in silent if node.error]
     return no_node_answers(reasons, check_with="raftctl context list")

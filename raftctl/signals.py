@@ -14,10 +14,10 @@ from __future__ import annotations
 import contextlib
 import signal
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from types import FrameType
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from types import FrameType
+from raft_engine.common.signals import end_by_interrupt as end
 
 _ASKED_TO_END: Final = frozenset({signal.SIGINT, signal.SIGTERM})
 _ALL: Final = (*_ASKED_TO_END, signal.SIGHUP, signal.SIGALRM)
@@ -67,8 +67,6 @@ def end_by_interrupt() -> None:
     """End the process by SIGINT, as nothing is left to do. Returns if SIGTERM was the interrupt."""
     if _sigterm_came:
         return
-    from raft_engine.common.signals import end_by_interrupt as end
-
     end()
 
 

@@ -7,6 +7,9 @@ Control characters and marks that change the reading direction are shown as esca
 from __future__ import annotations
 
 import re
+import shlex
+import textwrap
+import time
 from collections.abc import Iterable
 from typing import Final
 
@@ -26,8 +29,6 @@ def folded(text: str, width: int, indent: str = "  ") -> str:
     """Return `text` in lines of at most `width`. Lines break between words, and never inside a
     command, so that it can be copied.
     """
-    import textwrap
-
     whole = re.sub(_COMMAND, lambda match: match[0].replace(" ", _TIED), text)
     lines = textwrap.wrap(whole, max(width, 20), subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
     return "\n".join(lines).replace(_TIED, " ")
@@ -44,8 +45,6 @@ def for_shell(word: str) -> str:
     """Return one argument, quoted for bash, zsh and ksh; control characters and invalid UTF-8 as
     escapes.
     """
-    import shlex
-
     before = "-- " if word.startswith("-") else ""
     if word.isprintable():
         return before + shlex.quote(word)
@@ -87,8 +86,6 @@ def human_seconds(seconds: float) -> str:
 
 def expiry(ends_at: float) -> str:
     """Return `expires on 2026-12-24, in 5 days`, or `expired on …`."""
-    import time
-
     days = round((ends_at - time.time()) / 86400)
     date = time.strftime("%Y-%m-%d", time.gmtime(ends_at))
     if ends_at < time.time():

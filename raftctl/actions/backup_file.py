@@ -11,17 +11,14 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, Protocol
+from typing import Any, BinaryIO, NamedTuple, Protocol
 
 from raft_engine.errors import NewerFormat, StorageError
 from raft_engine.kv.stream import STATE_MACHINE, KeyBlock, decode_blocks
-from raft_engine.storage.backup_format import BackupReader
+from raft_engine.storage.backup_format import BackupDescription, BackupReader
 from raftctl.config.paths import path_of
 from raftctl.errors import CtlError, usage
 from raftctl.text import counted, human_bytes, printable
-
-if TYPE_CHECKING:
-    from raft_engine.storage.backup_format import BackupDescription
 
 
 class Row(NamedTuple):

@@ -9,10 +9,9 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from raft_engine.storage.backup_format import BackupDescription
+from raft_engine.storage.backup_format import BackupDescription
 
 
 class Stored(NamedTuple):

@@ -16,20 +16,17 @@ import re
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from raft_engine.common.durable import sync, sync_directory
 from raft_engine.common.throttle import REST_MAX_S, STEP_BYTES, Rests
 from raft_engine.errors import StorageError
-from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupReader, file_name, file_stem
+from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupDescription, BackupReader, file_name, file_stem
 from raftctl.actions.backup_retention import Retention, Stored
 from raftctl.errors import CtlError, usage
 from raftctl.text import human_bytes
-
-if TYPE_CHECKING:
-    from raft_engine.storage.backup_format import BackupDescription
 
 PART_SUFFIX: Final = ".part"
 FREED_BYTES: Final = 8 * 1024 * 1024

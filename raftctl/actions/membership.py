@@ -7,7 +7,6 @@ Source: dissertation 4.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
 from raftctl.actions.action import Action, wait_s
 from raftctl.actions.triggers import leader_of
@@ -15,14 +14,11 @@ from raftctl.checks.findings import Finding, Verdict, finding
 from raftctl.checks.limits import LAG_MAX
 from raftctl.checks.member_rules import config_settled
 from raftctl.checks.trigger_rules import check_member, has_leader
-from raftctl.cluster.models import ActionReply, Address, Expect, NodeStatus
+from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import are, by_count
-
-if TYPE_CHECKING:
-    from raftctl.cluster.models import Membership
 
 
 def add(session: Session, observed: Observation, node: int, address: Address) -> Action:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 import msgspec
 
 from raftctl.actions.action import Action, LeftOut
+from raftctl.actions.explain import explain_actions
 from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
 from raftctl.errors import CtlError, ExitCode
@@ -19,6 +20,7 @@ from raftctl.output.prompt import Tier
 from raftctl.output.tables import Table, Tone
 from raftctl.session import Session
 from raftctl.text import are, listed, node_list, printable
+from raftctl.views.cluster import headline
 from raftctl.views.findings import rules_table
 
 
@@ -39,8 +41,6 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
         for action in actions
     ]
     if session.explains:
-        from raftctl.actions.explain import explain_actions
-
         explain_actions(session, judged)
         return
     if session.flags.dry_run:
@@ -133,8 +133,6 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply])
     """Poll until all effects are observed. Raises: CtlError: `not_observed`, the first that is not
     in time.
     """
-    from raftctl.views.cluster import headline
-
     last = ""
     left = list(waiting)
     is_default = session.settings.timeout_s(math.inf) == math.inf

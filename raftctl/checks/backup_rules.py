@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from raft_engine.common.backup_record import BackupRecord
 from raftctl.checks.health import Check, Condition
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.text import human_bytes, human_seconds, printable
-
-if TYPE_CHECKING:
-    from raft_engine.common.backup_record import BackupRecord
 
 _FREE_BYTES_MIN: Final = 16 * 1024 * 1024
 """Besides the snapshot itself: the log goes on."""

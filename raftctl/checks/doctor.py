@@ -12,6 +12,7 @@ import msgspec
 
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_tls_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.checks.etcd import doctor as etcd_rules
 from raftctl.errors import ExitCode
 
 TITLES: Mapping[str, str] = {"life": "incarnation", "strangers": "non-members", "armed": "revert-permission"}
@@ -38,8 +39,6 @@ def examine(facts: DoctorInput) -> Report:
     """Check every rule; the worst findings come first."""
     rules: Mapping[str, Rule] = {**doctor_cluster_rules.RULES, **doctor_tls_rules.RULES, **doctor_node_rules.RULES}
     if facts.now.is_etcd:
-        from raftctl.checks.etcd import doctor as etcd_rules
-
         rules = etcd_rules.RULES
     found = [msgspec.structs.replace(one, rule=name) for name, rule in rules.items() for one in rule(facts)]
     if _is_given_up(facts):

@@ -8,9 +8,11 @@ Source: docs/http-api.md.
 
 from __future__ import annotations
 
+import calendar
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
+from urllib.parse import urlencode
 
 import msgspec
 
@@ -30,14 +32,12 @@ from raftctl.client.replies import (
     require_explanation,
     require_success,
 )
+from raftctl.client.server_sent_events import SILENT_S, RawEvent, parsed
 from raftctl.cluster import models
 from raftctl.cluster.models import Address, EngineRun, Expect, LogId, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError
-
-if TYPE_CHECKING:
-    from raftctl.client.server_sent_events import RawEvent
 
 T = TypeVar("T")
 
@@ -97,8 +97,6 @@ class HttpClusterClient:
         return {node: clock for node, clock in zip(nodes, found, strict=True) if clock is not None}
 
     def listen(self, node: int, last_id: str | None) -> Iterator[RawEvent]:
-        from raftctl.client.server_sent_events import SILENT_S, parsed
-
         headers = {"accept": "text/event-stream"} | ({} if last_id is None else {"last-event-id": last_id})
         return parsed(self._http.pieces(self._nodes.url_of(node) + "/v1/events", headers=headers, silent_s=SILENT_S))
 
@@ -241,8 +239,6 @@ class HttpClusterClient:
         return models.Value(reply.body, int(reply.headers.get("etag", "0").removeprefix("W/").strip('"') or 0))
 
     def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str) -> models.ItemList:
-        from urllib.parse import urlencode
-
         query: dict[str, str | bytes] = {"prefix": prefix, "limit": str(limit), "consistency": consistency}
         if after is not None:
             query["after"] = after
@@ -385,8 +381,6 @@ def _digest(reply: Reply | CtlError, url: str) -> models.DigestReply | CtlError:
 
 def _unix_time(date: str) -> float | None:
     """Return the time of an HTTP date (RFC 9110, 5.6.7: the preferred format)."""
-    import calendar
-
     try:
         return float(calendar.timegm(time.strptime(date, "%a, %d %b %Y %H:%M:%S GMT")))
     except ValueError:

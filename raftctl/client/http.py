@@ -7,23 +7,23 @@ may have taken effect.
 from __future__ import annotations
 
 import functools
+import ssl
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
+from urllib.parse import quote
 
 from raftctl.client import socket_transport
 from raftctl.client.http_types import NO_TLS_FILES, REPLY_BYTES_MAX, Reply, Tls
 from raftctl.client.socket_transport import NO_CONNECTION, NO_HOST, NoReplyError, NotSentError
+from raftctl.client.tls import context_of, explained, stamps_of
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.config.endpoint_url import ENDPOINT_HINT
 from raftctl.deadline import Deadline
 from raftctl.errors import IS_IT_THERE, CtlError
 from raftctl.text import printable
-
-if TYPE_CHECKING:
-    import ssl
 
 _OURS: Final = {"user-agent": "raftctl", "accept": "application/json"}
 _PROBE: Final = "/livez"
@@ -170,8 +170,6 @@ class Http:
         fields = {"x-raft-reason": self._changes.reason[:REASON_CHARACTERS_MAX], "x-raft-run": self._changes.run}
         if not any(fields.values()):
             return {}
-        from urllib.parse import quote
-
         return {name: quote(text) for name, text in fields.items() if text}
 
     def _exchange(
@@ -228,8 +226,6 @@ class Http:
 
     @functools.cached_property
     def _context(self) -> ssl.SSLContext:
-        from raftctl.client.tls import context_of, stamps_of
-
         self._stamps = stamps_of(self._tls)
         return context_of(self._tls)
 
@@ -252,8 +248,6 @@ class Http:
     def _of_tls(self, error: NotSentError | NoReplyError, url: str) -> CtlError | None:
         if is_plain(url):
             return None
-        from raftctl.client.tls import explained
-
         why = explained(error, url, self._tls)
         if why is not None:
             self._reload_changed_files()
@@ -261,8 +255,6 @@ class Http:
 
     def _reload_changed_files(self) -> None:
         """A long command can outlive a certificate or an authority."""
-        from raftctl.client.tls import context_of, stamps_of
-
         stamps = stamps_of(self._tls)
         if stamps != self._stamps:
             with suppress(CtlError):  # they are being copied

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 import msgspec
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
 """A page of a key-value list has at most 4 MiB; no management endpoint sends more than this."""

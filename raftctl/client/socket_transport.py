@@ -11,12 +11,11 @@ from __future__ import annotations
 
 import re
 import socket
+import ssl
+import threading
 import time
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    import ssl
+from typing import Final
 
 HEAD_BYTES_MAX: Final = 64 * 1024
 LINE_BYTES_MAX: Final = 8 * 1024
@@ -317,8 +316,6 @@ def addresses_of(host: str, port: int, timeout_s: float) -> Iterator[tuple[str, 
 
 def _resolved(host: str, port: int, within_s: float) -> list[str]:
     """Ask the resolver, which knows no time limit, on a thread that may outlive the question."""
-    import threading
-
     name = host.encode("ascii")
     came: list[list[str] | OSError] = []
 

@@ -20,6 +20,7 @@ from raft_engine.common.tls import TlsFileError, client_context, explain, read_c
 from raftctl.client.http_types import Tls
 from raftctl.client.socket_transport import NoReplyError, NotSentError, connected, secured
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.credentials.renewal import folder_of, renewing
 from raftctl.errors import CtlError
 
 _PROBE_TIMEOUT_S: Final = 2.0
@@ -99,8 +100,6 @@ def _renewal(theirs: Certificate | None, files: Tls) -> str:
     found = re.match(r"(node-\d+)\.", theirs.hosts[0]) if theirs is not None and theirs.hosts else None
     if theirs is None or found is None or theirs.not_after > time.time():
         return ""
-    from raftctl.credentials.renewal import folder_of, renewing
-
     return f"renew it: {renewing(found[1], folder_of(files.cacert))}, or correct the clock"
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import enum
 import functools
+import ipaddress
 from collections.abc import Container, Mapping
 from typing import Final
 
@@ -314,8 +315,6 @@ def _are_apart(one: str, other: str) -> bool:
 
 
 def _is_number(host: str) -> bool:
-    import ipaddress
-
     try:
         ipaddress.ip_address(host.strip("[]"))
     except ValueError:

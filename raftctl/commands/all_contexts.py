@@ -8,22 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from raftctl.checks.health import EXIT_OF, Condition, Health
+from raftctl.cluster.observation import Observation
 from raftctl.config.environment import variable
-from raftctl.config.file import read_config
+from raftctl.config.file import ConfigFile, read_config
 from raftctl.config.paths import config_path
 from raftctl.errors import CtlError, usage
 from raftctl.output.tables import Cell, Column, Table
 from raftctl.session import Session
 from raftctl.views.cluster import condition_tone
-
-if TYPE_CHECKING:
-    from raftctl.cluster.observation import Observation
-    from raftctl.config.file import ConfigFile
 
 AT_ONCE_MAX: Final = 128
 _ORDER: Final = [*reversed(Condition)]

@@ -2,26 +2,37 @@
 
 from __future__ import annotations
 
+import base64
 import functools
 import os
 import re
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
+import msgspec
+import typer
+
+from raft_engine.common.backup_record import BackupRecord
+from raftctl.actions import backup_save
+from raftctl.actions.backup_file import BackupFile, Row, opened
+from raftctl.actions.backup_retention import Retention
+from raftctl.actions.backup_save import Saver, now, read_record
+from raftctl.actions.backup_target import Target
+from raftctl.actions.digest_comparison import compare, view_of
+from raftctl.actions.restore_keys import KeyRestore, Plan, Selection
+from raftctl.checks.backup_rules import age_check, age_s, sources
+from raftctl.checks.health import EXIT_OF
+from raftctl.commands.etcd import save_snapshot
+from raftctl.commands.kv import until_decided
+from raftctl.config.durations import parse_duration
+from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine, OutputFormat
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.output.prompt import Tier
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.actions.backup_file import Row
-    from raftctl.actions.backup_retention import Retention
-    from raftctl.actions.backup_save import Saver
-    from raftctl.actions.backup_target import Target
-    from raftctl.actions.restore_keys import Plan
+from raftctl.text import counted, node_list, printable
 
 _SAVE_WITHIN_S: Final = 3600.0
 _KEPT_FOR_S_MIN: Final = 3600.0
@@ -61,14 +72,7 @@ def save(
     Exit code: 0 verified and recorded in the cluster, 1 the target is full, 5 no node can make one,
     7 out of time, 10 not recorded, 11 no quorum, 14 damaged.
     """
-    from raftctl.actions.backup_retention import Retention
-    from raftctl.actions.backup_save import Saver
-    from raftctl.actions.backup_target import Target
-    from raftctl.config.paths import path_of
-
     if session.settings.engine is Engine.ETCD:
-        from raftctl.commands.etcd import save_snapshot
-
         if (keep, keep_within, forget, stale, compare) != (None, None, None, False, False):
             options = "--keep, --keep-within, --forget, --stale and --compare"
             raise usage(f"{options} do not work on etcd", "raftctl backup save FILE")
@@ -102,8 +106,6 @@ def _kept_for_s(text: str) -> float:
     """Return the time in `--keep-within`. Raises: CtlError: usage: it is short, as `7` would be, or
     `6m` for months.
     """
-    from raftctl.config.durations import parse_duration
-
     seconds = parse_duration(text, "--keep-within")
     if seconds < _KEPT_FOR_S_MIN:
         raise usage(f"--keep-within {text} is less than an hour, and would delete nearly all backups", "write 7d or 26w")
@@ -113,9 +115,6 @@ def _kept_for_s(text: str) -> float:
 def _plan_save(
     session: Session, target: str, place: Target | None, node: int | None, keep: Retention, *, stale: bool
 ) -> None:
-    from raftctl.checks.backup_rules import sources
-    from raftctl.text import printable
-
     observed = session.observe_with_leader()
     best = node or sources(observed, stale=stale, failed={})[0].node_id
     parts = [f"would save a backup by node {best} to {printable(target)}"]
@@ -129,9 +128,6 @@ def _plan_save(
 
 def _compare(session: Session) -> None:
     """Raises: CtlError: `digest_mismatch`."""
-    from raftctl.actions.digest_comparison import compare, view_of
-    from raftctl.text import node_list
-
     verdict = compare(session, None)
     if verdict.differing:
         for part in view_of(session.output, verdict):
@@ -145,16 +141,12 @@ def _compare(session: Session) -> None:
 
 
 def _save_to_pipe(session: Session, saver: Saver) -> None:
-    from raftctl.text import printable
-
     node, about, sha256 = saver.to_stdout()
     session.output.note(f"node {node}: {about.last_log_id}, taken {printable(about.taken_at)}, sha256 {sha256}")
     session.output.note("it is not recorded; after an upload: raftctl backup verify - --record")
 
 
 def _save_to_file(session: Session, saver: Saver, target: Target, keep: Retention, forget: str | None) -> None:
-    from raftctl.text import counted, printable
-
     saved = saver.to_file(target, keep, forget)
     if saved.unrecorded:
         session.output.warn(f"the backup is saved, but not recorded in the cluster: {saved.unrecorded}")
@@ -183,15 +175,10 @@ def verify(
 
     Exit code: 0 intact, 14 damaged, 10 intact but not recorded.
     """
-    from raftctl.actions.backup_file import BackupFile, opened
-    from raftctl.text import printable
-
     with opened(file) as (stream, name):
         summary = BackupFile(stream, name).read_to_the_end()
     unrecorded = ""
     if record and not session.flags.dry_run:
-        from raftctl.actions import backup_save
-
         _require_same_cluster(session, summary.about.cluster_id, name)
         unrecorded = backup_save.record(session, summary, name if str(file) == "-" else str(file.absolute()))
         if unrecorded:
@@ -216,9 +203,6 @@ def list_keys(
     after: Annotated[int, typer.Option("--after", min=0, metavar="REVISION", help="Only writes after this revision.")] = 0,
 ) -> None:
     """List the keys in a backup. Needs no cluster."""
-    from raftctl.actions.backup_file import BackupFile, opened
-    from raftctl.text import printable
-
     wanted = os.fsencode(prefix)
     collects = session.settings.output is OutputFormat.JSON
     items: list[dict[str, Any]] = []
@@ -243,8 +227,6 @@ def list_keys(
 
 
 def _item(row: Row) -> dict[str, Any]:
-    import base64
-
     return {
         "key": row.key.decode("utf-8", "replace"),
         "key_base64": base64.b64encode(row.key).decode(),
@@ -267,10 +249,6 @@ def get(
     Exit code: 13 no such key, 14 the backup is damaged. The value is still printed if its
     own checksum matches.
     """
-    import base64
-
-    from raftctl.actions.backup_file import BackupFile, opened
-
     wanted = os.fsencode(key)
     found: Row | None = None
     damage: CtlError | None = None
@@ -311,12 +289,6 @@ def status(
     Exit code: 10 if there is none, or if it is too old. After a recovery or a restore, those of the
     old cluster do not count.
     """
-    from raft_engine.common.backup_record import BackupRecord
-    from raftctl.actions.backup_save import now, read_record
-    from raftctl.checks.backup_rules import age_check, age_s
-    from raftctl.checks.health import EXIT_OF
-    from raftctl.config.durations import parse_duration
-
     limit_s = session.settings.backup_max_age_s if max_age is None else parse_duration(max_age, "--max-age")
     record: BackupRecord | None = read_record(session)
     view = session.observe().view
@@ -334,8 +306,6 @@ def status(
 
 
 def _record_data(record: object) -> Any:
-    import msgspec
-
     return msgspec.to_builtins(record)
 
 
@@ -364,11 +334,6 @@ def restore_keys(
     that changes meanwhile is skipped and listed (exit 10). Repeating is harmless. Keys below
     raftctl/ are left out.
     """
-    from raftctl.actions.restore_keys import KeyRestore, Selection
-    from raftctl.commands.kv import until_decided
-    from raftctl.output.prompt import Tier
-    from raftctl.text import counted, printable
-
     if (prefix is not None) + bool(only) + every != 1:
         raise usage("choose the keys: one of --prefix, --only and --all")
     if str(file) == "-":
@@ -424,16 +389,12 @@ def _refuse_contradictions(after: int | None, *, missing: bool, delete_newer: bo
 
 
 def _plan_of(counts: Plan) -> str:
-    from raftctl.text import counted
-
     parts = [f"write {counted(counts.written, 'key')}"] if counts.written or not counts.deleted else []
     return " and ".join([*parts, f"delete {counted(counts.deleted, 'key')}"] if counts.deleted else parts)
 
 
 def _side_effects(counts: Plan, after: int | None) -> str:
     """Return what a reader could miss: values that are replaced, and keys that stay."""
-    from raftctl.text import counted
-
     text = ""
     if counts.replaced and after is None:
         text += f"; {counts.replaced:,} of them over a newer value (--missing keeps those)"

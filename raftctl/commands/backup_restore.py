@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
+import typer
+
+from raftctl.actions.backup_file import BackupFile, opened
+from raftctl.actions.new_cluster import BackupUpload, check_members, observe_members
+from raftctl.cluster.models import Address
+from raftctl.commands.cluster_setup import parse_member
 from raftctl.deadline import timeout_means
 from raftctl.errors import usage
+from raftctl.output.prompt import Tier
+from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
+from raftctl.runbook.runner import start
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.cluster.models import Address
+from raftctl.text import node_list, printable
 
 _CATCH_UP_S: Final = 900.0
 
@@ -31,12 +36,6 @@ def restore(
     The first node gets the backup and leads alone; then the others join, and the data of all is
     compared. Run it again to resume after an interruption.
     """
-    from raftctl.actions.backup_file import BackupFile, opened
-    from raftctl.actions.new_cluster import BackupUpload, check_members, observe_members
-    from raftctl.commands.cluster_setup import parse_member
-    from raftctl.output.prompt import Tier
-    from raftctl.text import node_list, printable
-
     if str(file) == "-":
         raise usage("restore reads the backup more than once, so it needs a file")
     named = [parse_member(text) for text in member]
@@ -71,9 +70,6 @@ def restore(
 
 
 def _grow(session: Session, cluster_id: str, first: int, members: dict[int, Address]) -> None:
-    from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
-    from raftctl.runbook.runner import start
-
     start(
         session, FinishRecovery(GrowParams(cluster_id=cluster_id, first=first, members=members, timeout_s=session.timeout_s))
     )

@@ -3,22 +3,37 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
+import typer
+
+from raft_engine.common.certificates import Certificate, utc
+from raft_engine.common.hosts import host_named
+from raftctl.client.http_types import Tls
+from raftctl.client.tls import inspect
+from raftctl.commands.options import CertDirOption, DaysOption, RenewOption
+from raftctl.config.endpoint_url import endpoint_url
+from raftctl.config.paths import path_of
+from raftctl.credentials.certificate_folder import (
+    AUTHORITY_DAYS,
+    CLIENT_DAYS,
+    NODE_DAYS,
+    CertificateFolder,
+    Made,
+    Wanted,
+    certificates_in,
+    wanted_client,
+    wanted_node,
+)
+from raftctl.credentials.renewal import FOLDER
+from raftctl.credentials.tokens import check_role
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
+from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    import typer
-
-    from raft_engine.common.certificates import Certificate
-    from raftctl.commands.options import CertDirOption, DaysOption, RenewOption
-    from raftctl.credentials.certificate_folder import CertificateFolder, Made, Wanted
-    from raftctl.output.tables import Table
+from raftctl.text import counted, printable
 
 _DAY_S: Final = 86400
 
@@ -41,8 +56,6 @@ def ca(
     Copy ca.crt to every node and client. ca.key signs certificates: keep it where raftctl runs,
     never on a node.
     """
-    from raftctl.credentials.certificate_folder import AUTHORITY_DAYS
-
     folder = _folder(session, directory)
     if drop_earlier:
         _drop_earlier(session, folder)
@@ -76,8 +89,6 @@ def node(
 
     --renew keeps the addresses of a node unless others are given.
     """
-    from raftctl.credentials.certificate_folder import NODE_DAYS, wanted_node
-
     shared = [_host(text) for text in host or []]
     wanted = [wanted_node(node_id, [*own, *shared], days or NODE_DAYS) for node_id, own in map(_parse_node, nodes)]
     _issue(session, _folder(session, directory), wanted, renew=renew)
@@ -107,9 +118,6 @@ def client(
     The nodes' tokens file assigns each client a role. --role updates that file in the same
     directory: copy it to every node.
     """
-    from raftctl.credentials.certificate_folder import CLIENT_DAYS, wanted_client
-    from raftctl.credentials.tokens import check_role
-
     if role is not None:
         check_role(role)
     folder = _folder(session, directory)
@@ -135,9 +143,6 @@ def show(
     For a node, shows the certificate that it presents, and whether raftctl trusts it. HOST:PORT may
     be its raft address, too.
     """
-    from raftctl.config.paths import path_of
-    from raftctl.credentials.certificate_folder import certificates_in
-
     folder = _folder(session, directory)
     if file is not None and _is_address(file):
         _show_node(session, file, folder.certificate("ca"))
@@ -158,10 +163,6 @@ def _is_address(text: str) -> bool:
 
 def _show_node(session: Session, text: str, authority: Path) -> None:
     """Show the certificate that a node presents. `authority`: trusted if no other is named."""
-    from raftctl.client.http_types import Tls
-    from raftctl.client.tls import inspect
-    from raftctl.config.endpoint_url import endpoint_url
-
     url = endpoint_url(text.partition("://")[2] or text, "URL", "https")
     settings = session.settings
     trusted = settings.cacert or (authority if authority.exists() else None)
@@ -198,9 +199,6 @@ def _show(session: Session, found: Sequence[tuple[str, Certificate]], *, details
 
 
 def _details(about: Certificate) -> list[str]:
-    from raft_engine.common.certificates import utc
-    from raftctl.text import printable
-
     fields = {
         "subject": about.subject,
         "names": ", ".join(about.names),
@@ -213,8 +211,6 @@ def _details(about: Certificate) -> list[str]:
 
 
 def _table(found: Sequence[tuple[str, Certificate]], *, wide: bool) -> Table:
-    from raftctl.output.tables import Cell, Column, Table, Tone
-
     columns = [Column("FILE"), Column("NAMES"), Column("FOR", spare=1), Column("ISSUER", spare=2), Column("VALID")]
     rows: list[list[Cell | str]] = [
         [
@@ -231,9 +227,6 @@ def _table(found: Sequence[tuple[str, Certificate]], *, wide: bool) -> Table:
 
 
 def _validity(about: Certificate) -> str:
-    from raft_engine.common.certificates import utc
-    from raftctl.text import counted
-
     if time.time() < about.not_before:
         return f"not before {utc(about.not_before)}"
     if time.time() > about.not_after:
@@ -246,8 +239,6 @@ def _uses(about: Certificate) -> list[str]:
 
 
 def _data(about: Certificate) -> dict[str, object]:
-    from raft_engine.common.certificates import utc
-
     return {
         "subject": about.subject,
         "issuer": about.issuer,
@@ -261,10 +252,6 @@ def _data(about: Certificate) -> dict[str, object]:
 
 
 def _folder(session: Session, directory: Path | None) -> CertificateFolder:
-    from raftctl.config.paths import path_of
-    from raftctl.credentials.certificate_folder import CertificateFolder
-    from raftctl.credentials.renewal import FOLDER
-
     path = Path(FOLDER) if directory is None else path_of(str(directory), "--dir", code="usage")
     return CertificateFolder(path, dry_run=session.flags.dry_run)
 
@@ -278,8 +265,6 @@ def _parse_node(text: str) -> tuple[int, list[str]]:
 
 
 def _host(text: str) -> str:
-    from raft_engine.common.hosts import host_named
-
     hint = "write a name or an address, as in 10.0.0.1"
     try:
         host = host_named(text).strip("[]")

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import msgspec
+import typer
+
+from raftctl.actions.action import Action, wait_s
+from raftctl.actions.perform import perform
+from raftctl.actions.triggers import leader_of, reachable_status
+from raftctl.cluster.models import ActionReply, Address
+from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
+from raftctl.commands.completers import complete_nodes
+from raftctl.commands.options import NodeOption
+from raftctl.config.endpoint_url import endpoint_url
 from raftctl.errors import CtlError, usage
+from raftctl.output.prompt import Tier
+from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.cluster.models import ActionReply, Address
-    from raftctl.cluster.observation import NodeReport, Observation
-    from raftctl.commands.completers import complete_nodes
-    from raftctl.commands.options import NodeOption
+from raftctl.text import node_list
 
 _FLAGS = ("enable_tick", "enable_heartbeat", "enable_elect", "enable_pre_vote")
 
@@ -31,11 +37,6 @@ def init(
     abort: Annotated[bool, typer.Option("--abort", help="Cancel an init that never completed.")] = False,
 ) -> None:
     """Form a new cluster from its first members."""
-    from raftctl.actions.action import Action, wait_s
-    from raftctl.actions.perform import perform
-    from raftctl.output.prompt import Tier
-    from raftctl.text import node_list
-
     observed = session.observe()
     members = {} if abort else _members(session, member or [])
     cluster = observed.cluster
@@ -68,9 +69,6 @@ def init(
 
 def _formed(observed: Observation, members: dict[int, Address]) -> ActionReply | None:
     """Return the result if the cluster already has exactly these members, None if it does not."""
-    from raftctl.cluster.models import ActionReply
-    from raftctl.text import node_list
-
     membership = observed.membership
     started = all(status.bootstrap_state == "started" for status in observed.statuses)
     if not started or len(membership.configs) != 1 or dict(membership.nodes) != members:
@@ -91,11 +89,6 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
         if twice:
             raise usage(f"--member names node {twice[0]} twice", "every node needs an id of its own")
         return dict(named)
-    import msgspec
-
-    from raftctl.cluster.models import Address
-    from raftctl.cluster.observation import ALL_NODES
-
     observed = session.client.observe(full_timeout_for=ALL_NODES)
     wrong = next((node for node in observed.nodes if node.is_misplaced), None)
     if wrong is not None and wrong.error is not None:
@@ -127,9 +120,6 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
 
 def parse_member(text: str) -> tuple[int, Address]:
     """Return id and addresses of `ID=RAFT,URL`. Raises: CtlError: usage."""
-    from raftctl.cluster.models import Address
-    from raftctl.config.endpoint_url import endpoint_url
-
     node_id, _equals, addresses = (part.strip() for part in text.partition("="))
     raft, _comma, management = (part.strip() for part in addresses.partition(","))
     host, _colon, port = raft.rpartition(":")
@@ -149,9 +139,6 @@ def runtime_config_get(
     ] = None,
 ) -> None:
     """Show which automatic actions are switched on."""
-    from raftctl.actions.triggers import reachable_status
-    from raftctl.output.tables import Cell, Column, Table, Tone
-
     observed = session.observe(full_timeout_for=() if node is None else [node])
     chosen = observed.nodes
     if node is not None:
@@ -191,11 +178,6 @@ def runtime_config_set(
 
     The setting lasts until the node restarts. Triggers such as `raftctl elect` work regardless.
     """
-    from raftctl.actions.action import Action, wait_s
-    from raftctl.actions.perform import perform
-    from raftctl.actions.triggers import leader_of, reachable_status
-    from raftctl.output.prompt import Tier
-
     flags = dict(map(_parse_flag, setting))
     observed = session.observe_with_leader() if node is None else session.observe(full_timeout_for=[node])
     leader = leader_of(session, observed) if node is None else None

@@ -7,14 +7,19 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from raftctl.client.cluster_client import HttpClusterClient
+from raftctl.client.http import Http
+from raftctl.config.environment import is_on
+from raftctl.config.file import read_config
+from raftctl.config.settings import Engine, Flags, Settings
+from raftctl.errors import CtlError
+from raftctl.runbook.journal import runs_path
+
 ANSWER_WITHIN_S: Final = 0.7
 
 
 def complete_contexts(incomplete: str) -> list[str]:
     """Return contexts of the configuration file."""
-    from raftctl.config.file import read_config
-    from raftctl.errors import CtlError
-
     try:
         return sorted(name for name in read_config().contexts if name.startswith(incomplete))
     except CtlError:
@@ -27,12 +32,6 @@ def complete_nodes(ctx: Any, incomplete: str) -> list[tuple[str, str]]:
     Args:
         ctx: a Typer context, or an object with `params` and `find_root`. Typer requires this name.
     """
-    from raftctl.client.cluster_client import HttpClusterClient
-    from raftctl.client.http import Http
-    from raftctl.config.environment import is_on
-    from raftctl.config.settings import Engine, Flags, Settings
-    from raftctl.errors import CtlError
-
     if is_on("COMPLETE_OFFLINE"):
         return []
     try:
@@ -57,8 +56,6 @@ def _typed(ctx: Any, name: str) -> Any:
 
 def complete_runs(incomplete: str) -> list[str]:
     """Return ids of journalled runs."""
-    from raftctl.runbook.journal import runs_path
-
     folder = runs_path()
     names = [path.stem for path in folder.glob("*.jsonl")] if folder.is_dir() else []
     return sorted((name for name in names if name.startswith(incomplete)), reverse=True)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import enum
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import typer
+
+from raftctl.commands.completion_scripts import script
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
 
 
 class Shell(enum.StrEnum):
@@ -22,7 +22,5 @@ def completion(
     session: Session, shell: Annotated[Shell, typer.Argument(metavar="SHELL", help="bash, zsh, fish or powershell.")]
 ) -> None:
     """Print the completion script of a shell."""
-    from raftctl.commands.completion_scripts import script
-
     text = script(shell.value)
     session.output.show("completion", {"shell": shell.value, "script": text}, [text.rstrip("\n")], names=[shell.value])

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
+import msgspec
+import typer
+
+from raftctl.commands.completers import complete_contexts
+from raftctl.commands.options import ContextArgument
+from raftctl.config.editing import add_context, remove_context, use_context
+from raftctl.config.file import ContextEntry, NodeEntry, no_such_context, parse, read_config, text_of
+from raftctl.config.paths import config_path, path_of
+from raftctl.config.reading import STANDARD_INPUT
 from raftctl.errors import usage, without_passwords
+from raftctl.output.tables import Column, Table
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.commands.completers import complete_contexts
-    from raftctl.commands.options import ContextArgument
+from raftctl.text import printable
 
 
 def list_contexts(session: Session) -> None:
     """List the contexts; * marks the current one."""
-    from raftctl.config.file import read_config
-    from raftctl.output.tables import Column, Table
-
     config = read_config()
     current = session.settings.context_name
     items = [
@@ -46,10 +48,6 @@ def show(
     session: Session, name: Annotated[str | None, typer.Argument(metavar="[NAME]", autocompletion=complete_contexts)] = None
 ) -> None:
     """Show one context; default: the current one."""
-    import msgspec
-
-    from raftctl.config.file import no_such_context, read_config
-
     config = read_config()
     chosen = name or session.settings.context_name
     if chosen is None:
@@ -64,8 +62,6 @@ def show(
 
 
 def _flat(value: object) -> str:
-    from raftctl.text import printable
-
     if isinstance(value, list | tuple):
         return ", ".join(printable(str(item)) for item in value)
     return printable(str(value))
@@ -73,8 +69,6 @@ def _flat(value: object) -> str:
 
 def use(session: Session, name: ContextArgument) -> None:
     """Make a context the current one."""
-    from raftctl.config.editing import use_context
-
     if session.flags.dry_run:
         session.output.show("plan", {"use": name}, [f"would make {name} the current context"], names=[name])
         return
@@ -93,9 +87,6 @@ def add(
     ] = None,
 ) -> None:
     """Add a context for the endpoints given with --endpoint."""
-    from raftctl.config.editing import add_context
-    from raftctl.config.file import ContextEntry, NodeEntry
-
     flags = session.flags
     if not flags.endpoint:
         raise usage("a context needs endpoints", "raftctl context add NAME --endpoint URL --endpoint URL")
@@ -135,9 +126,6 @@ def _parse_driver(text: str) -> tuple[int, str]:
 def absolute_file(path: Path | None, option: str) -> str | None:
     if path is None:
         return None
-    from raftctl.config.paths import path_of
-    from raftctl.config.reading import STANDARD_INPUT
-
     if str(path) == STANDARD_INPUT:
         raise usage(f"{option} -: a context needs a file", "write its path")
     return str(path_of(str(path), option, code="usage").absolute())
@@ -145,8 +133,6 @@ def absolute_file(path: Path | None, option: str) -> str | None:
 
 def remove(session: Session, name: ContextArgument) -> None:
     """Remove a context. The cluster is not changed."""
-    from raftctl.config.editing import remove_context
-
     if session.flags.dry_run:
         session.output.show("plan", {"remove": name}, [f"would remove the context {name}"], names=[name])
         return
@@ -156,19 +142,12 @@ def remove(session: Session, name: ContextArgument) -> None:
 
 def show_path(session: Session) -> None:
     """Print the path of the configuration file."""
-    from raftctl.config.paths import config_path
-
     path = config_path()
     session.output.show("config-path", {"path": str(path), "exists": path.exists()}, [str(path)], names=[path])
 
 
 def view(session: Session) -> None:
     """Show the configuration file."""
-    import msgspec
-
-    from raftctl.config.file import parse, text_of
-    from raftctl.config.paths import config_path
-
     text = without_passwords(text_of(config_path()))
     config = parse(text, config_path())
     data = msgspec.to_builtins(config, str_keys=True)

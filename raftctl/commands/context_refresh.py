@@ -4,8 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
+from raftctl.checks.recovery_advice import no_leader
+from raftctl.commands.context import absolute_file
+from raftctl.config.editing import add_context
+from raftctl.config.endpoint_url import endpoint_url
+from raftctl.config.known_clusters import recall, remember
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
+from raftctl.text import listed
 
 _FILES: Final = ("token_file", "cacert", "cert", "key")
 
@@ -17,15 +25,6 @@ def refresh(session: Session) -> None:
     --cert, --key and --token-file are saved in the context once a member accepts them.
     All other settings stay.
     """
-    import msgspec
-
-    from raftctl.checks.recovery_advice import no_leader
-    from raftctl.commands.context import absolute_file
-    from raftctl.config.editing import add_context
-    from raftctl.config.endpoint_url import endpoint_url
-    from raftctl.config.known_clusters import recall, remember
-    from raftctl.text import listed
-
     name, entry = session.settings.context_name, session.settings.context_or_none
     if session.flags.endpoint:
         raise usage(

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import typer
+
+from raftctl.checks.health import Condition, health_of
+from raftctl.client.cluster_identity import ClusterIdentity
+from raftctl.client.http_types import Tls
+from raftctl.cluster.observation import Observation
+from raftctl.commands.options import DirOption
+from raftctl.config.editing import add_context, remove_context
+from raftctl.config.file import ContextEntry, read_config
 from raftctl.errors import CtlError
-from raftctl.local_cluster import BASE_PORT, CONTEXT, sandbox_path
+from raftctl.local_cluster import BASE_PORT, CONTEXT, Sandbox, sandbox_path
+from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.cluster.observation import Observation
-    from raftctl.commands.options import DirOption
-    from raftctl.local_cluster import Sandbox
-    from raftctl.output.tables import Cell, Table
+from raftctl.text import for_shell, node_list, printable
+from raftctl.views.cluster import cluster_data, headline, status_table
 
 
 def up(
@@ -33,10 +37,6 @@ def up(
 
     A cluster that was stopped continues with its data.
     """
-    from raftctl.client.cluster_identity import ClusterIdentity
-    from raftctl.local_cluster import Sandbox
-    from raftctl.views.cluster import cluster_data, headline, status_table
-
     path = sandbox_path(directory)
     if session.flags.dry_run:
         session.output.show("plan", {"directory": str(path), "nodes": nodes}, [f"would start {nodes} nodes in {path}"])
@@ -71,9 +71,6 @@ def up(
 
 def _not_current() -> str:
     """Return which cluster commands without -c go to: not to this one."""
-    from raftctl.config.file import read_config
-    from raftctl.text import printable
-
     return (
         f"context {CONTEXT} was written; the current one is still {printable(read_config().current_context or '')}: "
         f"type raftctl -c {CONTEXT} ..., or first raftctl context use {CONTEXT}"
@@ -81,8 +78,6 @@ def _not_current() -> str:
 
 
 def _started(numbers: list[int], nodes: int) -> str:
-    from raftctl.text import node_list
-
     if len(numbers) == nodes:
         return f"started {nodes} node{'s' if nodes > 1 else ''}"
     return f"started {node_list(numbers)}, the others were running," if numbers else "all nodes were running"
@@ -90,10 +85,6 @@ def _started(numbers: list[int], nodes: int) -> str:
 
 def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
     """Return the cluster once it is healthy."""
-    from raftctl.checks.health import Condition, health_of
-    from raftctl.client.http_types import Tls
-    from raftctl.cluster.observation import Observation
-
     files = sandbox.client_files
     client = session.client_of(sandbox.endpoints, Tls() if files is None else Tls(*files, always=True))
     observed = Observation(nodes=())
@@ -113,8 +104,6 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
 
 
 def _client_options(sandbox: Sandbox) -> str:
-    from raftctl.text import for_shell
-
     files = dict(zip(("--cacert", "--cert", "--key"), sandbox.client_files or (), strict=False))
     return "".join(f" {option} {for_shell(str(path))}" for option, path in files.items())
 
@@ -129,15 +118,10 @@ def _restart_hint(sandbox: Sandbox, observed: Observation) -> str:
 
 
 def _unhealthy(observed: Observation) -> str:
-    from raftctl.checks.health import Condition, health_of
-
     return "; ".join(check.measured for check in health_of(observed).checks if check.condition is not Condition.OK)
 
 
 def _write_context(sandbox: Sandbox) -> bool:
-    from raftctl.config.editing import add_context
-    from raftctl.config.file import ContextEntry
-
     cacert, cert, key = map(str, sandbox.client_files) if sandbox.client_files else (None, None, None)
     entry = ContextEntry(
         endpoints=tuple(sandbox.endpoints), cacert=cacert, cert=cert, key=key, sandbox=str(sandbox.directory)
@@ -147,9 +131,6 @@ def _write_context(sandbox: Sandbox) -> bool:
 
 def status(session: Session, directory: DirOption = None) -> None:
     """Show the processes of the local cluster."""
-    from raftctl.local_cluster import Sandbox
-    from raftctl.output.tables import Cell, Column, Table, Tone
-
     sandbox = Sandbox.load(sandbox_path(directory))
     items = [
         {
@@ -184,11 +165,6 @@ def down(
     purge: Annotated[bool, typer.Option("--purge", help="Also remove its data and its context.")] = False,
 ) -> None:
     """Stop the local cluster."""
-    from raftctl.config.editing import remove_context
-    from raftctl.config.file import read_config
-    from raftctl.local_cluster import Sandbox
-    from raftctl.text import node_list
-
     where = sandbox_path(directory)
     try:
         sandbox = Sandbox.load(where)
@@ -217,8 +193,6 @@ def down(
 
 
 def _show_plan_of_down(session: Session, sandbox: Sandbox, running: list[int], *, purge: bool) -> None:
-    from raftctl.text import node_list
-
     removes = str(sandbox.directory) if purge else None
     lines = [f"would stop {node_list(running)}" if running else "no node is running"]
     if purge:

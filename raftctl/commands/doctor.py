@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 
+from raft_engine.common.certificates import utc
+from raft_engine.common.tls import read_credentials
+from raftctl import __version__
+from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
+from raftctl.checks.doctor import Report, examine, exit_code, title_of
+from raftctl.checks.health import EXIT_OF, Check, Condition, Health
+from raftctl.client.http_types import Tls
+from raftctl.client.tls import ending
+from raftctl.cluster.models import Certificate
+from raftctl.cluster.observation import Observation
+from raftctl.commands.all_contexts import show_all
+from raftctl.commands.options import AllContextsOption
+from raftctl.credentials.renewal import folder_of
 from raftctl.deadline import poll
+from raftctl.output.tables import Table, Tone
+from raftctl.runbook.journal import RESUMABLE, read_runs
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from pathlib import Path
-
-    from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput
-    from raftctl.checks.doctor import Report
-    from raftctl.checks.health import Health
-    from raftctl.cluster.models import Certificate
-    from raftctl.cluster.observation import Observation
-    from raftctl.commands.options import AllContextsOption
-    from raftctl.output.tables import Table
+from raftctl.text import printable
+from raftctl.views import cluster
 
 _POLL_AGAIN_S = 0.5
 """Between the two polls: several election timeouts, so that a node that keeps campaigning is
@@ -31,12 +37,8 @@ def doctor(session: Session, all_contexts: AllContextsOption = False) -> None:
     Exit code: 0 none found, 10 problems, 11 no quorum, 4 no node answers.
     """
     if all_contexts:
-        from raftctl.commands.all_contexts import show_all
-
         show_all(session, _judge, timeout="5s")
         return
-    from raftctl.checks.doctor import examine, exit_code
-
     facts = _gather(session)
     report = examine(facts)
     findings = [_item(one) for one in report.found]
@@ -58,10 +60,6 @@ def doctor(session: Session, all_contexts: AllContextsOption = False) -> None:
 
 def _judge(session: Session) -> tuple[Observation, Health]:
     """Return the findings that are problems, as checks."""
-    from raftctl.checks.diagnosis import Severity
-    from raftctl.checks.doctor import examine, exit_code, title_of
-    from raftctl.checks.health import EXIT_OF, Check, Condition, Health
-
     facts = _gather(session)
     report = examine(facts)
     by_code = {code: condition for condition, code in EXIT_OF.items()}
@@ -71,10 +69,6 @@ def _judge(session: Session) -> tuple[Observation, Health]:
 
 
 def _gather(session: Session) -> DoctorInput:
-    from raftctl import __version__
-    from raftctl.checks.diagnosis import DoctorInput
-    from raftctl.credentials.renewal import folder_of
-
     session.warns_of_credentials = False
     before = session.client.observe()
     clocks = session.client.clocks([node.node_id for node in before.nodes if node.status is not None and node.node_id])
@@ -115,8 +109,6 @@ def _second_poll(session: Session) -> Observation | None:
 
 
 def _clocks(measured: Mapping[int, tuple[float, float]]) -> dict[int, Clock]:
-    from raftctl.checks.diagnosis import Clock
-
     return {node: Clock(least, most) for node, (least, most) in measured.items()}
 
 
@@ -134,19 +126,12 @@ def _ending_certificates(session: Session) -> Mapping[Path, float]:
     settings = session.settings
     if not settings.always_tls:
         return {}
-    from raftctl.client.http_types import Tls
-    from raftctl.client.tls import ending
-
     return ending(Tls(settings.cacert, settings.cert, settings.key))
 
 
 def _authorities(session: Session) -> Sequence[Certificate]:
     if session.settings.cacert is None:
         return ()
-    from raft_engine.common.certificates import utc
-    from raft_engine.common.tls import read_credentials
-    from raftctl.cluster.models import Certificate
-
     return [
         Certificate(one.names, one.subject, one.issuer, utc(one.not_before), utc(one.not_after))
         for one in read_credentials(None, None, session.settings.cacert).authorities
@@ -154,15 +139,11 @@ def _authorities(session: Session) -> Sequence[Certificate]:
 
 
 def _unfinished(cluster: str) -> dict[str, list[str]]:
-    from raftctl.runbook.journal import RESUMABLE, read_runs
-
     runs = [run for run in read_runs() if run.records and run.outcome in RESUMABLE]
     return {run.run_id: run.next_commands for run in runs if run.began.get("cluster") == cluster}
 
 
 def _item(one: Diagnosis) -> dict[str, object]:
-    from raftctl.checks.doctor import title_of
-
     return {
         "rule": one.rule,
         "title": title_of(one.rule),
@@ -174,12 +155,6 @@ def _item(one: Diagnosis) -> dict[str, object]:
 
 
 def _view(session: Session, observed: Observation, report: Report) -> list[Table | str]:
-    from raftctl.checks.diagnosis import Severity
-    from raftctl.checks.doctor import title_of
-    from raftctl.output.tables import Tone
-    from raftctl.text import printable
-    from raftctl.views import cluster
-
     tones = {Severity.BAD: Tone.BAD, Severity.WARN: Tone.WARN, Severity.INFO: Tone.DIM}
     prose = session.output.prose
     lines: list[Table | str] = [

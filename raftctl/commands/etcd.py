@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final, cast
+from typing import Annotated, Final, cast
 
+import typer
+
+from raftctl.actions.etcd import space as etcd_space
+from raftctl.actions.etcd.snapshot import save, snapshot_path
+from raftctl.actions.perform import perform
+from raftctl.actions.triggers import reachable_status
+from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.cluster.observation import ALL_NODES
+from raftctl.commands.completers import complete_nodes
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.client.etcd.etcd_client import EtcdClient
-    from raftctl.commands.completers import complete_nodes
+from raftctl.text import human_bytes, printable
 
 _REWRITTEN_WITHIN_S: Final = 3600.0
 _SAVED_WITHIN_S: Final = 3600.0
@@ -34,9 +38,6 @@ def compact(
     upto: Annotated[int, typer.Option("--upto", min=1, metavar="REVISION", help="Oldest revision to keep.")],
 ) -> None:
     """Delete the history of etcd's keys before a revision."""
-    from raftctl.actions.etcd import space as etcd_space
-    from raftctl.actions.perform import perform
-
     client = client_of(session, "raftctl purge-log deletes log entries that a snapshot covers")
     perform(session, [etcd_space.compact(client, session.observe_with_leader(), upto)])
 
@@ -53,10 +54,6 @@ def defragment(
 
     A member serves no requests while it is defragmented.
     """
-    from raftctl.actions.etcd import space as etcd_space
-    from raftctl.actions.perform import perform
-    from raftctl.cluster.observation import ALL_NODES
-
     client = client_of(session, "raft_engine needs no defragmentation")
     perform(session, etcd_space.defragment(client, session.observe_with_leader(full_timeout_for=ALL_NODES), node))
 
@@ -66,9 +63,6 @@ def clear_alarms(session: Session) -> None:
 
     If the database was full, run compact and defragment first.
     """
-    from raftctl.actions.etcd import space as etcd_space
-    from raftctl.actions.perform import perform
-
     client = client_of(session, "alarms end with their cause; see: raftctl doctor")
     perform(session, [etcd_space.clear_alarms(client, session.observe_with_leader())])
 
@@ -85,10 +79,6 @@ def save_snapshot(
     ] = None,
 ) -> None:
     """Save and verify an etcd snapshot, by default from a follower."""
-    from raftctl.actions.etcd.snapshot import save, snapshot_path
-    from raftctl.actions.triggers import reachable_status
-    from raftctl.text import human_bytes, printable
-
     client = client_of(session, "raftctl backup save FILE")
     path = snapshot_path(file)
     observed = session.observe_with_leader()

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
+import base64
 import functools
 import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+from typing import Annotated, Final, TypeVar
 
+import typer
+
+from raftctl.client.http import NoTimeLeftError
+from raftctl.cluster.models import Item, ItemList, WriteReply
+from raftctl.commands.options import ConsistencyOption, KeyArgument
+from raftctl.config.paths import path_of
+from raftctl.config.reading import read_bytes
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
+from raftctl.output.render import Page
+from raftctl.output.tables import Column
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.cluster.models import Item, ItemList, WriteReply
-    from raftctl.commands.options import ConsistencyOption, KeyArgument
-    from raftctl.output.render import Page
+from raftctl.text import for_shell, printable
 
 T = TypeVar("T")
 
@@ -78,8 +82,6 @@ def delete(
         return
     _check_cluster_name(session)
     if if_revision is None and not _exists(session, key):
-        from raftctl.text import printable
-
         data = {"key": key, "revision": None, "log_id": None, "changed": False, "observed": True}
         session.output.show("kv-write", data, [f"nothing to delete: there is no key {printable(key)}"], names=[key])
         return
@@ -103,8 +105,6 @@ def _exists(session: Session, key: str) -> bool:
 @timeout_means(_TRY_FOR_S)
 def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "linearizable") -> None:
     """Print a value. A pipe gets its exact bytes."""
-    import base64
-
     _check_consistency(consistency)
     try:
         found = until_decided(session, lambda: session.client.kv_get(_bytes(key), consistency=consistency))
@@ -134,8 +134,6 @@ def list_keys(
     consistency: ConsistencyOption = "linearizable",
 ) -> None:
     """List keys and values, in byte order."""
-    from raftctl.output.tables import Column
-
     _check_consistency(consistency)
     listing = _Listing(session, _bytes(prefix), limit, consistency)
     columns = [Column("KEY"), Column("REVISION", right=True), Column("VALUE")]
@@ -174,8 +172,6 @@ class _Listing:
 
 
 def _page(items: Sequence[Item]) -> Page:
-    from raftctl.output.render import Page
-
     return Page(
         [
             {
@@ -211,9 +207,6 @@ def _value(value: str | None, file: Path | None) -> bytes:
         return sys.stdin.buffer.read()
     if file is None:
         return _bytes(value or "")
-    from raftctl.config.paths import path_of
-    from raftctl.config.reading import read_bytes
-
     try:
         return read_bytes(path_of(str(file), "--file", code="usage"))
     except FileNotFoundError as error:
@@ -224,8 +217,6 @@ def _value(value: str | None, file: Path | None) -> bytes:
 
 def _written(session: Session, key: str, attempt: Callable[[], WriteReply]) -> WriteReply:
     """Return the reply to a write. If its outcome is unknown, the error says how to check."""
-    from raftctl.text import for_shell
-
     session.changes.check_with = f"raftctl kv get {for_shell(key)}"
     try:
         reply = until_decided(session, attempt)
@@ -250,8 +241,6 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
     Raises: CtlError: the final answer, or the last one at the deadline. An attempt that may have
         been carried out takes precedence over a later one that was not.
     """
-    from raftctl.client.http import NoTimeLeftError
-
     try_for_s = session.timeout_s
     last: CtlError | None = None
     report_at: float | None = time.monotonic() + _REPORT_AFTER_S
@@ -283,8 +272,6 @@ def _deadline_error(last: CtlError, unknown: CtlError | None, tried_for_s: float
 
 
 def _show_write(session: Session, key: str, verb: str, reply: WriteReply) -> None:
-    from raftctl.text import printable
-
     data = {"key": key, "revision": reply.revision, "log_id": reply.log_id, "changed": True, "observed": True}
     cluster = f" of cluster {printable(session.client.cluster)}" if session.client.cluster else ""
     session.output.show("kv-write", data, [f"{verb}: {printable(key)} (revision {reply.revision}{cluster})"], names=[key])
@@ -304,6 +291,4 @@ def _text(value: bytes) -> str | None:
 
 
 def _base64(value: bytes) -> str:
-    import base64
-
     return base64.b64encode(value).decode()

@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
+import typer
+
+from raftctl.actions.etcd import members as etcd_members
+from raftctl.actions.perform import perform
+from raftctl.commands.cluster_setup import parse_member
+from raftctl.commands.completers import complete_nodes
+from raftctl.commands.options import NodeArgument
 from raftctl.config.settings import Engine
 from raftctl.deadline import TIMEOUT_S, timeout_means
 from raftctl.errors import usage
+from raftctl.runbook.builtin.drain import Drain, DrainParams
+from raftctl.runbook.builtin.replace_node import ReplaceNode, ReplaceParams
+from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestart, restart_order
+from raftctl.runbook.drivers.selection import driver_name
+from raftctl.runbook.etcd.driver import member_driver
+from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
+from raftctl.runbook.etcd.restart import EtcdRestart, EtcdRestartParams
+from raftctl.runbook.runner import start
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.commands.completers import complete_nodes
-    from raftctl.commands.options import NodeArgument
 
 _CATCH_UP_S: Final = 900.0
 _BACK_S: Final = 120.0
@@ -31,17 +40,11 @@ def drain(
     On etcd nothing keeps it from leading again.
     """
     if session.settings.engine is Engine.ETCD:
-        from raftctl.actions.etcd import members as etcd_members
-        from raftctl.actions.perform import perform
-
         if undo:
             raise usage("--undo: etcd keeps no member from campaigning, so there is nothing to undo")
         perform(session, [etcd_members.drain(session, session.observe_with_leader(), node)])
         session.output.note(f"nothing keeps node {node} from leading again; stop it soon")
         return
-    from raftctl.runbook.builtin.drain import Drain, DrainParams
-    from raftctl.runbook.runner import start
-
     start(session, Drain(DrainParams(node=node, undo=undo)))
 
 
@@ -67,21 +70,13 @@ def rolling_restart(
     The next node is restarted once the previous one is back. Changes to node.toml are applied;
     for a new version the processes must be restarted: see --driver.
     """
-    from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestart, restart_order
-    from raftctl.runbook.runner import start
-
     if session.settings.engine is Engine.ETCD:
-        from raftctl.runbook.etcd.driver import member_driver
-        from raftctl.runbook.etcd.restart import EtcdRestart, EtcdRestartParams
-
         chosen = [session.node_id(text) for text in only or []]
         drivers = {
             node: member_driver(session, node, driver, wipes=False) for node in restart_order(session.observe(), chosen)
         }
         start(session, EtcdRestart(EtcdRestartParams(only=chosen, drivers=drivers, timeout_s=session.timeout_s)))
         return
-    from raftctl.runbook.drivers.selection import driver_name
-
     nodes = [_node_id(text) for text in only or []]
     drivers = {node: driver_name(session, node, driver) for node in restart_order(session.observe(), nodes)}
     timeout_s = session.timeout_s
@@ -107,15 +102,8 @@ def replace_node(
     On etcd: --with NAME=PEER-URL; you are asked to start the new member.
     """
     if session.settings.engine is Engine.ETCD:
-        from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
-        from raftctl.runbook.runner import start
-
         start(session, EtcdReplace(EtcdReplaceParams(old=old, new=new, timeout_s=session.timeout_s)))
         return
-    from raftctl.commands.cluster_setup import parse_member
-    from raftctl.runbook.builtin.replace_node import ReplaceNode, ReplaceParams
-    from raftctl.runbook.runner import start
-
     node, address = parse_member(new)
     timeout_s = session.timeout_s
     start(session, ReplaceNode(ReplaceParams(old=old, new=node, address=address, timeout_s=timeout_s)))

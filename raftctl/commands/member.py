@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import typer
+
+from raftctl.actions import membership
+from raftctl.actions.etcd import members as etcd_members
+from raftctl.actions.perform import perform
+from raftctl.cluster.observation import ALL_NODES
+from raftctl.commands.cluster_setup import parse_member
+from raftctl.commands.etcd import client_of
+from raftctl.commands.options import NodeArgument
 from raftctl.config.settings import Engine
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.commands.options import NodeArgument
 
 
 def add(
@@ -22,17 +26,9 @@ def add(
     Its process must be running, with an empty data directory. On etcd: NAME=PEER-URL; start the
     member afterwards, with the options that are printed.
     """
-    from raftctl.actions import membership
-    from raftctl.actions.perform import perform
-
     if session.settings.engine is Engine.ETCD:
-        from raftctl.actions.etcd import members as etcd_members
-        from raftctl.commands.etcd import client_of
-
         perform(session, [etcd_members.add(client_of(session, ""), session.observe_with_leader(), member)])
         return
-    from raftctl.commands.cluster_setup import parse_member
-
     node, address = parse_member(member)
     perform(session, [membership.add(session, session.observe_with_leader(), node, address)])
 
@@ -46,36 +42,20 @@ def set_address(
     Restart the node on its new addresses before or after; the others reconnect. Without a leader,
     see raft-engine set-address.
     """
-    from raftctl.actions import membership
-    from raftctl.actions.perform import perform
-    from raftctl.commands.cluster_setup import parse_member
-
     node, address = parse_member(member)
     perform(session, [membership.set_address(session, session.observe_with_leader(), node, address)])
 
 
 def promote(session: Session, node: NodeArgument) -> None:
     """Turn a learner that has caught up into a voter."""
-    from raftctl.actions import membership
-    from raftctl.actions.perform import perform
-    from raftctl.cluster.observation import ALL_NODES
-
     perform(session, [membership.promote(session, session.observe_with_leader(full_timeout_for=ALL_NODES), node)])
 
 
 def demote(session: Session, node: NodeArgument) -> None:
     """Turn a voter into a learner."""
-    from raftctl.actions import membership
-    from raftctl.actions.perform import perform
-    from raftctl.cluster.observation import ALL_NODES
-
     perform(session, [membership.demote(session, session.observe_with_leader(full_timeout_for=ALL_NODES), node)])
 
 
 def remove(session: Session, node: NodeArgument) -> None:
     """Remove a voter or a learner. Its process keeps running."""
-    from raftctl.actions import membership
-    from raftctl.actions.perform import perform
-    from raftctl.cluster.observation import ALL_NODES
-
     perform(session, [membership.remove(session, session.observe_with_leader(full_timeout_for=ALL_NODES), node)])

@@ -16,6 +16,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from raft_engine.common.quantities import whole_number
 from raftctl.commands.completers import complete_contexts, complete_nodes, complete_runs
 from raftctl.config.settings import ColorChoice, Engine, Flags, OutputFormat
 from raftctl.deadline import timeout_meaning_of
@@ -62,28 +63,6 @@ RunOrFileArgument = Annotated[
     str,
     typer.Argument(metavar="RUN|FILE", help="Run id, or a journal file from another machine.", autocompletion=complete_runs),
 ]
-DECLARING: Final = {
-    "typer": typer,
-    "NodeOption": NodeOption,
-    "NodeArgument": NodeArgument,
-    "ToOption": ToOption,
-    "ContextArgument": ContextArgument,
-    "AllOption": AllOption,
-    "AllContextsOption": AllContextsOption,
-    "KeyArgument": KeyArgument,
-    "ConsistencyOption": ConsistencyOption,
-    "DirOption": DirOption,
-    "CertDirOption": CertDirOption,
-    "DaysOption": DaysOption,
-    "RenewOption": RenewOption,
-    "RunArgument": RunArgument,
-    "RunOrFileArgument": RunOrFileArgument,
-    "complete_contexts": complete_contexts,
-    "complete_nodes": complete_nodes,
-    "complete_runs": complete_runs,
-}
-"""Names that command modules use in declarations only. They import them for the type checker and
-not at run time, so that a command does not load Typer (`cli/fast_parser.py`)."""
 
 
 def _common(
@@ -257,8 +236,6 @@ def _with_strict_number(parameter: inspect.Parameter) -> inspect.Parameter:
 
 def _number(text: str | int, *, least: float | None, most: float | None) -> int:
     """Return a whole number as it was typed. Raises: ValueError."""
-    from raft_engine.common.quantities import whole_number
-
     number = whole_number(str(text))
     if (least is not None and number < least) or (most is not None and number > most):
         bounds = [f"at least {least}"] * (least is not None) + [f"at most {most}"] * (most is not None)
@@ -268,7 +245,7 @@ def _number(text: str | int, *, least: float | None, most: float | None) -> int:
 
 def signature_of(function: Callable[..., None]) -> inspect.Signature:
     """Return the signature of a command's function, its annotations evaluated."""
-    return inspect.signature(function, locals=DECLARING, eval_str=True)
+    return inspect.signature(function, eval_str=True)
 
 
 def _with_signature(

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
+import typer
+
+from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, UnreadablePlanError, decode_plan
+from raftctl.actions.recovery_plan import plan_recovery
+from raftctl.cluster.models import Address
+from raftctl.commands.cluster_setup import parse_member
+from raftctl.config.paths import path_of
 from raftctl.deadline import TIMEOUT_S, timeout_means
 from raftctl.errors import CtlError, usage
+from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
+from raftctl.runbook.runner import start
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raft_engine.common.recovery_plan import RecoveryPlan
 
 _CATCH_UP_S: Final = 900.0
 
@@ -34,8 +38,6 @@ def plan(
     Changes nothing. The nodes must be stopped. raft-engine new-cluster carries out the plan on each
     of them.
     """
-    from raftctl.actions.recovery_plan import plan_recovery
-
     plan_recovery(session, report, _reasons(lost or []), to)
 
 
@@ -62,11 +64,6 @@ def finish(
 
     The surviving nodes and those of --add become voters, and their data is compared.
     """
-    from raftctl.cluster.models import Address
-    from raftctl.commands.cluster_setup import parse_member
-    from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
-    from raftctl.runbook.runner import start
-
     recovery = read_plan(plan_file)
     members = {
         member.node_id: Address(member.raft, member.management)
@@ -87,9 +84,6 @@ def finish(
 
 def read_plan(name: str) -> RecoveryPlan:
     """Return the plan in a file. Raises: CtlError: usage."""
-    from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, UnreadablePlanError, decode_plan
-    from raftctl.config.paths import path_of
-
     try:
         with path_of(name, "PLAN", code="usage").open("rb") as file:
             return decode_plan(file.read(PLAN_BYTES_MAX))

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
+import typer
+
+from raftctl.actions.etcd.snapshot import snapshot_path
+from raftctl.cluster.observation import Observation
+from raftctl.commands.options import NodeArgument
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
+from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams
+from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
+from raftctl.runbook.drivers.selection import driver_name
+from raftctl.runbook.etcd.driver import member_driver
+from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
+from raftctl.runbook.runner import start
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.cluster.observation import Observation
-    from raftctl.commands.options import NodeArgument
+from raftctl.text import are
 
 _TIMEOUT_S: Final = 900.0
 """For the catch-up: a few gigabytes over a slow link."""
@@ -49,11 +55,6 @@ def rejoin_node(
         return
     if backup is not None:
         raise usage("--backup is for members of etcd", "to save a backup: raftctl backup save FILE")
-    from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams
-    from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
-    from raftctl.runbook.drivers.selection import driver_name
-    from raftctl.runbook.runner import start
-
     _check_known(session.observe(), node)
     params = RejoinParams(
         node=node,
@@ -66,11 +67,6 @@ def rejoin_node(
 
 def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, backup: str | None) -> None:
     """Raises: CtlError: config, there is no context: the numbers of the members are kept there."""
-    from raftctl.actions.etcd.snapshot import snapshot_path
-    from raftctl.runbook.etcd.driver import member_driver
-    from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
-    from raftctl.runbook.runner import start
-
     if session.settings.context is None:
         hint = "raftctl context add NAME --engine etcd --endpoint URL"
         raise CtlError("config", "rebuilding a member of etcd needs a context, which keeps its number", hint=hint)
@@ -82,8 +78,6 @@ def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, back
 
 def _check_known(observed: Observation, node: int) -> None:
     """Raises: CtlError: `not_found_here`, no member and no endpoint has this id."""
-    from raftctl.text import are
-
     members = sorted({*observed.membership.voters, *observed.membership.learners})
     if members and node not in members and observed.report(node) is None:
         raise CtlError(

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
+import typer
+
+from raftctl.config.paths import config_path, path_of
+from raftctl.config.reading import STANDARD_INPUT
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
+from raftctl.output.tables import Column, Table
+from raftctl.runbook.runner import start
+from raftctl.runbook.toml.format import RunbookFile, digest_of, parse, read_text, values_of
+from raftctl.runbook.toml.runbook import FileParams, FileRunbook
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.runbook.toml.format import RunbookFile
 
 _TIMEOUT_S: Final = 120.0
 """For each step without a time limit of its own."""
@@ -22,9 +25,6 @@ _BUILT_IN: Final = ("rejoin-node", "replace-node", "rolling-restart", "drain")
 
 def list_runbooks(session: Session) -> None:
     """List the built-in runbooks, and those in the runbook directory."""
-    from raftctl.output.tables import Column, Table
-    from raftctl.runbook.toml.format import parse, read_text
-
     rows: list[dict[str, str]] = [{"name": name, "kind": "command", "about": f"raftctl {name} --help"} for name in _BUILT_IN]
     for path in sorted(_directory().glob("*.toml")):
         try:
@@ -44,8 +44,6 @@ def show(
 ) -> None:
     """Show the parameters and steps of a runbook."""
     path, text, book = _load(file)
-    from raftctl.runbook.toml.format import digest_of
-
     view = [f"{book.name}: {book.about or 'no description'}", ""]
     view += [f"  --set {name}={entry.default or '…'}   {entry.about}" for name, entry in book.parameters.items()]
     view += ["", *text.rstrip().splitlines()] if book.parameters else text.rstrip().splitlines()
@@ -79,10 +77,6 @@ def run(
     A journal records every step. If a step fails, the run is undone; after a crash, `raftctl runs
     resume` continues it.
     """
-    from raftctl.runbook.runner import start
-    from raftctl.runbook.toml.format import values_of
-    from raftctl.runbook.toml.runbook import FileParams, FileRunbook
-
     path, text, book = _load(file)
     membership = session.observe().membership
     drivers = {node: session.settings.node(node).driver for node in (*membership.voters, *membership.learners)}
@@ -97,10 +91,6 @@ def run(
 
 
 def _load(file: str) -> tuple[Path, str, RunbookFile]:
-    from raftctl.config.paths import path_of
-    from raftctl.config.reading import STANDARD_INPUT
-    from raftctl.runbook.toml.format import parse, read_text
-
     path = path_of(file, "FILE", code="usage")
     if (
         str(path) != STANDARD_INPUT
@@ -118,6 +108,4 @@ def _exists(path: Path) -> bool:
 
 
 def _directory() -> Path:
-    from raftctl.config.paths import config_path
-
     return config_path().parent / "runbooks"

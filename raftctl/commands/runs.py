@@ -3,20 +3,29 @@
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
+import typer
+
+from raftctl.commands.options import RunArgument, RunOrFileArgument
+from raftctl.config.file import read_config
+from raftctl.config.paths import path_of
+from raftctl.config.reading import STANDARD_INPUT
+from raftctl.config.settings import OutputFormat
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from raftctl.output.tables import Cell, Column, Table, Tone
+from raftctl.runbook import runner
+from raftctl.runbook.journal import RESUMABLE, Record, RunFile, find_run, import_journal, read_copy, read_runs, write_durably
+from raftctl.runbook.receipt import check_receipt
+from raftctl.runbook.registry import runbook_of
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.commands.options import RunArgument, RunOrFileArgument
-    from raftctl.runbook.journal import Record, RunFile
+from raftctl.text import printable
 
 _SETTLE_S: Final = 60.0
 """The longest that a step itself waits for a leader."""
@@ -25,9 +34,6 @@ _COLUMNS: Final = ("run", "command", "cluster", "node", "began")
 
 def list_runs(session: Session) -> None:
     """List runs, newest first."""
-    from raftctl.output.tables import Cell, Column, Table, Tone
-    from raftctl.runbook.journal import RESUMABLE, read_runs
-
     items = [
         {
             "run": run.run_id,
@@ -58,11 +64,6 @@ def list_runs(session: Session) -> None:
 
 def show(session: Session, run: RunArgument) -> None:
     """Show the steps of a run, and whether its journal is intact."""
-    from raftctl.output.tables import Column, Table
-    from raftctl.runbook.journal import find_run
-    from raftctl.runbook.receipt import check_receipt
-    from raftctl.text import printable
-
     found = find_run(run)
     receipt = check_receipt(found)
     if receipt is not None and not receipt["matches"]:
@@ -114,17 +115,13 @@ def _what(record: Record) -> str:
 @timeout_means(_SETTLE_S, "Time for each step to find a leader or reach a node")
 def resume(session: Session, run: RunOrFileArgument) -> None:
     """Continue a run that was interrupted, or that needs attention."""
-    from raftctl.runbook.runner import resume
-
-    _go_on(session, run, resume)
+    _go_on(session, run, runner.resume)
 
 
 @timeout_means(_SETTLE_S, "Time for each step to find a leader or reach a node")
 def abort(session: Session, run: RunOrFileArgument) -> None:
     """Undo an unfinished run, as far as that is possible."""
-    from raftctl.runbook.runner import abort
-
-    _go_on(session, run, abort)
+    _go_on(session, run, runner.abort)
 
 
 def export(
@@ -133,13 +130,6 @@ def export(
     to: Annotated[Path | None, typer.Option("--to", metavar="FILE", help="File to write; default: standard output.")] = None,
 ) -> None:
     """Export the journal of a run, to resume it on another machine or to keep it as evidence."""
-    import hashlib
-
-    from raftctl.config.paths import path_of
-    from raftctl.config.reading import STANDARD_INPUT
-    from raftctl.config.settings import OutputFormat
-    from raftctl.runbook.journal import find_run, write_durably
-
     found = find_run(run)
     found.check_intact()
     data = found.path.read_bytes()[: found.whole_bytes]
@@ -184,14 +174,10 @@ def _is_file(run: str) -> bool:
 
 
 def _path(run: str) -> Path:
-    from raftctl.config.paths import path_of
-
     return path_of(run, "RUN", code="usage")
 
 
 def _go_on(session: Session, run: str, how: Callable[[Session, str], None]) -> None:
-    from raftctl.runbook.journal import find_run, import_journal, read_copy
-
     if session.flags.dry_run:
         _show_next(session, read_copy(_path(run)) if _is_file(run) else find_run(run))
         return
@@ -212,9 +198,6 @@ def _confirm_foreign(session: Session, copy: RunFile) -> None:
 
     Raises: CtlError: `declined`, `confirmation_needed`.
     """
-    from raftctl.output.prompt import Tier
-    from raftctl.text import printable
-
     began = copy.began
     what = f"{began.get('command')} on cluster {began.get('cluster')}"
     session.output.note(printable(f"{copy.run_id} did not begin on this machine: {what}, by {began.get('operator')}"))
@@ -224,8 +207,6 @@ def _confirm_foreign(session: Session, copy: RunFile) -> None:
 
 
 def _commands_in(run: RunFile) -> list[str]:
-    from raftctl.runbook.registry import runbook_of
-
     try:
         return runbook_of(run.began).commands(str(run.began.get("cluster")))
     except CtlError:  # such a run is refused before its first step
@@ -234,8 +215,6 @@ def _commands_in(run: RunFile) -> list[str]:
 
 def _show_next(session: Session, found: RunFile) -> None:
     """Show what would be done, from the journal alone."""
-    from raftctl.text import printable
-
     begun = [str(record["step"]) for record in found.records if record["event"] == "step_begun"]
     done = [str(record["step"]) for record in found.records if record["event"] == "step_done"]
     data = {
@@ -257,9 +236,6 @@ def _its_session(session: Session, run_id: str) -> Session:
     """Return a session for the cluster of the run: the context it began with, unless another
     context or endpoint is named.
     """
-
-    from raftctl.config.file import read_config
-    from raftctl.runbook.journal import find_run
 
     context = find_run(run_id).began.get("context")
     flags = session.flags

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from raftctl.cluster.models import index_of
+from raftctl.cluster.observation import NodeReport
+from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session, no_answer_error
-
-if TYPE_CHECKING:
-    from raftctl.cluster.observation import NodeReport
 
 
 def list_snapshots(session: Session) -> None:
     """List the latest snapshot of each node."""
-    from raftctl.output.tables import Cell, Column, Table, Tone
-
     observed = session.client.observe()
     items = [_item(node) for node in observed.nodes]
     rows: list[list[Cell | str]] = []
@@ -31,8 +27,6 @@ def list_snapshots(session: Session) -> None:
 
 def _item(node: NodeReport) -> dict[str, object]:
     """`log_begins`: index of the first entry that was not purged."""
-    from raftctl.cluster.models import index_of
-
     status = node.status
     if status is None:
         error = node.error.detail if node.error is not None else "no answer"

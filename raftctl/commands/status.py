@@ -5,19 +5,22 @@ from __future__ import annotations
 import math
 import sys
 import time
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import typer
+
+from raftctl.actions.backup_save import now, read_record
+from raftctl.checks.backup_rules import age_check
+from raftctl.checks.health import EXIT_OF, Check, Condition, Health, health_of
+from raftctl.cluster.observation import Observation
+from raftctl.commands.all_contexts import show_all
+from raftctl.commands.options import AllContextsOption
+from raftctl.config.durations import parse_duration
 from raftctl.config.settings import OutputFormat
 from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.output.tables import Table
 from raftctl.session import CREDENTIALS_HINT, Session, no_answer_error
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.checks.health import Check, Health
-    from raftctl.cluster.observation import Observation
-    from raftctl.commands.options import AllContextsOption
-    from raftctl.output.tables import Table
+from raftctl.views import cluster
 
 _CLEAR = "\x1b[H\x1b[2J\x1b[3J"
 
@@ -40,8 +43,6 @@ def status(
         if not observed.statuses:
             raise no_answer_error(observed)
         return
-    from raftctl.config.durations import parse_duration
-
     if session.settings.output is OutputFormat.JSON:
         raise usage("-o json writes one document, and --watch does not end", "use -o jsonl: one document per line")
     every_s = parse_duration(interval, "--interval")
@@ -74,8 +75,6 @@ def _watch(session: Session, every_s: float, limit_s: float) -> None:
 
 
 def _show_status(session: Session, observed: Observation) -> None:
-    from raftctl.views import cluster
-
     output = session.output
     output.warnings.clear()
     for warning in cluster.cluster_warnings(observed):
@@ -93,8 +92,6 @@ def _show_status(session: Session, observed: Observation) -> None:
 
 def nodes(session: Session) -> None:
     """List the nodes and their addresses."""
-    from raftctl.views import cluster
-
     observed = session.client.observe()
     items = [cluster.node_data(observed, node) for node in observed.nodes]
     table = cluster.nodes_table(observed, wide=session.output.wide)
@@ -115,9 +112,6 @@ def health(
     if all_contexts:
         _show_all(session, is_alone=not wait)
         return
-    from raftctl.checks.health import EXIT_OF, Condition, health_of
-    from raftctl.views import cluster
-
     observed = session.client.observe()
     verdict = health_of(observed, *_backup_check(session, observed))
     while wait and verdict.condition is not Condition.OK and session.deadline.again(every_s=0.2):
@@ -148,9 +142,6 @@ def health(
 
 
 def _show_all(session: Session, *, is_alone: bool) -> None:
-    from raftctl.checks.health import health_of
-    from raftctl.commands.all_contexts import show_all
-
     if not is_alone:
         raise usage("--all-contexts polls once", "repeat it, for example with: watch raftctl status --all-contexts")
 
@@ -170,10 +161,6 @@ def _backup_check(session: Session, observed: Observation) -> list[Check]:
     max_age_s = session.settings.backup_max_age_s
     if max_age_s is None or not observed.statuses:
         return []
-    from raftctl.actions.backup_save import now, read_record
-    from raftctl.checks.backup_rules import age_check
-    from raftctl.checks.health import Check, Condition
-
     try:
         return [age_check(read_record(session), max_age_s, now(), _cluster_id(observed))]
     except CtlError as error:

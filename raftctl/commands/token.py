@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import typer
+
+from raftctl.config.paths import path_of
+from raftctl.config.reading import STANDARD_INPUT
+from raftctl.credentials.secret_files import NewFile, write
+from raftctl.credentials.tokens import new_token
 from raftctl.deadline import timeout_means
+from raftctl.errors import usage
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
 
 
 @timeout_means(None)
@@ -26,12 +30,6 @@ def token(
 
     The token itself is written to a file that only you can read. Nodes store only its hash.
     """
-    from raftctl.config.paths import path_of
-    from raftctl.config.reading import STANDARD_INPUT
-    from raftctl.credentials.secret_files import NewFile, write
-    from raftctl.credentials.tokens import new_token
-    from raftctl.errors import usage
-
     drawn = new_token(role, name)
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
     if session.flags.dry_run:

@@ -7,17 +7,17 @@ import sys
 import time
 from collections import deque
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import msgspec
+import typer
+
+from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import ExitCode
 from raftctl.session import Session, no_answer_error
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.views.dashboard import Screen
-    from raftctl.views.samples import Sample, Sampler
+from raftctl.views.dashboard import Screen, lines, plain_line
+from raftctl.views.samples import Sample, Sampler
 
 _HAPPENED_MAX = 200
 
@@ -33,10 +33,6 @@ def top(
     A pipe gets one line per sample; with -o json or -o jsonl it is a JSON document. With --count
     the exit code is 4 if no node answers the last poll.
     """
-    from raftctl.config.durations import parse_duration
-    from raftctl.views.dashboard import Screen
-    from raftctl.views.samples import Sampler
-
     every_s = max(0.05, parse_duration(interval, "--interval"))
     on_screen = sys.stdout.isatty() and session.output.for_people and os.environ.get("TERM") != "dumb"
     sampler = Sampler()
@@ -65,10 +61,6 @@ def top(
 
 
 def _show(session: Session, screen: Screen | None, sample: Sample, sampler: Sampler, happened: deque[str]) -> None:
-    import msgspec
-
-    from raftctl.views.dashboard import lines, plain_line
-
     output = session.output
     if screen is None:
         data = msgspec.to_builtins(sample)

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import typer
+
+from raftctl.actions import triggers
+from raftctl.actions.perform import perform
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.commands.completers import complete_nodes
+from raftctl.commands.options import AllOption, NodeOption, ToOption
+from raftctl.config.durations import parse_duration
+from raftctl.errors import CtlError, usage
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.cluster.observation import Observation
-    from raftctl.commands.completers import complete_nodes
-    from raftctl.commands.options import AllOption, NodeOption, ToOption
 
 
 def elect(
@@ -36,9 +38,6 @@ def elect(
     ] = True,
 ) -> None:
     """Make a node start an election."""
-    from raftctl.actions import triggers
-    from raftctl.actions.perform import perform
-
     observed = session.observe(full_timeout_for=[node] if node else ())
     chosen = node or _leader_or_best(observed)
     perform(session, [triggers.elect(session, observed, chosen, pre_vote=pre_vote)])
@@ -46,17 +45,11 @@ def elect(
 
 def heartbeat(session: Session) -> None:
     """Make the leader send a heartbeat to every member."""
-    from raftctl.actions import triggers
-    from raftctl.actions.perform import perform
-
     perform(session, [triggers.heartbeat(session, session.observe_with_leader())])
 
 
 def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = False) -> None:
     """Build a snapshot of everything applied so far."""
-    from raftctl.actions import triggers
-    from raftctl.actions.perform import perform
-
     observed = _observe_chosen(session, node, everywhere=everywhere)
     chosen = _chosen(observed, node, everywhere=everywhere)
     perform(
@@ -74,9 +67,6 @@ def purge_log(
     strict: Annotated[bool, typer.Option("--strict", help="Fail instead of deleting fewer entries.")] = False,
 ) -> None:
     """Delete log entries that a snapshot covers."""
-    from raftctl.actions import triggers
-    from raftctl.actions.perform import perform
-
     observed = _observe_chosen(session, node, everywhere=everywhere)
     chosen = _chosen(observed, node, everywhere=everywhere)
     later = f"purge-log --upto {upto}{' --strict' if strict else ''} --yes"
@@ -89,9 +79,6 @@ def purge_log(
 
 def transfer_leader(session: Session, to: ToOption) -> None:
     """Transfer leadership to another voter."""
-    from raftctl.actions import triggers
-    from raftctl.actions.perform import perform
-
     observed = session.observe_with_leader(full_timeout_for=[to])
     perform(session, [triggers.transfer_leader(session, observed, to)])
 
@@ -108,10 +95,6 @@ def allow_next_revert(
 
     Normally use rejoin-node, which does this for you.
     """
-    from raftctl.actions import triggers
-    from raftctl.actions.perform import perform
-    from raftctl.config.durations import parse_duration
-
     action = triggers.allow_next_revert(
         session, session.observe_with_leader(), to, allow=allow, ttl_s=parse_duration(ttl, "--ttl", may_be_zero=True)
     )
@@ -121,8 +104,6 @@ def allow_next_revert(
 def _observe_chosen(session: Session, node: int | None, *, everywhere: bool) -> Observation:
     """Poll with a full timeout for the chosen nodes."""
     if everywhere:
-        from raftctl.cluster.observation import ALL_NODES
-
         return session.observe(full_timeout_for=ALL_NODES)
     return session.observe_with_leader() if node is None else session.observe(full_timeout_for=[node])
 
@@ -132,8 +113,6 @@ def _chosen(observed: Observation, node: int | None, *, everywhere: bool) -> Seq
 
     Raises: CtlError: both options were given; there is no leader to default to; no engine runs.
     """
-    from raftctl.errors import CtlError, usage
-
     if everywhere and node is not None:
         raise usage("--node and --all are mutually exclusive")
     if everywhere:
@@ -145,8 +124,6 @@ def _chosen(observed: Observation, node: int | None, *, everywhere: bool) -> Seq
 
 
 def _leader(observed: Observation) -> int:
-    from raftctl.errors import CtlError
-
     if observed.leader is None:
         raise CtlError("no_leader", "there is no leader to use as default", hint="name a node: --node N")
     return observed.leader.node_id

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
+import typer
+
+from raftctl.actions.digest_comparison import compare, comparison_data, view_of
 from raftctl.deadline import timeout_means
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
 
 _TIMEOUT_S: Final = 300.0
 """A digest is computed while writes go on: 8 s for a million keys, minutes for ten million."""
@@ -27,8 +27,6 @@ def digest(
     Exit code: 0 equal, 14 different, 10 a node did not answer. While writes go on, an empty log
     entry marks the point at which the nodes are compared.
     """
-    from raftctl.actions.digest_comparison import compare, comparison_data, view_of
-
     verdict = compare(session, at)
     session.output.show(
         "digests",

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
+import typer
+
+from raftctl.client.event_watch import KINDS, Event, Watch, sentence
+from raftctl.commands.completers import complete_nodes
+from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.output.document import now
+from raftctl.output.tables import Tone
 from raftctl.session import Session
-
-if TYPE_CHECKING:
-    import typer
-
-    from raftctl.client.event_watch import Event
-    from raftctl.commands.completers import complete_nodes
 
 
 @timeout_means(None)
@@ -37,9 +38,6 @@ def watch(
     Elections, membership changes, snapshots, alarms, lost connections. The current state of each
     node comes first. With -o json or -o jsonl each event is a JSON document on one line.
     """
-    from raftctl.client.event_watch import KINDS, Watch
-    from raftctl.config.durations import parse_duration
-
     unknown = [word for word in kind or [] if word not in KINDS]
     if unknown:
         raise usage(f"--kind {unknown[0]} is none of {', '.join(KINDS)}")
@@ -73,10 +71,6 @@ def watch(
 
 
 def _show(session: Session, event: Event) -> None:
-    from raftctl.client.event_watch import sentence
-    from raftctl.output.document import now
-    from raftctl.output.tables import Tone
-
     tones = {"leader": Tone.STRONG, "alarm": Tone.BAD, "connection": Tone.WARN, "status": Tone.DIM}
     output = session.output
     at = now()

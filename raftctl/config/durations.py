@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.common.quantities import DURATION_HINT, seconds
 from raftctl.errors import CtlError
 
 _LONGEST_S: Final = 1e9
@@ -19,8 +20,6 @@ def parse_duration(text: str, name: str, *, may_be_zero: bool = False, code: str
         code: of the error.
     Raises: CtlError: `code`.
     """
-    from raft_engine.common.quantities import DURATION_HINT, seconds
-
     try:
         found = min(seconds(text), _LONGEST_S)
     except ValueError as error:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from raft_engine.common.hosts import host_named
 from raftctl.errors import CtlError
 
 ENDPOINT_HINT: Final = (
@@ -45,8 +46,6 @@ def _as_sent(url: str) -> str:
     """Return a URL with the name of its host as the network spells it: `xn--…`. What is none is
     left as it is.
     """
-    from raft_engine.common.hosts import host_named
-
     scheme, _, rest = url.partition("://")
     authority, slash, path = rest.partition("/")
     host, colon, port = authority.partition(":")

@@ -7,8 +7,10 @@ Source: docs/configuration.md.
 
 from __future__ import annotations
 
+import difflib
 import re
-from typing import TYPE_CHECKING, Final, TypeVar
+from pathlib import Path
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -16,9 +18,6 @@ from raftctl import signals
 from raftctl.config.paths import config_file
 from raftctl.config.reading import parse_toml, read_text
 from raftctl.errors import CtlError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 DRIVERS: Final = ("http", "local", "command", "manual")
 _UNKNOWN: Final = re.compile(r"unknown field `([^`]+)`")
@@ -179,16 +178,12 @@ def _coerced(key: str, value: object) -> object:
 
 def _nearest_hint(unknown: str) -> str:
     """Return the known key that is nearest to the unknown one."""
-    import difflib
-
     known = [field.encode_name for kind in (ConfigFile, ContextEntry, NodeEntry) for field in msgspec.structs.fields(kind)]
     nearest = difflib.get_close_matches(unknown, known, 1)
     return f"did you mean {nearest[0]}?" if nearest else f"known keys are: {', '.join(sorted(set(known)))}"
 
 
 def no_such_context(name: str, config: ConfigFile) -> CtlError:
-    import difflib
-
     nearest = difflib.get_close_matches(name, config.contexts, 1)
     known = ", ".join(sorted(config.contexts)) or "none"
     hint = f"did you mean {nearest[0]}?" if nearest else "see: raftctl context list"

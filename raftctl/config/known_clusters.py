@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -47,8 +48,6 @@ def _change(context: str, cluster: KnownCluster | None) -> None:
     known.pop(context, None)
     if cluster is not None:
         known[context] = cluster
-    from pathlib import Path
-
     path = Path(_path())
     new = path.with_name(f"{_FILE}.{os.getpid()}")
     with contextlib.suppress(OSError):

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
+import platformdirs
+
+from raft_engine.common.paths import expand
 from raftctl.config.environment import variable
 from raftctl.errors import CtlError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 _NO_HOME: Final = "/proc/no-home-directory"
 """For a user without a home, as in many containers: nothing is there, and nothing can be written
@@ -28,12 +29,8 @@ def path_of(text: str, where: str, base: Path | None = None, *, code: str = "con
         where: the option, variable or key that holds it.
     Raises: CtlError: `code`.
     """
-    from pathlib import Path
-
     if _is_plain(text):
         return (base or Path()) / text
-    from raft_engine.common.paths import expand
-
     try:
         return expand(text, base)
     except ValueError as error:
@@ -52,8 +49,6 @@ def variable_path(name: str) -> Path:
 
 def config_path() -> Path:
     """Return where the file is, or would be."""
-    from pathlib import Path
-
     return Path(config_file())
 
 
@@ -66,8 +61,6 @@ def state_path() -> Path:
     """Return the directory of what this program must remember: journals of runbooks, the local
     cluster.
     """
-    from pathlib import Path
-
     return Path(state_directory())
 
 
@@ -86,8 +79,6 @@ def _path(name: str, xdg: str, below_home: str, of_platformdirs: str, *rest: str
     if named:
         return named if _is_plain(named) else str(variable_path(name))
     if sys.platform != "linux":
-        import platformdirs
-
         found: Path = getattr(platformdirs, of_platformdirs)("raftctl")
         return str(found.joinpath(*rest))
     base = os.environ.get(xdg, "")

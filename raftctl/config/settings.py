@@ -13,17 +13,16 @@ import enum
 import functools
 import os
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from raftctl.config.durations import parse_duration
+from raftctl.config.endpoint_url import endpoint_url
 from raftctl.config.environment import is_on, unquoted, variable
+from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry, no_such_context, read_config
 from raftctl.config.paths import config_file, config_path, path_of
+from raftctl.config.reading import read_text
 from raftctl.errors import CtlError
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry
 
 Choice = TypeVar("Choice", bound=enum.StrEnum)
 
@@ -152,8 +151,6 @@ class Settings:
         name = self.context_name
         if name is None:
             return None
-        from raftctl.config.file import no_such_context
-
         config = self._config or _config()
         if name not in config.contexts:
             raise no_such_context(name, config)
@@ -182,8 +179,6 @@ class Settings:
                 "no cluster was chosen: there is no current context and no endpoint",
                 hint="raftctl context add NAME --endpoint URL adds yours; raftctl dev up starts a local one",
             )
-        from raftctl.config.endpoint_url import endpoint_url
-
         scheme = "https" if self.always_tls or any(self._written(name) for name in _TLS_FILES) else "http"
         urls = [endpoint_url(url, where, scheme) for url in chosen]
         return tuple(f"https:{url.partition(':')[2]}" if self.always_tls else url for url in urls)
@@ -309,8 +304,6 @@ class Settings:
         path = self.token_file
         if path is None:
             return None
-        from raftctl.config.reading import read_text
-
         try:
             text = read_text(path)
         except FileNotFoundError as error:
@@ -341,8 +334,6 @@ class Settings:
             return from_env
         if path is None:
             raise CtlError("config", f"the user {self.user} needs a password", hint="name its file: --password-file FILE")
-        from raftctl.config.reading import read_text
-
         try:
             return read_text(path).rstrip("\r\n")
         except FileNotFoundError as error:
@@ -400,8 +391,6 @@ class Settings:
 
     def node(self, node_id: int) -> NodeEntry:
         """How runbooks stop, wipe and start this node."""
-        from raftctl.config.file import NodeEntry
-
         return self.context.nodes.get(node_id, NodeEntry()) if self.context else NodeEntry()
 
 
@@ -431,6 +420,4 @@ def _one_token(text: str, where: str) -> str:
 
 def _config() -> ConfigFile:
     """Return the configuration file, read only where something is in it."""
-    from raftctl.config.file import read_config
-
     return read_config()

@@ -5,10 +5,13 @@ Control characters that JSON allows are escaped as well, so that the output is s
 
 from __future__ import annotations
 
+import json
 import re
 import time
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
+
+import msgspec
 
 from raftctl.errors import CtlError
 
@@ -22,8 +25,6 @@ _CONTROL_CHARACTERS: Final = r"[\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069\
 
 
 def document(kind: str, context: str | None, data: object, warnings: Sequence[str], observed_at: str) -> dict[str, Any]:
-    import msgspec
-
     plain = msgspec.to_builtins(data, str_keys=True)
     former = FORMER_NAMES.get(kind.removesuffix("s"))
     return {
@@ -47,8 +48,6 @@ def _with_former_names(data: object, former: Mapping[str, str]) -> object:
 
 def error_document(error: CtlError, context: str | None, observed_at: str) -> dict[str, Any]:
     """Return the document for stderr when a command fails with `-o json`."""
-    import msgspec
-
     leader = None if error.leader is None else {"id": error.leader[0], "management": error.leader[1]}
     return {
         "schema": SCHEMA,
@@ -74,10 +73,6 @@ def as_text(value: object, *, indent: int | None = 2) -> str:
 
 def _dumps(value: object, indent: int | None) -> str:
     """Return what `json.dumps` does, but faster: it uses its C encoder only without `indent`."""
-    import json
-
-    import msgspec
-
     line = json.dumps(value, ensure_ascii=False)
     try:
         return line if indent is None else msgspec.json.format(line, indent=indent)

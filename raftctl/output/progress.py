@@ -32,8 +32,8 @@ class CatchUpBar:
 
     def __enter__(self) -> Self:
         if sys.stderr.isatty() and not self._quiet:
-            from rich.console import Console
-            from rich.progress import BarColumn, Progress, TextColumn
+            from rich.console import Console  # noqa: PLC0415
+            from rich.progress import BarColumn, Progress, TextColumn  # noqa: PLC0415
 
             console = Console(stderr=True, no_color=not self._color, highlight=False)
             columns = (TextColumn(f"      {self._title}"), BarColumn(bar_width=24), TextColumn("{task.percentage:>3.0f} %"))

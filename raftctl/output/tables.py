@@ -6,6 +6,7 @@ In a pipe nothing is cut off. Rich is loaded only if a terminal needs it.
 from __future__ import annotations
 
 import enum
+import io
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
@@ -88,11 +89,9 @@ def drawn(table: Table, width: int, *, color: bool) -> str:
         return fitting
     if any(column.spare or column.below for column in table.columns):
         return _narrowed(table, width, color=color)
-    import io
-
-    from rich.console import Console
-    from rich.table import Table as RichTable
-    from rich.text import Text
+    from rich.console import Console  # noqa: PLC0415
+    from rich.table import Table as RichTable  # noqa: PLC0415
+    from rich.text import Text  # noqa: PLC0415
 
     rich_table = RichTable(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     for column in table.columns:

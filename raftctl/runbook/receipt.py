@@ -9,14 +9,12 @@ from __future__ import annotations
 import hashlib
 import json
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from raftctl.runbook.framework import Runbook
 from raftctl.runbook.journal import Journal, RunFile, read_run, write_durably
 from raftctl.session import Session
 from raftctl.text import printable
-
-if TYPE_CHECKING:
-    from raftctl.runbook.framework import Runbook
 
 _KEPT: Final = ("run", "command", "cluster", "context", "node", "operator", "reason", "overrides", "version")
 

@@ -8,63 +8,54 @@ from typing import Any, Final
 import msgspec
 
 from raftctl.errors import CtlError
+from raftctl.runbook.builtin.drain import Drain, DrainParams
+from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
+from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams
+from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
+from raftctl.runbook.builtin.replace_node import ReplaceNode, ReplaceParams
+from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestart
+from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
+from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
+from raftctl.runbook.etcd.restart import EtcdRestart, EtcdRestartParams
 from raftctl.runbook.framework import Runbook
 from raftctl.runbook.journal import Record
+from raftctl.runbook.toml.runbook import FileParams, FileRunbook
 
 
 def _rejoin(params: Mapping[str, Any]) -> Runbook:
-    from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams
-    from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
-
     typed = msgspec.convert(params, RejoinParams)
     return RejoinBlank(typed) if typed.blank else Rejoin(typed)
 
 
 def _etcd_rejoin(params: Mapping[str, Any]) -> Runbook:
-    from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
-
     return EtcdRejoin(msgspec.convert(params, EtcdRejoinParams, strict=False))
 
 
 def _etcd_replace(params: Mapping[str, Any]) -> Runbook:
-    from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
-
     return EtcdReplace(msgspec.convert(params, EtcdReplaceParams, strict=False))
 
 
 def _etcd_restart(params: Mapping[str, Any]) -> Runbook:
-    from raftctl.runbook.etcd.restart import EtcdRestart, EtcdRestartParams
-
     return EtcdRestart(msgspec.convert(params, EtcdRestartParams, strict=False))
 
 
 def _drain(params: Mapping[str, Any]) -> Runbook:
-    from raftctl.runbook.builtin.drain import Drain, DrainParams
-
     return Drain(msgspec.convert(params, DrainParams))
 
 
 def _rolling_restart(params: Mapping[str, Any]) -> Runbook:
-    from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestart
-
     return RollingRestart(msgspec.convert(params, RestartParams, strict=False))
 
 
 def _replace_node(params: Mapping[str, Any]) -> Runbook:
-    from raftctl.runbook.builtin.replace_node import ReplaceNode, ReplaceParams
-
     return ReplaceNode(msgspec.convert(params, ReplaceParams))
 
 
 def _recover_finish(params: Mapping[str, Any]) -> Runbook:
-    from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
-
     return FinishRecovery(msgspec.convert(params, GrowParams, strict=False))
 
 
 def _file(params: Mapping[str, Any]) -> Runbook:
-    from raftctl.runbook.toml.runbook import FileParams, FileRunbook
-
     return FileRunbook(msgspec.convert(params, FileParams, strict=False))
 
 

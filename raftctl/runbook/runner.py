@@ -20,6 +20,7 @@ from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import STARTED_WITHIN_S, Deadline, poll
 from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
+from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import Plan, Run, Runbook, RunProgress
 from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, unfinished_run
 from raftctl.runbook.lock import ClusterLock, blocking_run, operator_and_host
@@ -42,8 +43,6 @@ def start(session: Session, runbook: Runbook) -> None:
     """
     observed, plan, findings = _planned(session, runbook)
     if session.explains:
-        from raftctl.runbook.explain import explain_runbook
-
         explain_runbook(session, observed, runbook.name, runbook.params, plan, findings)
         return
     error = _naming_unfinished(refusal(findings, plan.what), plan)

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
+from raftctl.checks.health import Health
 from raftctl.cluster.models import LogId, Replication
 from raftctl.cluster.observation import NodeReport, Observation, Quorum
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.text import human_ms, printable
-
-if TYPE_CHECKING:
-    from raftctl.checks.health import Health
 
 STATE_TONES = {
     "leader": Tone.GOOD,

@@ -4,13 +4,9 @@ be missing, what to type next.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from raftctl.checks.recovery import Choice, Report
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.text import for_shell, node_list
-
-if TYPE_CHECKING:
-    from raftctl.checks.recovery import Choice, Report
 
 
 def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> list[Table | str]:

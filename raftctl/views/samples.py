@@ -14,6 +14,7 @@ import msgspec
 from raftctl.checks.health import health_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
+from raftctl.views.cluster import note_of
 
 HISTORY: Final = 60
 """Length of a history in samples: a minute at the default interval."""
@@ -109,8 +110,6 @@ class Sampler:
 
 
 def _note(observed: Observation, number: int) -> str:
-    from raftctl.views.cluster import note_of
-
     report = observed.nodes[number]
     if report.error is not None:
         return report.error.detail.rpartition(": ")[2]

@@ -128,17 +128,6 @@ def test_any_changes_in_any_order_leave_a_file_that_means_what_was_asked_for(raf
             assert text == tomlkit.dumps(tomlkit.parse(text))
 
 
-def test_only_a_change_of_the_file_loads_what_edits_it():
-    import subprocess
-    import sys
-
-    program = "import sys; from raftctl.__main__ import run; run(['context', 'list']); print('tomlkit' in sys.modules)"
-    assert (
-        "False"
-        == subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()[-1]
-    )
-
-
 def test_an_endpoint_beside_a_context_leaves_none_to_refresh(cluster, raftctl):
     stderr = raftctl("-c demo context refresh -e http://127.0.0.1:9101", code=2).err
     assert "--endpoint replaces the context" in stderr

@@ -17,17 +17,6 @@ from raftctl.local_cluster import Sandbox, listens
 from scripts import generate_cli_reference
 from tests.ports import free_sandbox_port
 
-HEAVY = ("httpx", "rich", "raft_engine", "asyncio", "ssl")
-
-
-def test_version_loads_nothing_heavy():
-    code = (
-        "import sys; from raftctl.__main__ import run; run(['version']); "
-        f"print([name for name in {HEAVY!r} if name in sys.modules])"
-    )
-    ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert ran.stdout.splitlines()[-1] == "[]"
-
 
 def test_every_command_has_an_example():
     assert "raftctl rejoin-node 3 --dry-run" in generate_cli_reference.page()

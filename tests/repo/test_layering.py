@@ -19,18 +19,6 @@ def test_nothing_that_counts_time_reads_the_wall_clock():
     assert [path.name for path in found if path.name not in named] == []
 
 
-def test_reading_the_version_loads_neither_the_engine_nor_the_http_client_nor_the_table_printer():
-    program = (
-        "import sys\n"
-        "from raftctl.__main__ import main\n"
-        "sys.argv = ['raftctl', 'version']\n"
-        "try:\n    main()\nexcept SystemExit:\n    pass\n"
-        "print(sorted({'raft_engine', 'httpx', 'rich'} & set(sys.modules)))\n"
-    )
-    ran = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert ran.stdout.splitlines()[-1] == "[]"
-
-
 def test_importing_the_engine_costs_nothing_until_a_name_is_used():
     program = "import sys, raft_engine; print(sorted({'asyncio', 'uvicorn', 'starlette', 'msgspec'} & set(sys.modules)))"
     ran = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)

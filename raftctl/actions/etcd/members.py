@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftctl.actions.action import Action
 from raftctl.actions.triggers import leader_of, transfer_leader
 from raftctl.checks.findings import finding
 from raftctl.checks.trigger_rules import check_member, has_leader
+from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import listed, node_list
-
-if TYPE_CHECKING:
-    from raftctl.client.etcd.etcd_client import EtcdClient
 
 _MEMBER: Final = re.compile(r"(?P<name>[^\s=,/]+)=(?P<url>https?://[^\s=,/]+:\d+)/?")
 

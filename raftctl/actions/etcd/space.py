@@ -4,19 +4,17 @@ one.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftctl.actions.action import Action
 from raftctl.checks.findings import finding
 from raftctl.checks.trigger_rules import has_leader
+from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.models import ActionReply, DigestReply, EtcdStatus, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.text import human_bytes, listed
-
-if TYPE_CHECKING:
-    from raftctl.client.etcd.etcd_client import EtcdClient
 
 LAG_MAX: Final = 100
 """Defragmenting a member while another one catches up has corrupted data before etcd 3.5.23."""

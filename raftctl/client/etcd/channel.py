@@ -12,17 +12,16 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from raftctl.client.etcd.protobuf import decode, encode, texts
+from raftctl.client.http import Http
 from raftctl.client.http_types import REPLY_BYTES_MAX, Tls
+from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.text import printable
-
-if TYPE_CHECKING:
-    from raftctl.client.unconfirmed_changes import UnconfirmedChanges
-    from raftctl.deadline import Deadline
 
 PORT: Final = 2379
 _TEXT_MAX: Final = 300
@@ -226,8 +225,6 @@ class Channels:
 
     def _why_no_tls(self, url: str) -> CtlError | None:
         """Send a request over HTTP, whose TLS errors say what is wrong with which certificate."""
-        from raftctl.client.http import Http
-
         http = Http(
             request_timeout_s=_PROBE_TIMEOUT_S,
             poll_timeout_s=_PROBE_TIMEOUT_S,
@@ -254,7 +251,7 @@ def _grpc() -> Any:
     """Return the module grpc. Raises: CtlError: config, it is not installed."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # its log lines are no part of our output
     try:
-        import grpc
+        import grpc  # noqa: PLC0415
     except ImportError as error:
         message = "operating etcd needs the package grpcio, which is not installed"
         raise CtlError("config", message, hint="pip install 'raftctl[etcd]'") from error

@@ -6,7 +6,7 @@ import contextlib
 import functools
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 import msgspec
 
@@ -14,16 +14,14 @@ from raftctl.client.etcd.channel import PORT, Channels, Login
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.polling import Poller
+from raftctl.client.http import Http
+from raftctl.client.http_types import Tls
+from raftctl.client.interface import ClusterClient
+from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.config.file import ContextEntry, NodeEntry, read_config
+from raftctl.config.settings import Settings
+from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
-
-if TYPE_CHECKING:
-    from raftctl.client.http_types import Tls
-    from raftctl.client.interface import ClusterClient
-    from raftctl.client.unconfirmed_changes import UnconfirmedChanges
-    from raftctl.config.settings import Settings
-    from raftctl.deadline import Deadline
-
 
 _QUOTA: Final = re.compile(rb"^etcd_server_quota_backend_bytes ([0-9.e+]+)$", re.MULTILINE)
 
@@ -62,8 +60,6 @@ def connect(
 def _quota_from_metrics(
     settings: Settings, tls: Tls, deadline: Deadline, changes: UnconfirmedChanges
 ) -> Callable[[str], int]:
-    from raftctl.client.http import Http
-
     http = Http(
         request_timeout_s=settings.request_timeout_s,
         poll_timeout_s=settings.poll_timeout_s,
@@ -97,7 +93,7 @@ def _with_port(url: str) -> str:
 def _keep(context: str, new: Mapping[str, int]) -> None:
     """Write the numbers of members into the context. Where the file cannot be written, they are the
     same the next time unless the members change."""
-    from raftctl.config.editing import add_context
+    from raftctl.config.editing import add_context  # noqa: PLC0415 (loads tomlkit)
 
     with contextlib.suppress(CtlError):
         entry = read_config().contexts[context]

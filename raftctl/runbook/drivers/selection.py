@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import grp
 import os
+import pwd
 import shlex
 from pathlib import Path
 
@@ -42,9 +44,6 @@ def _is_private_group(group: int) -> bool:
     """Whether a group consists of the user of the same name, as many distributions make one for
     each.
     """
-    import grp
-    import pwd
-
     try:
         found, user = grp.getgrgid(group), pwd.getpwuid(os.geteuid())
     except KeyError:

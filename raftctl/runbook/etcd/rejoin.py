@@ -13,7 +13,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
@@ -22,6 +22,8 @@ from raftctl.actions.etcd.snapshot import save
 from raftctl.checks.etcd.rebuild import Digests, rebuild_rules
 from raftctl.checks.findings import LockHolder
 from raftctl.checks.trigger_rules import check_member
+from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.client.etcd.messages import Member
 from raftctl.client.etcd.naming import options_to_join
 from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -31,10 +33,6 @@ from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
 from raftctl.session import Session
 from raftctl.text import human_bytes
-
-if TYPE_CHECKING:
-    from raftctl.client.etcd.etcd_client import EtcdClient
-    from raftctl.client.etcd.messages import Member
 
 T = TypeVar("T")
 _SETTLED_S: Final = 30.0

@@ -10,7 +10,7 @@ member).
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -19,6 +19,7 @@ from raftctl.actions.etcd.members import parse_member
 from raftctl.checks.etcd.rebuild import rebuild_rules
 from raftctl.checks.findings import LockHolder, finding
 from raftctl.checks.trigger_rules import check_member
+from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import options_to_join
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -35,9 +36,6 @@ from raftctl.runbook.etcd.rejoin import (
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.session import Session
 from raftctl.text import human_seconds
-
-if TYPE_CHECKING:
-    from raftctl.client.etcd.etcd_client import EtcdClient
 
 _HASH_WAIT_S: Final = 600.0
 

@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 import msgspec
 
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.trigger_rules import check_member, has_leader
+from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
@@ -26,9 +27,6 @@ from raftctl.runbook.etcd.rejoin import LAG_MAX, client_of, initial_cluster
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.session import Session
 from raftctl.text import human_seconds, listed, node_list
-
-if TYPE_CHECKING:
-    from raftctl.client.etcd.etcd_client import EtcdClient
 
 _POLL_EVERY_S: Final = 0.2
 
