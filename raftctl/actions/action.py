@@ -1,10 +1,14 @@
-"""One request that changes a cluster, before it is sent: what it asks for, its danger, its rules,
-and how its effect is seen.
+"""A change before it is made: the plan that `--dry-run` shows, the operator confirms and the command
+carries out.
+
+A command subclasses `Plan` with what it needs to act, passes it to `perform.approve`, and then acts
+on that value alone: it does what the plan names or less, and only where what the plan saw is still
+so. `Action` is the plan of one request to a node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -19,27 +23,83 @@ WAIT_S: Final = 5.0
 """How long a node may wait for the effect before raftctl polls for it."""
 
 
-class Action(msgspec.Struct, frozen=True, kw_only=True):
-    """One request that changes the cluster.
+class Effect(msgspec.Struct, frozen=True, kw_only=True):
+    """What a change does to data, whichever options asked for it.
 
-    `what` completes "… is refused" and, as a question, "…? [y/N]". `seen` returns a sentence once
-    an observation shows the effect. `voters`: the voters afterwards, for a membership change.
-    `works`: whether an observation shows that the node is still at it, so that the default of
-    `--timeout` does not end the wait.
+    Attributes:
+        written: The number of items that it writes.
+        replaced: How many of them lose a newer value.
+        deleted: The number of items that it deletes.
+        is_cluster_wide: It applies to all or most of the cluster's data.
+    """
+
+    written: int = 0
+    replaced: int = 0
+    deleted: int = 0
+    is_cluster_wide: bool = False
+
+    @property
+    def tier(self) -> Tier:
+        """How much confirmation the change needs."""
+        if self.deleted or (self.replaced and self.is_cluster_wide):
+            return Tier.SEVERE
+        return Tier.MODERATE if self.written else Tier.MILD
+
+
+class Plan(msgspec.Struct, frozen=True, kw_only=True):
+    """A change as the operator sees it.
+
+    Attributes:
+        name: The kind of change, for programs.
+        what: Completes "… is refused" and, as a question, "…? [y/N]".
+        cluster: The name that `--confirm` must match.
+        tier: For a change to data, `Effect.tier`.
+        node: The node that acts, if it is one.
+        findings: Its rules; one that does not hold refuses it.
+        steps: Printable sentences, shown by a dry run and before the question.
+        details: Further fields for `--dry-run -o json`.
     """
 
     name: str
     what: str
-    node: int | None
-    requested: dict[str, object]
-    tier: Tier
     cluster: str
-    send: Callable[[], ActionReply]
-    seen: Callable[[Observation], str | None]
+    tier: Tier
+    node: int | None = None
     findings: Sequence[Finding] = ()
     steps: Sequence[str] = ()
+    details: Mapping[str, object] = {}
+
+    @property
+    def data(self) -> dict[str, object]:
+        """The plan for `-o json`."""
+        return {
+            "action": self.name,
+            "node": self.node,
+            "tier": self.tier.value,
+            "steps": list(self.steps),
+            "rules": [msgspec.to_builtins(item) for item in self.findings],
+            **self.details,
+        }
+
+
+class Action(Plan, frozen=True, kw_only=True):
+    """One request that changes the cluster.
+
+    `seen` returns a sentence once an observation shows the effect. `voters`: the voters afterwards,
+    for a membership change.
+    `works`: whether an observation shows that the node is still at it, so that the default of
+    `--timeout` does not end the wait.
+    """
+
+    requested: dict[str, object]
+    send: Callable[[], ActionReply]
+    seen: Callable[[Observation], str | None]
     voters: Collection[int] | None = None
     works: Callable[[Observation], bool] = lambda _observed: False
+
+    @property
+    def data(self) -> dict[str, object]:
+        return {**super().data, "requested": self.requested}
 
 
 class LeftOut(msgspec.Struct, frozen=True):

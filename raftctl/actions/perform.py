@@ -1,4 +1,4 @@
-"""Carries out an action: plan, rules, confirmation, request, and a check of the effect.
+"""Approves a plan (rules, dry run, confirmation), and carries out actions with a check of the effect.
 
 Accepted is not done. If a node answers before the effect, or its reply is lost, the cluster is
 polled until the effect is observed or `--timeout` expires (exit 7).
@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from typing import TypeVar
 
 import msgspec
 
-from raftctl.actions.action import Action, LeftOut
+from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
 from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
@@ -23,6 +24,36 @@ from raftctl.text import are, listed, node_list, printable
 from raftctl.views.cluster import headline
 from raftctl.views.findings import rules_table
 
+P = TypeVar("P", bound=Plan)
+
+
+def approve(session: Session, *plans: Plan) -> bool:
+    """Check the rules of plans of one kind, and have the operator confirm them.
+
+    Returns:
+        Whether to carry them out. A dry run shows them instead.
+
+    Raises:
+        CtlError: A rule refuses one, `--confirm` names another cluster, or they were not confirmed.
+    """
+    judged = _judged(session, plans)
+    if session.flags.dry_run:
+        _show_plans(session, judged)
+        return False
+    for plan in judged:
+        error = refusal(plan.findings, plan.what)
+        if error is not None:
+            raise error
+        warn_of(session, plan.findings)
+    _ask(session, judged)
+    return True
+
+
+def _judged(session: Session, plans: Sequence[P]) -> list[P]:
+    """Return the plans with `--override` applied, after checking `--confirm`."""
+    session.check_name(plans[0].cluster)
+    return [msgspec.structs.replace(plan, findings=with_overrides(plan.findings, session.flags.override)) for plan in plans]
+
 
 def perform(session: Session, actions: Sequence[Action], left_out: Sequence[LeftOut] = ()) -> None:
     """Carry out all actions and print the results. All requests are sent before any effect is
@@ -33,28 +64,16 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
     Raises: CtlError: the first action that was refused or not observed; `--confirm` names another
     cluster.
     """
-    session.check_name(actions[0].cluster)
     for one in left_out:
         session.output.warn(f"{one.why}, and is left out; once it runs: {one.later}")
-    judged = [
-        msgspec.structs.replace(action, findings=with_overrides(action.findings, session.flags.override))
-        for action in actions
-    ]
     if session.explains:
-        explain_actions(session, judged)
+        explain_actions(session, _judged(session, actions))
         return
-    if session.flags.dry_run:
-        _show_plans(session, judged)
+    if not approve(session, *actions):
         return
-    for action in judged:
-        error = refusal(action.findings, action.what)
-        if error is not None:
-            raise error
-        warn_of(session, action.findings)
-    _ask(session, judged)
     results: list[ActionReply] = []
     try:
-        _do(session, judged, results)
+        _do(session, actions, results)
     finally:
         if results:
             _show_results(session, results, [_not_done(actions[0], one) for one in left_out])
@@ -67,14 +86,14 @@ def _not_done(action: Action, one: LeftOut) -> ActionReply:
     return ActionReply(action=action.name, node=one.node, requested=action.requested, detail=f"not done: {one.why}")
 
 
-def _ask(session: Session, actions: Sequence[Action]) -> None:
-    """Ask once for all actions; they are of the same kind."""
-    first = actions[0]
+def _ask(session: Session, plans: Sequence[Plan]) -> None:
+    """Ask once for all plans; they are of the same kind."""
+    first = plans[0]
     if first.tier is not Tier.MILD and not session.flags.yes:
-        for action in actions:
-            for step in action.steps:
+        for plan in plans:
+            for step in plan.steps:
                 session.output.say(f"  {step}")
-    question = first.what if len(actions) == 1 else f"{first.what}, and {len(actions) - 1} more"
+    question = first.what if len(plans) == 1 else f"{first.what}, and {len(plans) - 1} more"
     session.confirm(first.tier, question, first.cluster)
 
 
@@ -210,30 +229,20 @@ def _effect_text(reply: ActionReply) -> str | None:
     return None
 
 
-def _show_plans(session: Session, actions: Sequence[Action]) -> None:
+def _show_plans(session: Session, plans: Sequence[Plan]) -> None:
     """Print the plans. Raises: CtlError: a rule refuses one."""
-    data = [
-        {
-            "action": action.name,
-            "node": action.node,
-            "requested": action.requested,
-            "tier": action.tier.value,
-            "steps": list(action.steps),
-            "rules": [msgspec.to_builtins(item) for item in action.findings],
-        }
-        for action in actions
-    ]
+    data = [plan.data for plan in plans]
     view: list[Table | str] = []
-    for action in actions:
+    for plan in plans:
         view += [
-            session.output.line(f"Plan: {action.what}", Tone.STRONG),
-            *(session.output.prose(f"  {step}", indent=" " * 4) for step in action.steps),
+            session.output.line(f"Plan: {plan.what}", Tone.STRONG),
+            *(session.output.prose(f"  {step}", indent=" " * 4) for step in plan.steps),
         ]
-        if action.findings:
-            view += ["", rules_table(action.findings)]
+        if plan.findings:
+            view += ["", rules_table(plan.findings)]
     view.append("Nothing was done: --dry-run.")
-    nodes = [action.node for action in actions if action.node is not None]
+    nodes = [plan.node for plan in plans if plan.node is not None]
     session.output.show("plan", data[0] if len(data) == 1 else {"items": data}, view, items=data, names=nodes)
-    errors = [error for action in actions if (error := refusal(action.findings, action.what)) is not None]
+    errors = [error for plan in plans if (error := refusal(plan.findings, plan.what)) is not None]
     if errors:
         raise errors[0]
