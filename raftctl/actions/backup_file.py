@@ -142,6 +142,18 @@ def damage_named(name: str) -> Iterator[None]:
         raise CtlError("damaged", f"{name} cannot be read: {error.strerror}", hint="use another backup") from error
 
 
+def is_pipe(path: Path) -> bool:
+    """Return whether a path is `-`, or leads to a pipe, socket or device, which is read only once."""
+    return str(path) == "-" or path.is_fifo() or path.is_socket() or path.is_char_device()
+
+
+def require_file(path: Path, command: str) -> None:
+    """Refuse a pipe for a command that reads a backup more than once. Raises: CtlError: usage."""
+    if is_pipe(path):
+        message = f"{command} reads the backup more than once, so it needs a file, and {path} is a pipe"
+        raise usage(message, "save what the pipe delivers to a file, and name that file")
+
+
 @contextmanager
 def opened(path: Path) -> Iterator[tuple[BinaryIO, str]]:
     """Open a file, or for `-` standard input; also return how messages call it. Raises:

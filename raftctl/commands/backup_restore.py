@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from raftctl.actions.backup_file import BackupFile, opened
+from raftctl.actions.backup_file import BackupFile, opened, require_file
 from raftctl.actions.new_cluster import BackupUpload, check_members, observe_members
 from raftctl.cluster.models import Address
 from raftctl.commands.cluster_setup import parse_member
@@ -36,8 +36,7 @@ def restore(
     The first node gets the backup and leads alone; then the others join, and the data of all is
     compared. Run it again to resume after an interruption.
     """
-    if str(file) == "-":
-        raise usage("restore reads the backup more than once, so it needs a file")
+    require_file(file, "restore")
     named = [parse_member(text) for text in member]
     members = dict(named)
     if len(members) != len(named):
