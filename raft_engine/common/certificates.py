@@ -1,8 +1,7 @@
-"""Reads the parts of an X.509 certificate that messages and alarms need: names, dates, purposes.
+"""The parts of an X.509 certificate that messages and alarms need: names, dates, purposes.
 
 OpenSSL decides whether a certificate is trusted. This module only describes it, also when OpenSSL
-has refused it. Python's `ssl` describes verified certificates only, and never their purposes.
-Source: RFC 5280 4.1; ITU-T X.690 8.1.
+has refused it. `cryptography` parses it, and is imported only then: most commands never need it.
 """
 
 from __future__ import annotations
@@ -10,29 +9,19 @@ from __future__ import annotations
 import binascii
 import calendar
 import hashlib
-import ipaddress
 import re
 import time
-from collections.abc import Iterator
-from typing import Final
+import warnings
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+if TYPE_CHECKING:
+    from cryptography import x509
+
 _PEM: Final = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", re.DOTALL)
-_VERSION: Final = 0xA0
-_EXTENSIONS: Final = 0xA3
-_UTC_TIME: Final = 0x17
-_DNS_NAME: Final = 0x82
-_IP_ADDRESS: Final = 0x87
-_TEXT_OF_NAMES: Final = {b"\x55\x04\x03": "CN", b"\x55\x04\x0a": "O", b"\x55\x04\x0b": "OU"}
-_ALTERNATIVE_NAMES: Final = b"\x55\x1d\x11"
-_PURPOSES: Final = b"\x55\x1d\x25"
-_CONSTRAINTS: Final = b"\x55\x1d\x13"
-_PURPOSE_NAMES: Final = {
-    b"\x2b\x06\x01\x05\x05\x07\x03\x01": "serverAuth",
-    b"\x2b\x06\x01\x05\x05\x07\x03\x02": "clientAuth",
-    b"\x55\x1d\x25\x00": "any",
-}
+_NAME_PARTS: Final = frozenset({"CN", "O", "OU"})
+_PURPOSE_NAMES: Final = {"1.3.6.1.5.5.7.3.1": "serverAuth", "1.3.6.1.5.5.7.3.2": "clientAuth", "2.5.29.37.0": "any"}
 
 _RENEWED_BEFORE_S: Final = 30 * 86400
 _UTC: Final = "%Y-%m-%dT%H:%M:%SZ"
@@ -93,10 +82,19 @@ def read_certificate(der: bytes) -> Certificate:
 
     Raises: ValueError: it is damaged.
     """
+    from cryptography import x509
+
     try:
-        return _read(der)
-    except (IndexError, KeyError, OverflowError) as error:
-        raise ValueError("the certificate is damaged") from error
+        return _described(_parsed(der), der)
+    except (
+        ValueError,
+        TypeError,
+        KeyError,
+        x509.InvalidVersion,
+        x509.DuplicateExtension,
+        x509.UnsupportedGeneralNameType,
+    ) as error:
+        raise ValueError(f"the certificate is damaged, or not encoded as RFC 5280 requires ({error})") from error
 
 
 def utc(seconds: float) -> str:
@@ -109,88 +107,49 @@ def seconds(time_utc: str) -> float:
     return float(calendar.timegm(time.strptime(time_utc, _UTC)))
 
 
-def _read(der: bytes) -> Certificate:
-    signed = list(_inside(der))
-    fields = list(_items(signed[0][1]))
-    if fields[0][0] == _VERSION:
-        del fields[0]
-    _, _, (_, issuer), (_, validity), (_, subject), *rest = fields
-    starts, ends = (_time(kind, value) for kind, value in _items(validity))
-    extensions = dict(_extensions(rest))
-    hosts, addresses = _alternative_names(extensions.get(_ALTERNATIVE_NAMES, b""))
-    purposes = [_PURPOSE_NAMES.get(value, "other") for _, value in _inside(extensions.get(_PURPOSES, b""))]
-    constraints = list(_inside(extensions.get(_CONSTRAINTS, b"")))
+def _parsed(der: bytes) -> x509.Certificate:
+    from cryptography import x509
+
+    # Some public authorities have the serial number 0, and users cannot change that.
+    warnings.filterwarnings("ignore", "Parsed a (negative )?serial number", module=__name__)
+    return x509.load_der_x509_certificate(der)
+
+
+def _described(certificate: x509.Certificate, der: bytes) -> Certificate:
+    from cryptography import x509
+
+    hosts, addresses, purposes, is_authority = [], [], [], False
+    for extension in certificate.extensions:
+        match extension.value:
+            case x509.SubjectAlternativeName() as alternatives:
+                hosts, addresses = (
+                    alternatives.get_values_for_type(x509.DNSName),
+                    alternatives.get_values_for_type(x509.IPAddress),
+                )
+            case x509.ExtendedKeyUsage() as usages:
+                purposes = [_PURPOSE_NAMES.get(usage.dotted_string, "other") for usage in usages]
+            case x509.BasicConstraints() as constraints:
+                is_authority = constraints.ca
+            case _:
+                pass
     return Certificate(
-        subject=_name(subject),
-        issuer=_name(issuer),
-        hosts=tuple(hosts),
-        addresses=tuple(addresses),
-        not_before=starts,
-        not_after=ends,
+        subject=_name(certificate.subject),
+        issuer=_name(certificate.issuer),
+        hosts=tuple(_printable(host).lower() for host in hosts),
+        addresses=tuple(map(str, addresses)),
+        not_before=certificate.not_valid_before_utc.timestamp(),
+        not_after=certificate.not_valid_after_utc.timestamp(),
         purposes=tuple(purposes),
-        is_authority=bool(constraints) and constraints[0] == (0x01, b"\xff"),
+        is_authority=is_authority,
         fingerprint=f"sha256:{hashlib.sha256(der).hexdigest()}",
     )
 
 
-def _items(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield tag and content of each item. Raises: ValueError: one ends after `data`."""
-    at = 0
-    while at < len(data):
-        tag, length, at = data[at], data[at + 1], at + 2
-        if length >= 0x80:
-            count = length & 0x7F
-            length, at = int.from_bytes(data[at : at + count], "big"), at + count
-        if at + length > len(data):
-            raise ValueError("the certificate is damaged: it is too short")
-        yield tag, data[at : at + length]
-        at += length
+def _name(name: x509.Name) -> str:
+    """Return the common name, unit and organisation, in the order of RFC 4514."""
+    parts = [part for part in name if part.rfc4514_attribute_name in _NAME_PARTS]
+    return ",".join(f"{part.rfc4514_attribute_name}={_printable(str(part.value))}" for part in reversed(parts))
 
 
-def _inside(value: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the items of the one sequence in `value`, or nothing if it is empty."""
-    for _, content in _items(value):
-        yield from _items(content)
-
-
-def _extensions(fields: list[tuple[int, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    for tag, content in fields:
-        if tag == _EXTENSIONS:
-            for _, extension in _inside(content):
-                parts = list(_items(extension))
-                yield parts[0][1], parts[-1][1]
-
-
-def _alternative_names(value: bytes) -> tuple[list[str], list[str]]:
-    hosts, addresses = [], []
-    for tag, content in _inside(value):
-        if tag == _DNS_NAME:
-            hosts.append(content.decode("ascii", "backslashreplace").lower())
-        elif tag == _IP_ADDRESS:
-            addresses.append(str(ipaddress.ip_address(content)))
-    return hosts, addresses
-
-
-def _name(value: bytes) -> str:
-    """Return a distinguished name in the order of RFC 4514, without parts that have no short
-    name.
-    """
-    parts = []
-    for _, relative in _items(value):
-        for _, pair in _items(relative):
-            (_, kind), (_, text) = _items(pair)
-            if kind in _TEXT_OF_NAMES:
-                parts.append(f"{_TEXT_OF_NAMES[kind]}={_printable(text)}")
-    return ",".join(reversed(parts))
-
-
-def _printable(text: bytes) -> str:
-    decoded = text.decode("utf-8", "backslashreplace")
-    return decoded if decoded.isprintable() else ascii(decoded)[1:-1]
-
-
-def _time(kind: int, value: bytes) -> float:
-    text = value.decode("ascii", "replace")
-    if kind == _UTC_TIME:
-        text = ("19" if text[:2] >= "50" else "20") + text
-    return calendar.timegm(time.strptime(text, "%Y%m%d%H%M%SZ"))
+def _printable(text: str) -> str:
+    return text if text.isprintable() else ascii(text)[1:-1]

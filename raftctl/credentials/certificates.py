@@ -1,4 +1,4 @@
-"""Makes certificates; the only module that uses `cryptography`.
+"""Makes certificates.
 
 A certificate of a node is for both sides of a connection between nodes, and for the management
 endpoint. Keys are on the curve P-256.
