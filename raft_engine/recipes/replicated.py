@@ -23,53 +23,75 @@ repeats it, and the sessions in the replicated state have the results of earlier
 from __future__ import annotations
 
 import asyncio
-import builtins
 import copy
 import functools
-import inspect
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from threading import get_ident
-from types import GenericAlias
 from typing import Any, ClassVar, Final, Protocol, get_origin, get_type_hints
 
 import msgspec
 
 from raft_engine.api.exactly_once import OPEN, Expired, SessionTable, split, split_data
-from raft_engine.errors import Damaged, OutcomeUnknown, RaftError
+from raft_engine.errors import Damaged, RaftError, Rejected
+from raft_engine.recipes.calls import (
+    OTHER_VERSION,
+    Call,
+    Command,
+    Failure,
+    Method,
+    NotYetSupported,
+    Query,
+    UnknownCall,
+    as_reply,
+    command,
+    decode_call,
+    query,
+    reply_to_command,
+)
 from raft_engine.recipes.encoding import encode, encode_in_slices
 from raft_engine.recipes.once import OnceWriter
+from raft_engine.service.state_machine import ServedMachine
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId
-from raft_engine.types.outcomes import Refusal, RefusalCode
+from raft_engine.types.reply import Reply
+
+__all__ = ["Client", "NotYetSupported", "Replicated", "UnknownCall", "command", "query"]
 
 RETRY_S: Final = 1.0
-RECIPES_VERSION: Final = 2
-"""Of the entries of this package. 1: commands. 2: also sessions, and locks with a queue."""
+RECIPES_VERSION: Final = 3
+"""Of the entries of this package. 1: commands. 2: also sessions, and locks with a queue.
+3: also the commands marked with `recipe_command(since=3)`."""
 SESSIONS_MAX: Final = 1000
 """Each process has one. Beyond this, the one unused for longest is dropped."""
 FAILURES_MAX: Final = 100
-OTHER_VERSION: Final = "the call is from another version of the application"
 _VERSION: Final = ""
 """The name of the command with which a node reports what it knows."""
 _SESSIONS: Final = "-sessions"
 """The sessions in a snapshot, beside the attributes."""
 
 
-class NotYetSupported(RaftError):
-    """A command is newer than the version of some member. Nothing was done."""
-
-
-class UnknownCall(RaftError):
-    """An entry was written by a version of the application whose commands differ from this
-    one's.
-    """
+Finish = Callable[[Reply | Failure], Any]
+"""Decodes an outcome: returns the caller's result, or raises the caller's exception."""
 
 
 class Client(Protocol):
-    """The part of an engine's handle that a state machine needs. With asyncio the results are
-    awaitable; in `raft_engine.sync` they are immediate.
+    """Carries the calls of a `Replicated` object to the cluster. With asyncio the methods return
+    awaitables; without, they block.
     """
+
+    def call(self, data: bytes, finish: Finish) -> Any:
+        """Carry out an encoded command exactly once. Return `finish` of its reply."""
+
+    def query(self, data: bytes, finish: Finish) -> Any:
+        """Run an encoded query, linearizably. Return `finish` of its reply."""
+
+    def read(self, function: Callable[[Any], Any]) -> Any:
+        """Call `function` with the state. Only a member can do this."""
+
+
+class Handle(Protocol):
+    """The part of an engine's handle, with or without asyncio, that `MemberClient` needs."""
 
     def run(self, work: Callable[[Any], Coroutine[Any, Any, Any]]) -> Any:
         """Run a coroutine with the asyncio handle, on the engine's loop. Return its result."""
@@ -79,15 +101,35 @@ class Client(Protocol):
     def metrics(self) -> Any: ...
 
 
-class Call(msgspec.Struct, frozen=True, array_like=True):
-    """The data of an entry. `now_ms`: wall clock of the caller."""
+class MemberClient:
+    """The `Client` of the process that runs the engine."""
 
-    name: str
-    now_ms: int
-    arguments: dict[str, Any]
+    def __init__(self, machine: Replicated, handle: Handle) -> None:
+        self.handle = handle
+        self._once = OnceWriter(lambda raft: machine.has_sessions or machine.raft_all_know(2, _members(raft)))
+
+    def call(self, data: bytes, finish: Finish) -> Any:
+        """Carry out a command. Its result is a copy already, so it needs no decoding."""
+
+        async def write(raft: Any) -> Any:
+            result = await self._once.write(raft, data)
+            return finish(result) if isinstance(result, Failure) else result
+
+        return self.handle.run(write)
+
+    def query(self, data: bytes, finish: Finish) -> Any:
+        async def read(raft: Any) -> Any:
+            return finish(await raft.read(lambda machine: machine.raft_outcome(data)))
+
+        return self.handle.run(read)
+
+    def read(self, function: Callable[[Any], Any]) -> Any:
+        return self.handle.read(lambda machine: machine.raft_reading(function))
 
 
-_decoder: Final = msgspec.msgpack.Decoder(Call)
+def _members(handle: Handle) -> Collection[int]:
+    nodes: Collection[int] = handle.metrics().membership.membership.nodes
+    return nodes
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -97,114 +139,7 @@ class Report(msgspec.Struct, frozen=True):
     version: int
 
 
-class Failure(msgspec.Struct, frozen=True):
-    """The result of a command that raised this error."""
-
-    error: Exception
-
-
-def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
-    """Mark a method that changes the state.
-
-    Args:
-        since: the first version of the application with this command. Calls raise `NotYetSupported`
-            until every member runs that version.
-    """
-    return functools.partial(_Command, since=since) if method is None else _Command(method, since)
-
-
-class _Command:
-    """On an instance, a function that replicates the call. Inside another command, the method
-    itself.
-    """
-
-    def __init__(self, method: Callable[..., Any], since: int = 1) -> None:
-        self.method = method
-        self.since = since
-        self.name = method.__name__
-        self.signature = inspect.signature(method)
-        kinds = {parameter.kind for parameter in self.signature.parameters.values()}
-        self.takes_names = kinds <= {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
-        """Whether all arguments can be passed by name, which is much faster."""
-        parameters = [*self.signature.parameters.values()][1:]
-        self.parameters = frozenset(parameter.name for parameter in parameters)
-        variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-        self.required = frozenset(
-            parameter.name
-            for parameter in parameters
-            if parameter.default is parameter.empty and parameter.kind not in variable
-        )
-        self.__doc__ = method.__doc__
-
-    @functools.cached_property
-    def types(self) -> dict[str, Any]:
-        types = get_type_hints(self.method)
-        for name, parameter in self.signature.parameters.items():
-            if parameter.kind is parameter.VAR_POSITIONAL:
-                types[name] = GenericAlias(tuple, (types.get(name, Any), ...))
-            elif parameter.kind is parameter.VAR_KEYWORD:
-                types[name] = GenericAlias(dict, (str, types.get(name, Any)))
-        return types
-
-    def __get__(self, machine: Replicated | None, _owner: type | None = None) -> Any:
-        if machine is None:
-            return self
-        if machine.applying_thread == get_ident():
-            return functools.partial(self.method, machine)
-        return functools.partial(machine.call, self)
-
-    def arguments(self, machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
-        """Return the arguments by name. Raises: TypeError: they do not fit the method."""
-        given = self.signature.bind(machine, *args, **kwargs).arguments
-        return {name: value for name, value in given.items() if value is not machine}
-
-    def typed(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Convert decoded arguments to their annotated types. Raises: msgspec.ValidationError."""
-        types = self.types
-        typed = {}
-        for name, value in arguments.items():
-            try:
-                typed[name] = msgspec.convert(value, types.get(name, Any))
-            except msgspec.ValidationError as error:
-                raise msgspec.ValidationError(f"{name} of {self.name}: {error}") from None
-        return typed
-
-    def must_fit(self, arguments: dict[str, Any]) -> None:
-        """Raises: UnknownCall: the method has other parameters."""
-        if not (arguments.keys() <= self.parameters and self.required <= arguments.keys()):
-            wrong = sorted(arguments.keys() - self.parameters) or sorted(self.required - arguments.keys())
-            problem = "does not take" if arguments.keys() - self.parameters else "requires"
-            raise UnknownCall(f"{self.name} {problem} {', '.join(wrong)} here; {OTHER_VERSION}")
-
-    def run(self, machine: Replicated, typed: dict[str, Any]) -> Any:
-        if self.takes_names:
-            return self.method(machine, **typed)
-        bound = inspect.BoundArguments(self.signature, {next(iter(self.signature.parameters)): machine, **typed})
-        return self.method(*bound.args, **bound.kwargs)
-
-    def result_again(self, kept: Any) -> object:
-        """Return the result of an earlier attempt, from `_kept`."""
-        if isinstance(kept, str):
-            return Failure(self._error_again(kept))
-        if kept is None:
-            detail = f"{self.name} was carried out, but its result is lost, as msgpack cannot encode it"
-            return Failure(OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail)))
-        try:
-            return msgspec.msgpack.decode(kept, type=self.types.get("return", Any))
-        except (msgspec.ValidationError, TypeError):  # the annotation is wrong, or means nothing to msgspec
-            return msgspec.msgpack.decode(kept)
-
-    def _error_again(self, name: str) -> Exception:
-        text = f"{self.name} raised {name}; the text is lost"
-        kind = self.method.__globals__.get(name, getattr(builtins, name, None))
-        try:
-            error = kind(text) if callable(kind) else None
-        except Exception:  # noqa: BLE001 (it takes other arguments)
-            error = None
-        return error if isinstance(error, Exception) else RuntimeError(text)
-
-
-class Replicated:
+class Replicated(ServedMachine):
     """The base class. Annotated attributes hold values that msgspec can encode. They begin empty,
     or with a copy of the class attribute.
     """
@@ -216,18 +151,21 @@ class Replicated:
     """Node -> the latest version of the application's commands that it knows, if that is not 1.
     -Node -> the same for `RECIPES_VERSION`; earlier versions keep this, too."""
     snapshot_in_thread = True  # encoding a large state takes too long for an event loop
-    _commands: ClassVar[dict[str, _Command]] = {}
+    _commands: ClassVar[dict[str, Command]] = {}
+    _queries: ClassVar[dict[str, Query]] = {}
 
     def __init_subclass__(cls) -> None:
-        found = [value for base in reversed(cls.__mro__) for value in vars(base).values() if isinstance(value, _Command)]
-        cls._commands = {found_command.name: found_command for found_command in found}
+        found = [value for base in reversed(cls.__mro__) for value in vars(base).values()]
+        cls._commands = {value.name: value for value in found if isinstance(value, Command)}
+        cls._queries = {value.name: value for value in found if isinstance(value, Query)}
 
     def __init__(self) -> None:
+        self.raft_readers: set[int] = set()
+        """The threads that run a query or the function of `look`."""
         self.applying_thread: int | None = None
         self.index = 0
         """The index of the current entry."""
         self._client: Client | None = None
-        self._once = OnceWriter(self._all_know_sessions)
         self._sessions = SessionTable(SESSIONS_MAX)
         self._failures: dict[tuple[int, int], Failure] = {}
         """The latest ones by session and number. They are no part of the state, as their texts may
@@ -245,11 +183,23 @@ class Replicated:
 
     # -- the application's side --------------------------------------------------------------------
 
-    def opened(self, client: Client) -> None:
-        """Use `client` for commands: an engine now runs this state machine."""
-        if client is not self._client:
-            self._client = client
-            self._once = OnceWriter(self._all_know_sessions)
+    def opened(self, client: Any) -> None:
+        """Send calls through `client`, the `Handle` of the engine that runs this state machine."""
+        if not (isinstance(self._client, MemberClient) and self._client.handle is client):
+            self._client = MemberClient(self, client)
+
+    def raft_connect(self, client: Client) -> None:
+        """Send calls through `client`. The state of this object stays empty."""
+        self._client = client
+
+    @property
+    def raft_client(self) -> Client:
+        """The client that carries the calls. Raises: RuntimeError: there is none."""
+        if self._client is None:
+            name = type(self).__name__
+            detail = f"{name} has no engine yet: pass it to open_raft as state_machine"
+            raise RuntimeError(f"{detail}, and not inside ExactlyOnce, as each call of {name} is carried out once anyway")
+        return self._client
 
     @property
     def has_sessions(self) -> bool:
@@ -258,34 +208,37 @@ class Replicated:
         """
         return len(self._sessions) > 0
 
-    def _all_know_sessions(self, raft: Any) -> bool:
-        nodes = raft.metrics().membership.membership.nodes
-        return self.has_sessions or (bool(nodes) and all(self.versions.get(-node_id, 1) >= 2 for node_id in nodes))
+    def raft_all_know(self, version: int, members: Collection[int]) -> bool:
+        """Return whether all `members` have reported this `RECIPES_VERSION` or a later one."""
+        return bool(members) and all(self.versions.get(-node_id, 1) >= version for node_id in members)
 
-    def call(self, what: _Command, *args: Any, **kwargs: Any) -> Any:
-        """Run a command on every node. Return its result, or raise its error."""
-        client = self._opened_client()
+    def raft_send(self, what: Method, /, *args: Any, **kwargs: Any) -> Any:
+        """Send a command or query. Return its result, or raise its error."""
+        client = self.raft_client
         arguments = what.arguments(self, args, kwargs)
-        if what.since > 1:
-            nodes = client.metrics().membership.membership.nodes
-            older = sorted(node_id for node_id in nodes if self.versions.get(node_id, 1) < what.since)
-            if older:
-                raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {older}")
-        data = self.encode(what.name, arguments, now_ms=time.time_ns() // 1_000_000)
-        return client.run(lambda raft: self._result(raft, data))
+        if not isinstance(what, Command):
+            return client.query(encode(Call(what.name, 0, arguments)), what.finish)
+        if isinstance(client, MemberClient) and (what.since > 1 or what.recipes_since > 1):
+            self._must_be_supported(what, _members(client.handle))
+        return client.call(encode(Call(what.name, time.time_ns() // 1_000_000, arguments)), what.finish)
 
-    async def _result(self, raft: Any, data: bytes) -> Any:
-        result = await self._once.write(raft, data)
-        if isinstance(result, Failure):
-            raise result.error
-        return result
+    call = raft_send
 
-    def _opened_client(self) -> Client:
-        if self._client is None:
-            name = type(self).__name__
-            detail = f"{name} has no engine yet: pass it to open_raft as state_machine"
-            raise RuntimeError(f"{detail}, and not inside ExactlyOnce, as each call of {name} is carried out once anyway")
-        return self._client
+    def raft_ask(self, what: Query, args: tuple[Any, ...], then: Callable[[Any], Any]) -> Any:
+        """Run a query, and return `then` of its result: awaitable with asyncio, else immediate."""
+        if self.applying_thread == get_ident() or get_ident() in self.raft_readers:
+            return then(what.method(self, *args))
+        data = encode(Call(what.name, 0, what.arguments(self, args, {})))
+        return self.raft_client.query(data, lambda outcome: then(what.finish(outcome)))
+
+    def _must_be_supported(self, what: Command, members: Collection[int]) -> None:
+        """Raises: NotYetSupported: a member does not know the command."""
+        older = sorted(node_id for node_id in members if self.versions.get(node_id, 1) < what.since)
+        if older:
+            raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {older}")
+        older = sorted(node_id for node_id in members if self.versions.get(-node_id, 1) < what.recipes_since)
+        if older:
+            raise NotYetSupported(f"{what.name.lstrip('_')} needs a later raft_engine on every member; not yet on {older}")
 
     @staticmethod
     def encode(name: str, arguments: dict[str, Any], *, now_ms: int) -> bytes:
@@ -296,7 +249,9 @@ class Replicated:
         """Call `function` with the state and return its result. The read is linearizable and works
         on any node.
         """
-        return self._opened_client().read(function)
+        if self.applying_thread == get_ident() or get_ident() in self.raft_readers:
+            return function(self)
+        return self.raft_client.read(function)
 
     async def announce(self, raft: Any) -> None:
         """Report to the other nodes which commands this node knows. Runs on the engine's loop until
@@ -320,11 +275,53 @@ class Replicated:
 
     # -- the engine's side -------------------------------------------------------------------------
 
+    def raft_reading(self, function: Callable[[Any], Any]) -> Any:
+        """Return `function` of this object. The queries that it calls run directly."""
+        self.raft_readers.add(get_ident())
+        try:
+            return function(self)
+        finally:
+            self.raft_readers.discard(get_ident())
+
+    def raft_outcome(self, data: bytes) -> Reply | Failure:
+        """Run an encoded query while no entry is applied. Raises: Rejected: it is not valid."""
+        try:
+            call = decode_call(data)
+            what = self._query(call.name)
+            what.must_fit(call.arguments)
+            typed = what.typed(call.arguments)
+        except Exception as error:
+            raise Rejected(f"the state machine refuses the query: {error}") from error
+        try:
+            return Reply(encode(self.raft_reading(functools.partial(what.run, typed=typed))))
+        except Exception as error:  # noqa: BLE001 (returned to the caller)
+            return Failure(error)
+
+    def raft_query(self, data: bytes) -> Reply:
+        return as_reply(self.raft_outcome(data))
+
+    def raft_admit(self, data: bytes, members: Collection[int]) -> None:
+        numbered = None if data == OPEN else split_data(data)
+        if (data == OPEN or numbered is not None) and not (self.has_sessions or self.raft_all_know(2, members)):
+            raise NotYetSupported("not every member has reported that it knows sessions")
+        if data == OPEN:
+            return
+        try:
+            what = self._command(decode_call(data if numbered is None else numbered[3]).name)
+        except (UnknownCall, msgspec.MsgspecError, RecursionError) as error:
+            raise Rejected(f"the state machine refuses the write: {error}") from error
+        self._must_be_supported(what, members)
+
+    def raft_reply(self, result: object) -> Reply:
+        if isinstance(result, Expired):
+            return Reply(error="SessionExpired", text=f"session {result.session} is no longer known")
+        return reply_to_command(result)
+
     def check(self, data: bytes) -> None:
         if data == OPEN:
             return
         numbered = split_data(data)
-        call = _decoder.decode(data if numbered is None else numbered[3])
+        call = decode_call(data if numbered is None else numbered[3])
         if call.name == _VERSION:
             msgspec.convert(call.arguments, Report)
             return
@@ -332,11 +329,17 @@ class Replicated:
         what.must_fit(call.arguments)
         what.typed(call.arguments)
 
-    def _command(self, name: str) -> _Command:
+    def _command(self, name: str) -> Command:
         try:
             return self._commands[name]
         except KeyError:
             raise UnknownCall(f"{type(self).__name__} has no command {name!r} here; {OTHER_VERSION}") from None
+
+    def _query(self, name: str) -> Query:
+        try:
+            return self._queries[name]
+        except KeyError:
+            raise UnknownCall(f"{type(self).__name__} has no query {name!r} here; {OTHER_VERSION}") from None
 
     def applied(self) -> LogId:
         return BEFORE_LOG
@@ -348,11 +351,11 @@ class Replicated:
         numbered = split(entry)
         if numbered is None:
             if entry.data != OPEN:
-                return self._run(_decoder.decode(entry.data), entry.index)
+                return self._run(decode_call(entry.data), entry.index)
             self._sessions.open(entry.index)
             return int(entry.index)
         session, serial, floor, data = numbered
-        call = _decoder.decode(data)
+        call = decode_call(data)
         is_answered, kept = self._sessions.find(session, serial, floor)
         if not is_answered:
             result = self._run(call, entry.index)

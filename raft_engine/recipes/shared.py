@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from raft_engine.recipes.locks import LockState, SharedLock, Waiter, process_of
-from raft_engine.recipes.replicated import Replicated, command
+from raft_engine.recipes.replicated import Replicated, command, query
 
 Item = str | int
 Counters = dict[str, int]
@@ -21,6 +21,8 @@ Dicts = dict[str, dict[str, Any]]
 Sets = dict[str, set[Item]]
 Queues = dict[str, list[Any]]
 Locks = dict[str, LockState]
+Values = dict[str, Any]
+Items = set[Item]
 
 
 class Shared(Replicated):
@@ -62,6 +64,30 @@ class Shared(Replicated):
     def may_take_long(self) -> bool:
         """Return False: each of its commands is short."""
         return False
+
+    # -- reads. Their names are private, as a subclass may have any public one ----------------------
+
+    @query
+    def _counter_value(self, name: str) -> int:
+        return self.counters.get(name, 0)
+
+    @query
+    def _dict_get(self, name: str, key: str) -> list[Any]:
+        """Return a list with the value, or an empty one."""
+        values = self.dicts.get(name, {})
+        return [values[key]] if key in values else []
+
+    @query
+    def _dict_items(self, name: str) -> Values:
+        return {**self.dicts.get(name, {})}
+
+    @query
+    def _set_items(self, name: str) -> Items:
+        return {*self.sets.get(name, ())}
+
+    @query
+    def _queue_size(self, name: str) -> int:
+        return len(self.queues.get(name, ()))
 
     # -- what happens on every node ----------------------------------------------------------------
 
@@ -187,7 +213,7 @@ class SharedCounter(_Named):
         return self._shared.counter_add(self.name, number)
 
     def value(self) -> Any:
-        return self._shared.look(lambda shared: shared.counters.get(self.name, 0))
+        return self._shared._counter_value(self.name)
 
 
 class SharedDict(_Named):
@@ -195,7 +221,7 @@ class SharedDict(_Named):
         return self._shared.dict_set(self.name, key, value)
 
     def get(self, key: str, default: Any = None) -> Any:
-        return self._shared.look(lambda shared: shared.dicts.get(self.name, {}).get(key, default))
+        return self._shared.raft_ask(Shared._dict_get, (self.name, key), lambda found: found[0] if found else default)
 
     def pop(self, key: str) -> Any:
         """Remove a key. Return its value, or None if there was none."""
@@ -207,7 +233,7 @@ class SharedDict(_Named):
 
     def items(self) -> Any:
         """Return a copy as a dict."""
-        return self._shared.look(lambda shared: {**shared.dicts.get(self.name, {})})
+        return self._shared._dict_items(self.name)
 
 
 class SharedSet(_Named):
@@ -221,7 +247,7 @@ class SharedSet(_Named):
 
     def items(self) -> Any:
         """Return a copy as a set."""
-        return self._shared.look(lambda shared: {*shared.sets.get(self.name, ())})
+        return self._shared._set_items(self.name)
 
 
 class SharedQueue(_Named):
@@ -236,4 +262,4 @@ class SharedQueue(_Named):
         return self._shared.queue_take(self.name)
 
     def size(self) -> Any:
-        return self._shared.look(lambda shared: len(shared.queues.get(self.name, ())))
+        return self._shared._queue_size(self.name)

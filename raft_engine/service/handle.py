@@ -18,6 +18,7 @@ from raft_engine.api.trigger import Trigger
 from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, refused
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.engines_watch import EnginesWatch
+from raft_engine.service.state_machine import ServedMachine
 from raft_engine.service.write_queue import HandedOverWrites
 from raft_engine.storage.interface import StateMachine
 from raft_engine.types.ids import NodeId
@@ -82,9 +83,8 @@ class ServiceRaft(Raft):
         `recipes.Replicated`.
         """
         self._client = client
-        opened = getattr(self.state_machine, "opened", None)
-        if opened is not None:
-            opened(client)
+        if isinstance(self.state_machine, ServedMachine):
+            self.state_machine.opened(client)
 
     @property
     def is_closed(self) -> bool:

@@ -22,7 +22,7 @@ from raft_engine.service.forwarder import Forwarder
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.new_cluster import state_kind_of
-from raft_engine.service.state_machine import MachineMaker, MachineSource, ServiceMachine
+from raft_engine.service.state_machine import MachineMaker, MachineSource, ServedMachine, ServiceMachine
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.transport.credentials import LoadedTls
@@ -156,10 +156,8 @@ class ServiceNode(OperatedNode):
         self.raft_handle.follow(raft, self._machine.inner)
         if self._announcing is not None:
             self._announcing.cancel()
-        announce = getattr(self._machine.inner, "announce", None)
-        self._announcing = (
-            None if announce is None else asyncio.create_task(announce(self.raft_handle), name="raft-announce")
-        )
+        if isinstance(self._machine.inner, ServedMachine):
+            self._announcing = asyncio.create_task(self._machine.inner.announce(self.raft_handle), name="raft-announce")
 
     def _open_state_machine(self) -> ServiceMachine:
         self._machine = self._maker.make()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from threading import Lock, get_ident
 from time import monotonic
@@ -23,6 +23,7 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.interface import NeedsThread, StateMachine
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.reply import Reply
 
 MachineSource = StateMachine | Callable[[], StateMachine] | Callable[[Path], StateMachine]
 KEYS_FILE = "raftctl-keys"
@@ -31,6 +32,37 @@ SLOW_S = 0.02
 """Less than a heartbeat interval."""
 T = TypeVar("T")
 _OPTIONAL = ("may_take_long", "watch_failure", "check")
+
+
+class ServedMachine:
+    """The base of a state machine that makes its own writes and answers other processes:
+    `recipes.Replicated`. These hooks are called only on its subclasses, so every other state
+    machine may use their names for something else.
+    """
+
+    def opened(self, client: Any) -> None:
+        """Take the handle of the engine that runs this state machine."""
+        raise NotImplementedError
+
+    async def announce(self, raft: Any) -> None:
+        """Report this node's versions. It runs on the engine's loop after each start."""
+        raise NotImplementedError
+
+    def raft_admit(self, data: bytes, members: Collection[int]) -> None:
+        """Check a write of another process, before `client_write` does its own checks.
+
+        Raises: Rejected: it is no command of the application. NotYetSupported: one of `members`
+        does not know it.
+        """
+        raise NotImplementedError
+
+    def raft_reply(self, result: object) -> Reply:
+        """Encode the result of such a write. An expired session is the error `SessionExpired`."""
+        raise NotImplementedError
+
+    def raft_query(self, data: bytes) -> Reply:
+        """Run an encoded query, inside `raft.read`. Raises: Rejected: it is not valid."""
+        raise NotImplementedError
 
 
 class ServiceMachine:

@@ -30,7 +30,9 @@ def waiting_for(shared: Shared, name: str) -> list[str]:
 
 
 async def until_waiting(shared: Shared, count: int) -> None:
-    await shared._client.wait().metrics(lambda _: len(waiting_for(shared, "nightly")) == count, f"{count} in the queue")
+    await shared.raft_client.handle.wait().metrics(
+        lambda _: len(waiting_for(shared, "nightly")) == count, f"{count} in the queue"
+    )
 
 
 async def test_one_holder_at_a_time_has_a_lock_and_tokens_grow(three):

@@ -129,7 +129,7 @@ async def test_sessions_begin_when_every_member_knows_them(tmp_path, monkeypatch
     assert not new.has_sessions
     await services.stop(3)
     await services.start(3, state_machine=Shared)
-    await services.rafts[1].wait().metrics(lambda _: new.versions.get(-3) == 2, "the report of the new version")
+    await services.rafts[1].wait().metrics(lambda _: -3 in new.versions, "the report of the new version")
     assert 3 == await new.counter("hits").add()
     assert new.has_sessions
     await services.stop()

@@ -1,0 +1,233 @@
+"""Commands and queries: their decorators, and how their arguments and results are encoded."""
+
+from __future__ import annotations
+
+import builtins
+import functools
+import inspect
+from collections.abc import Callable
+from threading import get_ident
+from types import GenericAlias
+from typing import Any, Final, Protocol, get_type_hints
+
+import msgspec
+
+from raft_engine import errors
+from raft_engine.errors import OutcomeUnknown, RaftError
+from raft_engine.recipes.encoding import encode
+from raft_engine.types.outcomes import Refusal, RefusalCode
+from raft_engine.types.reply import Reply
+
+OTHER_VERSION: Final = "the call is from another version of the application"
+
+
+class NotYetSupported(RaftError):
+    """A command is newer than the version of some member. Nothing was done."""
+
+
+class UnknownCall(RaftError):
+    """An entry was written by a version of the application whose commands differ from this
+    one's.
+    """
+
+
+class Call(msgspec.Struct, frozen=True, array_like=True):
+    """An encoded command or query. `now_ms`: wall clock of the caller."""
+
+    name: str
+    now_ms: int
+    arguments: dict[str, Any]
+
+
+decode_call: Final = msgspec.msgpack.Decoder(Call).decode
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """The result of a command or query that raised this error."""
+
+    error: Exception
+
+
+class Machine(Protocol):
+    """The part of `Replicated` that its commands and queries use."""
+
+    applying_thread: int | None
+    raft_readers: set[int]
+
+    def raft_send(self, what: Method, /, *args: Any, **kwargs: Any) -> Any: ...
+
+
+def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
+    """Mark a method of a `Replicated` class that changes the state.
+
+    Args:
+        method: the method; it must not be a coroutine function or a generator.
+        since: the first version of the application with this command. Calls raise `NotYetSupported`
+            until every member runs that version.
+    """
+    return functools.partial(Command, since=since) if method is None else Command(method, since)
+
+
+def recipe_command(*, since: int) -> Callable[[Callable[..., Any]], Any]:
+    """Mark a command of this package that exists from `RECIPES_VERSION` `since` on."""
+    return functools.partial(Command, recipes_since=since)
+
+
+def query(method: Callable[..., Any]) -> Any:
+    """Mark a method of a `Replicated` class that reads the state and does not change it.
+
+    A query is linearizable and works on every node and through `connect`. Its arguments are
+    converted like those of a command, and its result is a copy of the annotated type.
+
+    Args:
+        method: the method; it must not be a coroutine function or a generator.
+    """
+    return Query(method)
+
+
+class Method:
+    """A command or a query. On an instance it is a function that sends the call."""
+
+    def __init__(self, method: Callable[..., Any]) -> None:
+        self.method = method
+        self.name = method.__name__
+        self.signature = inspect.signature(method)
+        kinds = {parameter.kind for parameter in self.signature.parameters.values()}
+        self.takes_names = kinds <= {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
+        """Whether all arguments can be passed by name, which is much faster."""
+        parameters = [*self.signature.parameters.values()][1:]
+        self.parameters = frozenset(parameter.name for parameter in parameters)
+        variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+        self.required = frozenset(
+            parameter.name
+            for parameter in parameters
+            if parameter.default is parameter.empty and parameter.kind not in variable
+        )
+        self.__doc__ = method.__doc__
+
+    @functools.cached_property
+    def types(self) -> dict[str, Any]:
+        types = get_type_hints(self.method)
+        for name, parameter in self.signature.parameters.items():
+            if parameter.kind is parameter.VAR_POSITIONAL:
+                types[name] = GenericAlias(tuple, (types.get(name, Any), ...))
+            elif parameter.kind is parameter.VAR_KEYWORD:
+                types[name] = GenericAlias(dict, (str, types.get(name, Any)))
+        return types
+
+    def __get__(self, machine: Machine | None, _owner: type | None = None) -> Any:
+        if machine is None:
+            return self
+        if machine.applying_thread == get_ident():
+            return functools.partial(self.method, machine)
+        if get_ident() in machine.raft_readers:
+            return functools.partial(self.run_while_reading, machine)
+        return functools.partial(machine.raft_send, self)
+
+    def run_while_reading(self, machine: Machine, /, *args: Any, **kwargs: Any) -> Any:
+        """Run a call that a query or the function of `look` makes."""
+        return self.method(machine, *args, **kwargs)
+
+    def arguments(self, machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+        """Return the arguments by name. Raises: TypeError: they do not fit the method."""
+        given = self.signature.bind(machine, *args, **kwargs).arguments
+        return {name: value for name, value in given.items() if value is not machine}
+
+    def typed(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Convert decoded arguments to their annotated types. Raises: msgspec.ValidationError."""
+        types = self.types
+        typed = {}
+        for name, value in arguments.items():
+            try:
+                typed[name] = msgspec.convert(value, types.get(name, Any))
+            except msgspec.ValidationError as error:
+                raise msgspec.ValidationError(f"{name} of {self.name}: {error}") from None
+        return typed
+
+    def must_fit(self, arguments: dict[str, Any]) -> None:
+        """Raises: UnknownCall: the method has other parameters."""
+        if not (arguments.keys() <= self.parameters and self.required <= arguments.keys()):
+            wrong = sorted(arguments.keys() - self.parameters) or sorted(self.required - arguments.keys())
+            problem = "does not take" if arguments.keys() - self.parameters else "requires"
+            raise UnknownCall(f"{self.name} {problem} {', '.join(wrong)} here; {OTHER_VERSION}")
+
+    def run(self, machine: object, typed: dict[str, Any]) -> Any:
+        if self.takes_names:
+            return self.method(machine, **typed)
+        bound = inspect.BoundArguments(self.signature, {next(iter(self.signature.parameters)): machine, **typed})
+        return self.method(*bound.args, **bound.kwargs)
+
+    def finish(self, outcome: Reply | Failure) -> Any:
+        """Return the result as the annotated type, or raise the error."""
+        if isinstance(outcome, Failure):
+            raise outcome.error
+        if outcome.error:
+            raise self.error_named(outcome.error, outcome.text)
+        return self.decode_result(outcome.value)
+
+    def decode_result(self, data: bytes) -> Any:
+        try:
+            return msgspec.msgpack.decode(data, type=self.types.get("return", Any))
+        except (msgspec.ValidationError, TypeError):  # the annotation is wrong, or means nothing to msgspec
+            return msgspec.msgpack.decode(data)
+
+    def error_named(self, name: str, text: str) -> Exception:
+        """Return an exception of this type if the method's module, Python or the engine has it,
+        else a `RuntimeError`.
+        """
+        if name == OutcomeUnknown.__name__:
+            return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, text))
+        for names in (inspect.unwrap(self.method).__globals__, vars(builtins), vars(errors), globals()):
+            kind = names.get(name)
+            if isinstance(kind, type) and issubclass(kind, Exception):
+                try:
+                    return kind(text)
+                except Exception:  # noqa: BLE001 (it takes other arguments)
+                    break
+        return RuntimeError(text if name in text else f"{name}: {text}")
+
+
+class Query(Method):
+    """A method that reads the state."""
+
+
+class Command(Method):
+    """A method that changes the state. Inside another command, it is the method itself."""
+
+    def __init__(self, method: Callable[..., Any], since: int = 1, recipes_since: int = 1) -> None:
+        super().__init__(method)
+        self.since = since
+        self.recipes_since = recipes_since
+
+    def run_while_reading(self, _machine: Machine, /, *_args: Any, **_kwargs: Any) -> Any:
+        raise RuntimeError(f"{self.name} is a command, so a query or the function of look cannot call it")
+
+    def result_again(self, kept: Any) -> object:
+        """Return the result of an earlier attempt, from what the sessions have kept."""
+        if isinstance(kept, str):
+            return Failure(self.error_named(kept, f"{self.name} raised {kept}; the text is lost"))
+        if kept is None:
+            detail = f"{self.name} was carried out, but its result is lost, as msgpack cannot encode it"
+            return Failure(OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail)))
+        return self.decode_result(kept)
+
+
+def as_reply(outcome: Reply | Failure) -> Reply:
+    """Return an outcome as it is sent to another process."""
+    if isinstance(outcome, Reply):
+        return outcome
+    error = outcome.error
+    is_key = isinstance(error, KeyError) and len(error.args) == 1  # its text would be quoted twice
+    return Reply(error=type(error).__name__, text=str(error.args[0] if is_key else error))
+
+
+def reply_to_command(result: object) -> Reply:
+    """Return what `apply` has returned for a command as it is sent to another process."""
+    if isinstance(result, Failure):
+        return as_reply(result)
+    try:
+        return Reply(encode(result))
+    except Exception as error:  # noqa: BLE001 (the caller is told)
+        return Reply(
+            error=OutcomeUnknown.__name__, text=f"the command was carried out, but its result cannot be sent: {error}"
+        )

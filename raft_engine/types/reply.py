@@ -1,0 +1,19 @@
+"""The outcome of a command or query of a replicated class, as it is sent to another process."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A result or an exception.
+
+    Attributes:
+        value: the msgpack of the result. It is empty if there is an error.
+        error: the name of the exception's type, or empty.
+        text: the exception's message.
+    """
+
+    value: bytes = b""
+    error: str = ""
+    text: str = ""
