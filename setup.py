@@ -71,7 +71,6 @@ COMPILED = (
     "raft_engine/types/entry_batches.py",
 )
 APPENDER = Extension("raft_engine.storage._appender", ["raft_engine/storage/_appender.c"])
-INLINE_CACHES = ROOT / "scripts" / "inline_caches.h"
 COMPILER_FLAGS = (
     "-Wno-error",  # a warning that only a newer compiler knows is no reason to fail
     "-fvisibility=hidden",  # modules call each other directly
@@ -97,7 +96,6 @@ def extensions() -> list[Extension]:
     )
     for extension in made:
         extension.extra_compile_args = [*extension.extra_compile_args, *COMPILER_FLAGS]
-        extension.depends.append(str(INLINE_CACHES.relative_to(ROOT)))
     return [*made, APPENDER]
 
 
@@ -111,13 +109,8 @@ class BuildExtensions(build_ext):
         self.parallel = min(os.cpu_count() or 1, JOBS_MAX)
         with ThreadPoolExecutor(self.parallel) as jobs:
 
-            def compile_one(source: str, extra_postargs: list[str], **options: Any) -> str:
-                is_ours = Path(source).name.startswith("__native_")  # and not mypyc's library
-                caches = ["-include", str(INLINE_CACHES)] if is_ours else []
-                return compile_in_turn([source], extra_postargs=[*extra_postargs, *caches], **options)[0]
-
             def compile_at_once(sources: list[str], **options: Any) -> list[str]:
-                return list(jobs.map(lambda source: compile_one(source, **options), sources))
+                return list(jobs.map(lambda source: compile_in_turn([source], **options)[0], sources))
 
             self.compiler.compile = compile_at_once
             super().build_extensions()
