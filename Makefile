@@ -5,12 +5,20 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-plain quick acceptance verify fix simulate simulate-slice simulate-rejoins crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test compiled-wheel clean
+.NOTPARALLEL:
+.PHONY: help demo test test-all test-rest test-plain quick acceptance verify fix simulate simulate-slice simulate-rejoins crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test compiled-wheel clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-BIN := .venv/bin
+VENV := .venv
+BIN := $(VENV)/bin
+# Stamps. An environment works only with the Python and in the place that it was made for.
+MADE := $(VENV)/made-$(firstword $(shell echo '$(CURDIR) $(PYTHON)' | cksum))
+PROGRAMS := $(VENV)/programs-installed
+TOOLS := $(VENV)/tools-installed
+PYTHONS := $(or $(PYTHON),python3 python3.15 python3.14 python3.13 python3.12 python3.11)
+INSTALL = $(BIN)/python -m pip install --quiet --no-input --disable-pip-version-check --editable
 HOURS ?= 1
 MINUTES ?= 5
 # A soak is an hour long unless MINUTES says otherwise.
@@ -42,103 +50,101 @@ COMPILED_PACKAGES := $(addprefix tests/,core kv management runtime service stora
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' Makefile
 
-demo: ## Three real nodes, every trigger, a node killed, a node rejoined; then everything is taken down
-	@sh scripts/setup.sh run
+$(MADE):
+	@[ ! -e $(VENV) ] || [ -f $(VENV)/pyvenv.cfg ] || { echo "error: $(VENV) is no virtual environment; move it elsewhere" >&2; exit 1; }
+	@for python in $(PYTHONS); do \
+		"$$python" -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && exec "$$python" -m venv --clear $(VENV); \
+	done; \
+	echo "error: no Python 3.11 or later with the module venv among: $(PYTHONS)" >&2; \
+	echo "hint: install one (apt-get install python3 python3-venv), or name it: make PYTHON=/path/to/python3" >&2; exit 1
+	@touch $@
+
+$(PROGRAMS): $(MADE) pyproject.toml
+	$(INSTALL) .
+	@touch $@
+
+$(TOOLS): $(MADE) pyproject.toml
+	$(INSTALL) '.[dev]'
+	@touch $(PROGRAMS) $@
+
+demo: $(PROGRAMS) ## Three real nodes, every trigger, a node killed, a node rejoined; then everything is taken down
 	@$(BIN)/python scripts/demo.py
 
-test: ## The tests, on the plain source, in about five minutes; what explores every case is left to test-all
-	@sh scripts/setup.sh dev
+test: $(TOOLS) ## The tests, on the plain source, in about five minutes; what explores every case is left to test-all
 	@$(IN_SANDBOX) $(TEST) -m "not exhaustive"
 	@rm -rf $(SANDBOX)
 
-test-all: ## Every test and campaign that a change must pass; real processes on the compiled build: about half an hour
-	@sh scripts/setup.sh dev
+test-all: test test-rest ## Every test and campaign that a change must pass: about half an hour
+
+test-rest: $(TOOLS) ## What test-all adds to test: every case, the campaigns, and real processes on the compiled build
 	@sh scripts/install_etcd.sh
 	@sh scripts/campaigns.sh
 
-test-plain: ## Every case of the tests that start no cluster of processes
-	@sh scripts/setup.sh dev
-	@$(IN_SANDBOX) $(TEST_PLAIN)
+test-plain: $(TOOLS) ## Every case of the tests that start no cluster of processes; MARKS=exhaustive for some
+	@$(IN_SANDBOX) $(TEST_PLAIN) -m "$(MARKS)"
 	@rm -rf $(SANDBOX)
 
-quick: ## The tests that start no cluster of processes
-	@sh scripts/setup.sh dev
+quick: $(TOOLS) ## The tests that start no cluster of processes
 	@$(IN_SANDBOX) $(TEST_PLAIN) -m "not exhaustive"
 	@rm -rf $(SANDBOX)
 
-acceptance: $(NEEDED_BY_BUILD) ## Three real processes, killed, cut off and filled up; BUILD=compiled: on the compiled build
-	@sh scripts/setup.sh dev
+acceptance: $(TOOLS) $(NEEDED_BY_BUILD) ## Three real processes, killed, cut off and filled up; BUILD=compiled: on the compiled build
 	@$(IN_SANDBOX) $(PYTHON_OF_BUILD) -m pytest -q -p no:cacheprovider -n 3 --dist loadfile tests/acceptance
 	@rm -rf $(SANDBOX)
 
-verify: ## Style, types, layers, generated files; changes no file
-	@sh scripts/setup.sh dev
+verify: $(TOOLS) ## Style, types, layers, generated files; changes no file
 	$(BIN)/ruff check --quiet
 	$(BIN)/ruff format --check --quiet
 	$(BIN)/mypy --no-error-summary -p raft_engine -p raftctl
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m scripts.generate --check
 
-fix: ## Format, fix what ruff can fix, write the generated files again
-	@sh scripts/setup.sh dev
+fix: $(TOOLS) ## Format, fix what ruff can fix, write the generated files again
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 	$(BIN)/python -m scripts.generate
 
-simulate: $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new seeds for HOURS=1 hours; stops at the first seed that fails
-	@sh scripts/setup.sh dev
+simulate: $(TOOLS) $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new seeds for HOURS=1 hours; stops at the first seed that fails
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --hours $(HOURS) --jobs 2
 
-simulate-slice: $(NEEDED_BY_BUILD) ## What each change must pass: SEEDS=300 clusters, every kind and pair of faults, 20 seeds run twice
-	@sh scripts/setup.sh dev
+simulate-slice: $(TOOLS) $(NEEDED_BY_BUILD) ## What each change must pass: SEEDS=300 clusters, every kind and pair of faults, 20 seeds run twice
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..$(SEEDS) --seconds 57 --jobs 2 --weather mixed --every-kind --virtual-hours $$(($(SEEDS) / 50)) --twice 20
 
-simulate-rejoins: $(NEEDED_BY_BUILD) ## Nodes wiped, lost and put back under all other faults, until REJOINS=50 of them are whole again
-	@sh scripts/setup.sh dev
+simulate-rejoins: $(TOOLS) $(NEEDED_BY_BUILD) ## Nodes wiped, lost and put back under all other faults, until REJOINS=50 of them are whole again
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --rejoins $(REJOINS) --seconds 40 --jobs 2
 
-crash-points: ## The stores in every crash, each recovery cut and failed too; MIXED=200 further scripts, ONLY=wipe for some
-	@sh scripts/setup.sh dev
+crash-points: $(TOOLS) ## The stores in every crash, each recovery cut and failed too; MIXED=200 further scripts, ONLY=wipe for some
 	@$(BIN)/python -m raft_engine.testing.crash_campaign --jobs 2 --mixed $(MIXED) --only "$(ONLY)"
 
-fuzz: ## N=10000000 inputs for the decoders of everything that comes from a disk, a peer or a client
-	@sh scripts/setup.sh dev
+fuzz: $(TOOLS) ## N=10000000 inputs for the decoders of everything that comes from a disk, a peer or a client
 	@$(BIN)/python -m raft_engine.testing.fuzz_campaign --inputs $(N) --jobs 2
 
-storage-campaign: ## Three real processes killed, their disks failing and full, every acknowledged write checked, for MINUTES=5 minutes
-	@sh scripts/setup.sh dev
+storage-campaign: $(TOOLS) ## Three real processes killed, their disks failing and full, every acknowledged write checked, for MINUTES=5 minutes
 	@$(IN_SANDBOX) $(BIN)/python scripts/storage_campaign.py --minutes $(MINUTES) --directory $(SANDBOX)/nodes
 	@rm -rf $(SANDBOX)
 
-spec: ## The TLA+ models of the core and of the rejoin, with and without each of their guards; needs Java; DEEP=1: all rows; CHANGED=1: changed ones
-	@sh scripts/setup.sh dev
+spec: $(TOOLS) ## The TLA+ models of the core and of the rejoin, with and without each of their guards; needs Java; DEEP=1: all rows; CHANGED=1: changed ones
 	@$(BIN)/python scripts/tlc.py $(if $(DEEP),--all) $(if $(CHANGED),--changed)
 
-traces: ## Runs of the simulator are behaviours of the specification, altered ones and runs with known bugs are not; needs Java
-	@sh scripts/setup.sh dev
+traces: $(TOOLS) ## Runs of the simulator are behaviours of the specification, altered ones and runs with known bugs are not; needs Java
 	@$(BIN)/python tests/simulation/traces.py
 
-mutants: ## How many seeds the simulator needs to find each of the known bugs: measures what the table lacks; AFRESH=1 all of it
-	@sh scripts/setup.sh dev
+mutants: $(TOOLS) ## How many seeds the simulator needs to find each of the known bugs: measures what the table lacks; AFRESH=1 all of it
 	@$(BIN)/python tests/simulation/mutants.py --table --jobs 2 $(if $(AFRESH),--afresh)
 
-bench: ## Every claim of speed, beside its peers in one run: a table, JSON and a plot; ROWS="puts reads" for some; TLS=peers or TLS=all for the cost of TLS; BESIDE=COMMIT compares with that
-	@sh scripts/setup.sh dev
+bench: $(TOOLS) ## Every claim of speed, beside its peers in one run: a table, JSON and a plot; ROWS="puts reads" for some; TLS=peers or TLS=all for the cost of TLS; BESIDE=COMMIT compares with that
 	@$(BIN)/python benchmarks/run.py --list --tls $(TLS) $(ROWS) >/dev/null
 	@sh benchmarks/install.sh
 	@.bench/venv/bin/python benchmarks/run.py --tls $(TLS) --beside "$(BESIDE)" $(ROWS)
 
-scale: ## How rate, latency, memory and start-up go with nodes, clients, values, log, keys and clusters; CURVES="nodes log" for some
-	@sh scripts/setup.sh dev
+scale: $(TOOLS) ## How rate, latency, memory and start-up go with nodes, clients, values, log, keys and clusters; CURVES="nodes log" for some
 	@sh benchmarks/install.sh
 	@.bench/venv/bin/python benchmarks/scale.py $(CURVES)
 
-soak: ## Three real nodes under mixed load with faults for MINUTES=60 minutes: nothing is lost, and no memory, file or disk grows
-	@sh scripts/setup.sh dev
+soak: $(TOOLS) ## Three real nodes under mixed load with faults for MINUTES=60 minutes: nothing is lost, and no memory, file or disk grows
 	@$(BIN)/python benchmarks/soak.py --minutes $(SOAK_MINUTES)
 
-compiled: ## A copy of this clone in .compiled/ with the hot modules compiled by mypyc; needs a C compiler
-	@sh scripts/setup.sh dev
+compiled: $(TOOLS) ## A copy of this clone in .compiled/ with the hot modules compiled by mypyc; needs a C compiler
 	@$(BIN)/python scripts/compile.py
 
 compiled-quick: compiled ## The compiled build: tests of the packages with compiled modules, and simulated clusters
@@ -149,8 +155,7 @@ compiled-test: compiled-quick ## The same, then real processes: every trigger, a
 	@$(IN_SANDBOX) $(TEST_COMPILED) tests/acceptance/test_triggers.py tests/acceptance/test_crashes.py
 	@rm -rf $(SANDBOX)
 
-compiled-wheel: ## A wheel with the hot modules compiled, in dist/; needs a C compiler
-	@sh scripts/setup.sh dev
+compiled-wheel: $(TOOLS) ## A wheel with the hot modules compiled, in dist/; needs a C compiler
 	@$(BIN)/python scripts/compile.py --wheel
 
 clean: ## Remove .venv and everything that was made here

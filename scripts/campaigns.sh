@@ -1,7 +1,7 @@
 #!/bin/sh
-# What `make test-all` runs: the tests of the plain source, the specification, and real processes
-# and simulated clusters on the compiled build. What cannot run here is left out, and the last line
-# says so.
+# What `make test-rest` runs: the cases that `make test` leaves out, properties with all their
+# examples, the specification, and real processes and simulated clusters on the compiled build. What
+# cannot run here is left out, and the last line says so.
 #
 # Tests wait for timeouts and disks part of the time. The compiler and the campaigns only compute
 # and have no deadlines, so they run beside the tests at the lowest priority.
@@ -56,6 +56,7 @@ else
 fi
 
 mkdir -p .demo
+export MARKS="exhaustive or hypothesis"
 side_by_side test-plain "${others}simulate-rejoins BUILD=$build"
 # Real processes leave the processors idle most, so the longer campaigns run beside them.
 # `-o compiled` leaves the copy alone while it is in use.
