@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
@@ -25,9 +24,6 @@ from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnectio
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
-if TYPE_CHECKING:
-    from raft_engine.service.handle import ServiceRaft
-
 RETRY_S = 0.05
 """The time between two attempts, a fraction of an election timeout. A change of leader ends it
 early."""
@@ -45,13 +41,22 @@ class Forwarder:
     """One for each node, used on its event loop."""
 
     def __init__(
-        self, raft: ServiceRaft, cluster: Callable[[], tuple[str, str]], results: LocalResults, tls: NodeTls
+        self,
+        raft: Raft,
+        cluster: Callable[[], tuple[str, str]],
+        results: LocalResults,
+        tls: NodeTls,
+        *,
+        is_closed: Callable[[], bool],
+        no_leader: Callable[[str], RaftError],
     ) -> None:
         """
         Args:
             cluster: returns name and id of the cluster.
         """
         self._raft = raft
+        self._is_closed = is_closed
+        self._no_leader = no_leader
         self._cluster = cluster
         self._results = results
         self._tls = tls
@@ -82,7 +87,7 @@ class Forwarder:
             if isinstance(attempt.trouble, TransportError):
                 cause = cause or str(attempt.trouble)
             because = f": {cause}" if cause else ""
-            raise self._raft.no_leader(f"no leader took the write in time{because}; it was not done") from error
+            raise self._no_leader(f"no leader took the write in time{because}; it was not done") from error
         finally:
             self._results.end(number)
 
@@ -96,7 +101,7 @@ class Forwarder:
                 return await self._pass_on(_address_of_leader(seen), data, attempt)
             except (ForwardToLeader, Overloaded, TransportError, Stopped) as error:
                 attempt.is_sent, attempt.trouble = False, error
-                if isinstance(error, NotAdmitted) or (isinstance(error, Stopped) and self._raft.is_closed):
+                if isinstance(error, NotAdmitted) or (isinstance(error, Stopped) and self._is_closed()):
                     raise
             await self._raft.wait_change(self._raft.version, RETRY_S)
 
@@ -142,7 +147,7 @@ class Forwarder:
             except NotAdmitted:
                 raise
             except (ForwardToLeader, Overloaded, Stopped) as error:
-                if now() + RETRY_S >= deadline or (isinstance(error, Stopped) and self._raft.is_closed):
+                if now() + RETRY_S >= deadline or (isinstance(error, Stopped) and self._is_closed()):
                     raise
             else:
                 return

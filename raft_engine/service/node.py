@@ -82,7 +82,12 @@ class ServiceNode(OperatedNode):
         self._app: Any = None
         self.raft_handle = ServiceRaft(self.close, self._management_app, lambda: self._member.failure, self._exclusion)
         self.raft_handle.forwarder = Forwarder(
-            self.raft_handle, lambda: (self.cluster, self.cluster_id), self._results, self.tls
+            self.raft_handle,
+            lambda: (self.cluster, self.cluster_id),
+            self._results,
+            self.tls,
+            is_closed=lambda: self.raft_handle.is_closed,
+            no_leader=self.raft_handle.no_leader,
         )
 
     @property

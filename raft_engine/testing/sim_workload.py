@@ -22,17 +22,15 @@ The checks are those of the bundled store, except for the meaning of values:
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from raft_engine.core.events import ClientWrite, ClientWritesRequested, ReadsRequested
 from raft_engine.storage.interface import StateMachine
+from raft_engine.testing.sim.cluster import SimCluster
+from raft_engine.testing.sim.node import SimNode
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, WriteOutcome
-
-if TYPE_CHECKING:
-    from raft_engine.testing.sim.node import SimNode
-    from raft_engine.testing.simulator import Simulation
 
 READ_WAIT_MS: Final = 1000.0
 
@@ -52,27 +50,10 @@ class Workload(Protocol):
         """Return the whole state as a value that can be compared."""
 
 
-class Users(Protocol):
-    """All clients of the cluster."""
-
-    acknowledged: dict[int, LogId]
-    """Number of the write -> its place in the log."""
-    reads: int
-
-    def write(self, node: SimNode | None = None) -> None:
-        """Send a write to `node`, or to the node that a client would choose."""
-
-    def read(self, node: SimNode | None = None) -> None:
-        """Send a read."""
-
-    def check(self) -> None:
-        """Check all answers together. Raises: AssertionError: they contradict each other."""
-
-
 class WorkloadUsers:
     """Clients of a workload. They know the places of their writes in the log, not their meaning."""
 
-    def __init__(self, simulation: Simulation, workload: Workload) -> None:
+    def __init__(self, simulation: SimCluster, workload: Workload) -> None:
         self.acknowledged: dict[int, LogId] = {}
         self.reads = 0
         self._simulation = simulation

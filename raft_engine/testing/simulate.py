@@ -22,11 +22,11 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import count
 
+from raft_engine.testing.campaign import Setting, Tally, missing, progress, repeat, report, tallies, tally_of
 from raft_engine.testing.failure_report import BUDGET_S, explain, parse_numbers, selection
+from raft_engine.testing.fault_profile import WEATHERS, simulate
 from raft_engine.testing.minimising import Runner, Schedule
-from raft_engine.testing.sim.campaign import Setting, Tally, missing, progress, repeat, report, tallies, tally_of
 from raft_engine.testing.sim.failure import SimulationFailed
-from raft_engine.testing.sim.fault_profile import WEATHERS, simulate
 from raft_engine.testing.sim.faults import AllBut
 from raft_engine.testing.sim.node import Watch
 from raft_engine.testing.sim.rejoin_tracking import WAYS

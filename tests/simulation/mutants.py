@@ -131,7 +131,7 @@ def run_in_this_process(mutant: Mutant, by: str, seconds: float) -> int:
 
 
 def _by_seeds(seeds: str, seconds: float, weather: str) -> int:
-    from raft_engine.testing.sim.fault_profile import simulate
+    from raft_engine.testing.fault_profile import simulate
     from raft_engine.testing.simulate import parse_seeds
 
     wanted = parse_seeds(seeds if ".." in seeds else f"1..{seeds}")

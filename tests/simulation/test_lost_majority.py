@@ -19,7 +19,7 @@ from raft_engine.kv.stream import as_of
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.storage.directory.new_cluster import begin_cluster, replay
 from raft_engine.storage.identity import new_incarnation
-from raft_engine.testing.sim.fault_profile import quiet, weather_of
+from raft_engine.testing.fault_profile import quiet, weather_of
 from raft_engine.testing.sim.node import DATA, SimNode
 from raft_engine.testing.simulator import CALM, Simulation
 from raft_engine.types.entry import Entry, EntryKind, decode_record, make_entry

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.testing.sim.fault_profile import simulate, weather_of
+from raft_engine.testing.fault_profile import simulate, weather_of
 from raft_engine.testing.sim.faults import KINDS, PAIRS
 from raft_engine.testing.simulate import main
 from raft_engine.testing.simulator import CALM, MEMBERSHIP, Simulation
@@ -23,7 +23,7 @@ REGRESSIONS = [
     for line in (Path(__file__).parent / "regressions.txt").read_text("utf-8").splitlines()
     if line and not line.startswith("#")
 ]
-HASH = "from raft_engine.testing.sim.fault_profile import simulate; print(*(simulate(s, 5).trace_hash.hexdigest() for s in (7, 8, 9)))"
+HASH = "from raft_engine.testing.fault_profile import simulate; print(*(simulate(s, 5).trace_hash.hexdigest() for s in (7, 8, 9)))"
 
 
 @pytest.mark.sampled(6)

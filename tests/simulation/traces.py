@@ -76,7 +76,7 @@ def record(seed: int, events: int = EVENTS) -> Run:
     """Return the run of a seed; it is shorter where something happened that the specification does
     not know.
     """
-    from raft_engine.testing.sim.fault_profile import quiet, weather_of
+    from raft_engine.testing.fault_profile import quiet, weather_of
     from raft_engine.testing.simulator import Simulation
 
     weather = weather_of(seed)

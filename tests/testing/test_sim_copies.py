@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from raft_engine.testing.fault_profile import copies_weather_of
 from raft_engine.testing.sim.copies import WorstMoment
-from raft_engine.testing.sim.fault_profile import copies_weather_of
 from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.node import DATA
 from raft_engine.testing.simulator import CALM, Simulation
@@ -97,7 +97,7 @@ def test_the_original_is_the_older_one_once_its_copy_has_taken_part(simulation, 
 def test_a_copy_elects_no_leader_that_lacks_what_only_it_and_a_dead_leader_had(simulation, follower, is_early):
     leader = simulation.leader()
     copy = simulation.copies._copied(follower)
-    moment = WorstMoment(leader, follower, simulation.chaos.dice(1), is_early=is_early)
+    moment = WorstMoment(simulation, simulation.clients, leader, follower, simulation.chaos.dice(1), is_early=is_early)
     go_on(simulation, 600)
     assert follower.durable.last.index > copy.durable.last.index
     simulation.copies._put_in_place(follower, copy)
@@ -156,7 +156,7 @@ def test_an_undone_wipe_brings_the_log_back(simulation, follower):
 def test_a_leader_whose_memory_is_put_back_stops_at_the_first_answer_and_begins_anew(simulation):
     leader = simulation.leader()
     before = leader.me
-    put_leader_back(simulation, 1, simulation.chaos.dice(1))
+    put_leader_back(simulation, simulation.nemesis.may_be_put_back, 1, simulation.chaos.dice(1))
     go_on(simulation, 50)
     simulation.clients.write(leader)
     while not simulation.counters.get("resumed_memory"):

@@ -12,19 +12,17 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, Protocol, cast
 
 from raft_engine.core.events import ClientWrite, ClientWritesRequested, ReadsRequested
 from raft_engine.kv.commands import Applied, Condition, ConditionFailed, encode_delete, encode_put
 from raft_engine.kv.memory_store import MemoryStore
+from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.linearizability import Action, Operation, StaleRead, check, check_stale
+from raft_engine.testing.sim.node import SimNode
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
-
-if TYPE_CHECKING:
-    from raft_engine.testing.sim.node import SimNode
-    from raft_engine.testing.simulator import Simulation
 
 CLIENTS: Final = 8
 KEYS: Final = tuple(f"k{number}" for number in range(5))
@@ -69,10 +67,27 @@ class ClientOperation:
     start_number: int = 0
 
 
+class Users(Protocol):
+    """All clients of the cluster."""
+
+    acknowledged: dict[int, LogId]
+    """Number of the write -> its place in the log."""
+    reads: int
+
+    def write(self, node: SimNode | None = None) -> None:
+        """Send a write to `node`, or to the node that a client would choose."""
+
+    def read(self, node: SimNode | None = None) -> None:
+        """Send a read."""
+
+    def check(self) -> None:
+        """Check all answers together. Raises: AssertionError: they contradict each other."""
+
+
 class Clients:
     """All clients of the cluster."""
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: SimCluster) -> None:
         self.history: list[ClientOperation] = []
         self.acknowledged: dict[int, LogId] = {}
         """Acknowledged writes: number -> place in the log."""

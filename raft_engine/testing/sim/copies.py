@@ -26,18 +26,18 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raft_engine.errors import RaftError
 from raft_engine.storage.hard_state import read_hard_state
+from raft_engine.testing.sim.clients import Users
+from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SavedDisk, SimNode, Wiped
-from raft_engine.testing.sim.rejoin_tracking import COPIED
+from raft_engine.testing.sim.operators import Operators
+from raft_engine.testing.sim.rejoin_tracking import COPIED, Returns
 from raft_engine.types.ids import NodeId
-
-if TYPE_CHECKING:
-    from raft_engine.testing.simulator import Simulation
 
 NUMBERS_EACH: Final = 1_000_000
 """File numbers of one copy. No other copy uses them."""
@@ -51,15 +51,14 @@ Action = Callable[[int, random.Random], None]
 class Copies:
     """Causes these faults, and repairs the nodes that are excluded because of them."""
 
-    def __init__(self, simulation: Simulation) -> None:
-        self.clones: list[SimNode] = []
-        """Second processes of nodes, at other addresses."""
+    def __init__(self, simulation: SimCluster, clients: Users, operators: Operators, returns: Returns) -> None:
+        self._clients, self._operators, self._returns = clients, operators, returns
         self._simulation = simulation
         self._chance = simulation.chaos.stream("copies")
         self._copies = 0
         self._clones = 0
 
-    def plan(self) -> list[tuple[str, float, Action]]:
+    def plan(self, may_be_put_back: Callable[[SimNode], bool]) -> list[tuple[str, float, Action]]:
         """Return the kinds of faults, with their rates and actions."""
         faults = self._simulation.faults
         return [
@@ -68,7 +67,7 @@ class Copies:
             ("clone", faults.clones_per_s, self._clone),
             ("undone_wipe", faults.undone_wipes_per_s, self._undo),
             ("suspension", faults.suspensions_per_s, self._suspend),
-            ("resumed_memory", faults.resumes_per_s, partial(put_leader_back, self._simulation)),
+            ("resumed_memory", faults.resumes_per_s, partial(put_leader_back, self._simulation, may_be_put_back)),
         ]
 
     # -- copies ------------------------------------------------------------------------------------
@@ -81,7 +80,7 @@ class Copies:
             return
         leader = self._simulation.leader()
         moment = (
-            WorstMoment(leader, node, dice, is_early=dice.random() < 0.4)
+            WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=dice.random() < 0.4)
             if worst and leader is not None and leader is not node
             else None
         )
@@ -94,7 +93,7 @@ class Copies:
             if node.me == me and not self._simulation.chaos.is_over and self._may_forget(node, alone=in_order):
                 lost = node.durable.last.index - image.durable.last.index
                 self._note(serial, "copied_directory", f"{node.me} loses {lost} entries, ended in order: {in_order}")
-                self._simulation.returns.begin(node, COPIED)
+                self._returns.begin(node, COPIED)
                 self._put_in_place(node, image)
                 original = node.previous_disk
                 self._simulation.boot(node)
@@ -123,7 +122,7 @@ class Copies:
             node.takes_no_part, node.previous_disk = False, None
             simulation.boot(node)
         elif leader is not None and leader is not node and self._may_be_outdated(node):
-            moment = WorstMoment(leader, node, dice, is_early=True)
+            moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=True)
             simulation.at(400.0, lambda: self._outdate(node, image, original, moment))
         elif tries:
             simulation.at(200.0, lambda: self.put_original_back(node, image, original, dice, tries - 1))
@@ -145,7 +144,7 @@ class Copies:
     def _is_known_to_all(self, node: SimNode) -> bool:
         """Return whether every other member has stored the present start of this node."""
         leader = self._simulation.leader()
-        if leader is None or not self._simulation.operators.all_healthy(leader) or node.greeter is None:
+        if leader is None or not self._operators.all_healthy(leader) or node.greeter is None:
             return False
         assert leader.engine is not None
         members = leader.engine.state.membership.members() - {node.me}
@@ -214,7 +213,7 @@ class Copies:
         def end() -> None:
             clone.under_repair = True  # so that it is not started again
             clone.end()
-            self.clones.remove(clone)
+            self._simulation.clones.remove(clone)
 
         self._simulation.at(lasts, end)
 
@@ -229,7 +228,7 @@ class Copies:
             image = image._replace(disk=disk)
         clone.me = node.me
         clone.hold(image)
-        self.clones.append(clone)
+        self._simulation.clones.append(clone)
         self._simulation.boot(clone)
         return clone
 
@@ -351,7 +350,7 @@ class Copies:
             and leader is not node
             and not any(other.under_repair for other in self._simulation.nodes.values())
         ):
-            self._simulation.operators.lose(node, self._chance)
+            self._operators.lose(node, self._chance)
 
     def _is_alone(self, node: SimNode) -> bool:
         return node.engine is None or not node.engine.state.membership.voters() - {node.me}
@@ -415,8 +414,9 @@ class WorstMoment:
     confirmed it and the minority has not received anything yet.
     """
 
-    def __init__(self, leader: SimNode, node: SimNode, dice: random.Random, *, is_early: bool) -> None:
-        simulation = node.simulation
+    def __init__(
+        self, simulation: SimCluster, clients: Users, leader: SimNode, node: SimNode, dice: random.Random, *, is_early: bool
+    ) -> None:
         bystanders = sorted(simulation.nodes.keys() - {leader.node_id, node.node_id})
         self._away = dice.sample(bystanders, min(len(bystanders), (len(simulation.nodes) - 1) // 2))
         self._is_early = is_early
@@ -425,7 +425,7 @@ class WorstMoment:
             {pair for number in self._away for pair in both_ways(number, simulation.nodes)}
         )
         for step in range(1, 20):
-            simulation.at(step * 20.0, lambda: simulation.clients.write(leader))
+            simulation.at(step * 20.0, lambda: clients.write(leader))
 
     def strike(self) -> None:
         """Continue when the copy is in place."""

@@ -9,32 +9,58 @@ Source: docs/decisions/0017-which-process-counts.md; `runtime/copied_directory`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Mapping
+from typing import Final, Protocol
 
 from raft_engine.core.copy_confirmation import others_to_tell, voters_to_ask
 from raft_engine.core.events import CopyConfirmed, Excluded
 from raft_engine.errors import TransportError
 from raft_engine.lifecycle.copied_directory import ALONE_S, ASK_AGAIN_S, CopiedDirectory
+from raft_engine.runtime.tickets import Tickets
 from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.testing.sim.faults import Faults
+from raft_engine.testing.sim.handshake import Process
+from raft_engine.testing.sim.network import SimNetwork
 from raft_engine.transport.rollback_detection import Boots
 from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest, Recollection
-from raft_engine.types.ids import Boot, PeerId
+from raft_engine.types.ids import Boot, NodeId, PeerId
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import Outcome
-
-if TYPE_CHECKING:
-    from raft_engine.testing.sim.node import SimNode
 
 ANSWER_MS: Final = 500.0
 """How long the node waits for a voter's answer."""
 Heard = Callable[[PeerId, Recollection | None], None]
 
 
+class Surroundings(Protocol):
+    """What the confirmation needs of the simulated cluster."""
+
+    now: float
+    faults: Faults
+    network: SimNetwork
+
+    @property
+    def nodes(self) -> Mapping[NodeId, Host]: ...
+    def note(self, what: str, detail: str) -> None: ...
+
+
+class Host(Process, Protocol):
+    """What the confirmation needs of a simulated node."""
+
+    confirming: Confirming | None
+    tickets: Tickets
+    takes_no_part: bool
+
+    @property
+    def simulation(self) -> Surroundings: ...
+    def clock(self) -> float: ...
+    def forget_copy(self) -> None: ...
+
+
 class Confirming:
     """Excludes one simulated process while its directory may lack acknowledged data."""
 
-    def __init__(self, node: SimNode, data_dir: DataDir, boots: Boots) -> None:
+    def __init__(self, node: Host, data_dir: DataDir, boots: Boots) -> None:
         self.directory = CopiedDirectory(data_dir, boots, _travels_otherwise)
         self.since = node.simulation.now
         self.needs_a_person = False
@@ -139,7 +165,7 @@ class Confirming:
         """Let the node take part: the hard state from the other voters is durable."""
         node = self._node
         node.later(0.0, self._data_dir.confirm_copy)
-        node.takes_no_part, node.previous_disk = False, None
+        node.forget_copy()
         node.simulation.note("copy_confirmed", f"{node.me}")
 
     def _fence(self, why: str) -> None:

@@ -11,37 +11,52 @@ Source: docs/decisions/0017-which-process-counts.md, rules 2 and 3; `transport/l
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from raft_engine.core.events import PeerRolledBack
+from raft_engine.core.engine import Engine
+from raft_engine.core.events import Event, PeerRolledBack
 from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.testing.sim.disk import SimFiles
 from raft_engine.transport.dialing import STALE_COUNT
 from raft_engine.transport.rollback_detection import Boots
-from raft_engine.types.ids import Boot, Lineage, PeerId
+from raft_engine.types.ids import Boot, Lineage, NodeId, PeerId
 from raft_engine.types.messages import RESPONSES, Message, VoteRequest
 
-if TYPE_CHECKING:
-    from raft_engine.testing.sim.node import SimNode
+
+class Process(Protocol):
+    """What the handshake needs of a simulated node."""
+
+    me: PeerId
+    node_id: NodeId
+    start_number: int
+    engine: Engine | None
+    files: SimFiles
+    greeter: Greeter | None
+
+    def feed(self, event: Event) -> None: ...
+    def later(self, delay_ms: float, action: Callable[[], None]) -> None: ...
+    def disk_delay(self) -> float: ...
+    def ask_address(self, node_id: NodeId) -> tuple[PeerId, Lineage, bool] | None: ...
 
 
 class Greeter:
     """The starts that one process reports of itself, and those that it knows of others."""
 
-    def __init__(self, node: SimNode, data_dir: DataDir) -> None:
+    def __init__(self, node: Process, data_dir: DataDir) -> None:
         data_dir.name_boot(f"{node.files.random_bits(64):016x}")
         known = {item.peer: item.boot for item in data_dir.identity.known}
         took_part = {item.peer: item.took_part for item in data_dir.identity.known if item.took_part is not None}
         self.lineage: Lineage = data_dir.identity.boots
         """The starts that it reports of itself."""
         self.boots = Boots(lambda: self.lineage, known, self._keep, took_part=took_part)
-        self.accepted_from: dict[PeerId, SimNode] = {}
+        self.accepted_from: dict[PeerId, Process] = {}
         """For each peer, the process that connected last. Answers go back to it."""
         self._node = node
         self._data_dir = data_dir
         self._is_keeping = False
         self._stale_counts: dict[PeerId, int] = {}
 
-    def dial(self, other: SimNode) -> bool:
+    def dial(self, other: Process) -> bool:
         """Connect to the process at another member's address. Return whether both sides accept each
         other.
         """
@@ -62,7 +77,7 @@ class Greeter:
             node.feed(PeerRolledBack(other.me, stale))
         return False
 
-    def accepts(self, dialer: SimNode, lineage: Lineage) -> bool:
+    def accepts(self, dialer: Process, lineage: Lineage) -> bool:
         """Return whether this node accepts a process that reports these starts."""
         peer, engine = dialer.me, self._node.engine
         is_wiped = engine is not None and engine.state.membership.is_empty
@@ -70,7 +85,7 @@ class Greeter:
             peer in self.boots.known if is_wiped else engine.state.membership.is_member(peer)
         )
         if is_member and not self.boots.is_known(peer, lineage):
-            found = self._node.simulation.answers_at_address(peer.node_id, self._node)
+            found = self._node.ask_address(peer.node_id)
             if (found is None and not is_wiped) or (
                 found is not None and not self.boots.is_at_its_address(peer, lineage, *found)
             ):
@@ -83,7 +98,7 @@ class Greeter:
         self.accepted_from[peer] = dialer
         return True
 
-    def accepts_message(self, sender: SimNode, lineage: Lineage, message: Message) -> bool:
+    def accepts_message(self, sender: Process, lineage: Lineage, message: Message) -> bool:
         """Return whether a message from this start of the sender is accepted. Answers must come
         from a process to which this node has connected.
         """

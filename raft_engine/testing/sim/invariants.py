@@ -17,7 +17,7 @@ Source: Raft paper figure 3; dissertation 4.3, 6.4; openraft `tests-turmoil`.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from raft_engine.core.commands import AppendEntries, ResetLog, TruncateLog
 from raft_engine.core.engine import Engine
@@ -28,14 +28,11 @@ from raft_engine.core.replication import quorum_acked_at
 from raft_engine.kv.commands import PUT, Applied, Command, decode_command
 from raft_engine.runtime.log_worker import LogCommand
 from raft_engine.testing.scenarios.disk import DiskImage
+from raft_engine.testing.sim.node import CheckedMachine, SimNode, World
 from raft_engine.types.entry import HEADER_BYTES, Entry, EntryKind
 from raft_engine.types.ids import PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, decode_membership
-
-if TYPE_CHECKING:
-    from raft_engine.testing.sim.node import CheckedMachine, SimNode
-    from raft_engine.testing.simulator import Simulation
 
 
 class _Seen(NamedTuple):
@@ -53,7 +50,7 @@ class Checks:
     broken.
     """
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: World) -> None:
         self.committed: list[Entry] = []
         self.leaders: dict[int, tuple[PeerId, int]] = {}
         """The leader of each term, with the number of its start. After a restart, a node no longer

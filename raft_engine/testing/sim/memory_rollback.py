@@ -20,27 +20,32 @@ from __future__ import annotations
 
 import copy
 import random
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from raft_engine.core.leader import LeaderState
+from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.node import SavedDisk, SimNode, Wiped
-
-if TYPE_CHECKING:
-    from raft_engine.testing.simulator import Simulation
 
 TRIES_MAX: Final = 100
 TRY_AGAIN_MS: Final = 3.0
 """The time between two attempts to find a moment without pending requests."""
 
 
-def put_leader_back(simulation: Simulation, serial: int, dice: random.Random, tries: int = TRIES_MAX) -> None:
+def put_leader_back(
+    simulation: SimCluster,
+    may_be_put_back: Callable[[SimNode], bool],
+    serial: int,
+    dice: random.Random,
+    tries: int = TRIES_MAX,
+) -> None:
     """Save the leader's memory and disk. Restore both later if it still leads."""
     node = simulation.leader()
     if node is None or node.engine is None or node.engine.state.leader is None:
         return
     if not _is_quiet(node):
         if tries:
-            simulation.at(TRY_AGAIN_MS, lambda: put_leader_back(simulation, serial, dice, tries - 1))
+            simulation.at(TRY_AGAIN_MS, lambda: put_leader_back(simulation, may_be_put_back, serial, dice, tries - 1))
         return
     state = node.engine.state
     disk = node.disk.copy()
@@ -60,7 +65,7 @@ def put_leader_back(simulation: Simulation, serial: int, dice: random.Random, tr
             return
         lost = node.durable.last.index - image.durable.last.index
         is_same = node.engine.state.effective.log_id == membership and node.engine.state.vote == leading.vote
-        if lost <= 0 or not is_same or not simulation.nemesis.may_be_put_back(node):
+        if lost <= 0 or not is_same or not may_be_put_back(node):
             if tries:
                 simulation.at(TRY_AGAIN_MS, lambda: put_back(tries - 1))
             return

@@ -18,7 +18,7 @@ from __future__ import annotations
 import errno
 import random
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raft_engine.core.events import (
     AllowNextRevertRequested,
@@ -35,16 +35,17 @@ from raft_engine.storage.log.checks import MARKS_NAME
 from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES, decode_segment_header
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.two_slots import SLOT_BYTES
+from raft_engine.testing.sim.clients import Users
+from raft_engine.testing.sim.cluster import SimCluster
+from raft_engine.testing.sim.copies import Copies
 from raft_engine.testing.sim.disk import Tree
 from raft_engine.testing.sim.faults import slot_of
 from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import DATA, SimNode, Wiped
-from raft_engine.testing.sim.rejoin_tracking import OLDER_COPY
+from raft_engine.testing.sim.operators import Operators
+from raft_engine.testing.sim.rejoin_tracking import OLDER_COPY, Returns
 from raft_engine.types.ids import LogIndex, NodeId, Ticket
 from raft_engine.types.outcomes import Outcome
-
-if TYPE_CHECKING:
-    from raft_engine.testing.simulator import Simulation
 
 SKEW_MAX: Final = 0.04
 JUMP_MS_MAX: Final = 1000.0
@@ -58,7 +59,10 @@ Action = Callable[[int, random.Random], None]
 class Nemesis:
     """Schedules faults. An action gets the serial and the random numbers of its occurrence."""
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(
+        self, simulation: SimCluster, clients: Users, operators: Operators, returns: Returns, copies: Copies
+    ) -> None:
+        self._clients, self._operators, self._returns, self._copies = clients, operators, returns, copies
         self._simulation = simulation
         self._ambushes = simulation.chaos.stream("ambush")
 
@@ -90,7 +94,7 @@ class Nemesis:
             ("membership_change", faults.changes_per_s, self._change),
             ("combined", faults.contests_per_s, self._contest),
             ("ambush", faults.coups_per_s, self._coup),
-            *self._simulation.copies.plan(),
+            *self._copies.plan(self.may_be_put_back),
             ("no_descriptors", faults.starvations_per_s, self._starve),
         ]
         for name, rate, action in plan:
@@ -271,7 +275,7 @@ class Nemesis:
             and not node.broken
             and len(leader.engine.state.membership.voters()) >= 3
             and leader.engine.state.membership.is_voter(node.me)
-            and self._simulation.operators.all_healthy(leader)
+            and self._operators.all_healthy(leader)
         )
 
     def _rollback(self, serial: int, dice: random.Random) -> None:
@@ -300,7 +304,7 @@ class Nemesis:
             node.unreported.clear()
             node.unreported.extend(unreported)
             self._note(serial, "rollback", f"{node.me} loses {lost} entries")
-            self._simulation.returns.begin(node, OLDER_COPY)
+            self._returns.begin(node, OLDER_COPY)
             self._simulation.record(node, Wiped("rolled_back", promised.last), [])
             self._simulation.boot(node)
 
@@ -382,7 +386,7 @@ class Nemesis:
     # -- requests ----------------------------------------------------------------------------------
 
     def _ask(self, node: SimNode, make: Callable[[Ticket], Event], then: Callable[[Outcome], None] | None = None) -> None:
-        self._simulation.operators.ask(node, make, then)
+        self._operators.ask(node, make, then)
 
     def _election(self, serial: int, dice: random.Random) -> None:
         node, pre_vote, to = self._some(dice), dice.random() < 0.5, self._some(dice).me.node_id
@@ -425,11 +429,11 @@ class Nemesis:
         """
         simulation = self._simulation
         leader, node, worst = simulation.leader(), self._some(dice), dice.random() < 0.5
-        if leader is None or node.engine is None or node is leader or not simulation.operators.all_healthy(leader):
+        if leader is None or node.engine is None or node is leader or not self._operators.all_healthy(leader):
             return
         self._note(serial, "rejoin_planned", f"{node.me}")
         if not worst:
-            simulation.operators.rejoin(node, leader, lambda: None, dice)
+            self._operators.rejoin(node, leader, lambda: None, dice)
             return
         bystanders = sorted(simulation.nodes.keys() - {leader.me.node_id, node.me.node_id})
         away = dice.sample(bystanders, min(len(bystanders), (len(simulation.nodes) - 1) // 2))
@@ -449,7 +453,7 @@ class Nemesis:
 
         simulation.at(dice.random() * 500, lambda: repairs.append(simulation.network.close(pairs)))
         simulation.at(2500.0, repair)
-        simulation.at(200.0, lambda: simulation.operators.rejoin(node, leader, wiped, dice))
+        simulation.at(200.0, lambda: self._operators.rejoin(node, leader, wiped, dice))
 
     def _lose(self, serial: int, dice: random.Random) -> None:
         """Remove a data directory by hand, without asking the cluster."""
@@ -457,11 +461,11 @@ class Nemesis:
         leader = self._simulation.leader()
         if leader is not node and self._may_damage(node):
             self._note(serial, "rejoin_blank", f"{node.me}")
-            self._simulation.operators.lose(node, dice)
+            self._operators.lose(node, dice)
 
     def _change(self, serial: int, dice: random.Random) -> None:
         leader = self._simulation.leader()
-        if leader is not None and self._simulation.operators.change(leader, dice):
+        if leader is not None and self._operators.change(leader, dice):
             self._note(serial, "membership_change", f"asked of {leader.me}", 500.0)
 
     def _coup(self, serial: int, dice: random.Random) -> None:
@@ -489,8 +493,8 @@ class Nemesis:
                 cut_off()
                 self._ask(rival, lambda ticket: ElectRequested(ticket, pre_vote=False, wait_ms=500.0))
             for step in range(40):
-                simulation.at(step * 10.0, lambda: simulation.clients.write(rival))
-                simulation.at(step * 10.0 + 5.0, lambda: simulation.clients.read(leader))
+                simulation.at(step * 10.0, lambda: self._clients.write(rival))
+                simulation.at(step * 10.0 + 5.0, lambda: self._clients.read(leader))
 
         def repair() -> None:
             for each in repairs:

@@ -17,10 +17,11 @@ import random
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from raft_engine.config import Config
 from raft_engine.core import invariants
 from raft_engine.core.commands import Command
 from raft_engine.core.engine import Engine
@@ -39,21 +40,19 @@ from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.interface import StateMachine
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.testing.scenarios.disk import DiskImage
-from raft_engine.testing.sim.copy_confirmation import Confirming
+from raft_engine.testing.sim.copy_confirmation import Confirming, Surroundings
 from raft_engine.testing.sim.descriptors import Descriptors
 from raft_engine.testing.sim.disk import ROOT, SECTOR_BYTES, Change, SimDisk, SimFiles, Write
+from raft_engine.testing.sim.faults import Chaos
 from raft_engine.testing.sim.handshake import Greeter
 from raft_engine.transport.interface import Transport, TransportEvents
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.entry import Entry
 from raft_engine.types.hard_state import HardState
-from raft_engine.types.ids import Incarnation, IoId, LogIndex, NodeId, PeerId
+from raft_engine.types.ids import Incarnation, IoId, Lineage, LogIndex, NodeId, PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, NodeAddress
 from raft_engine.types.messages import AppendRequest, Message
-
-if TYPE_CHECKING:
-    from raft_engine.testing.simulator import Simulation
 
 T = TypeVar("T")
 
@@ -116,6 +115,46 @@ class SavedDisk(NamedTuple):
     me: PeerId
 
 
+class Machines(Protocol):
+    """The state machines of a workload."""
+
+    def new_machine(self) -> StateMachine: ...
+    def content(self, machine: Any) -> object: ...
+
+
+class NodeChecks(Protocol):
+    """The checks that a node calls (`sim/invariants.py`)."""
+
+    def recovered(self, node: SimNode, found: DiskImage) -> None: ...
+    def node(self, node: SimNode, engine: Engine) -> None: ...
+    def log_changes(self, node: SimNode, command: LogCommand) -> None: ...
+    def before_apply(self, node: SimNode, last: LogId, entries: Sequence[Entry]) -> None: ...
+    def applied(self, node: SimNode, entries: Sequence[Entry], results: Sequence[object]) -> None: ...
+    def state_at(self, node: SimNode, machine: CheckedMachine) -> None: ...
+
+
+class World(Surroundings, Protocol):
+    """What a node needs of the simulated cluster (`sim/cluster.py`)."""
+
+    config: Config
+    chaos: Chaos
+    workload: Machines | None
+
+    @property
+    def nodes(self) -> Mapping[NodeId, SimNode]: ...
+    @property
+    def checks(self) -> NodeChecks: ...
+    def at(self, delay_ms: float, action: Callable[[], None]) -> None: ...
+    def record(self, node: SimNode, event: Notice, commands: list[Command]) -> None: ...
+    def violated(self, what: str) -> None: ...
+    def lease_is_void(self, since: float | None = None) -> bool: ...
+    def crash(self, node: SimNode, *, power: bool, how: str = "") -> None: ...
+    def failed(self, node: SimNode, reason: str) -> None: ...
+    def reconnect_all(self) -> None: ...
+    def answers_at_address(self, node_id: NodeId, asker: SimNode) -> tuple[PeerId, Lineage, bool] | None: ...
+    def send(self, node: SimNode, target: PeerId, message: Message) -> None: ...
+
+
 class SimNode:
     """A machine with a disk. While `engine` is set, a node runs on it."""
 
@@ -128,7 +167,7 @@ class SimNode:
     previous_disk: SavedDisk | None = None
     """The directory that a copy has replaced, while the copy has acknowledged nothing."""
 
-    def __init__(self, simulation: Simulation, node_id: NodeId, clone: int = 0) -> None:
+    def __init__(self, simulation: World, node_id: NodeId, clone: int = 0) -> None:
         """Args: clone: number of a second machine for the same node, beside the one at its
         address.
         """
@@ -182,6 +221,13 @@ class SimNode:
     @property
     def is_outdated(self) -> bool:
         return self.disk is self.outdated_disk
+
+    def forget_copy(self) -> None:
+        """Note that the copy on which it runs is confirmed."""
+        self.takes_no_part, self.previous_disk = False, None
+
+    def ask_address(self, node_id: NodeId) -> tuple[PeerId, Lineage, bool] | None:
+        return self.simulation.answers_at_address(node_id, self)
 
     # -- time --------------------------------------------------------------------------------------
 

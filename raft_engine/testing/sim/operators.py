@@ -20,22 +20,19 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from raft_engine.core.events import AllowNextRevertRequested, BarrierRequested, Event, MembershipChangeRequested
 from raft_engine.core.progress import Mode
 from raft_engine.errors import RaftError
 from raft_engine.storage.hard_state import read_hard_state
+from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.disk import SimDisk
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SimNode, Wiped
-from raft_engine.testing.sim.rejoin_tracking import BLANK, BY_HAND, PLANNED
+from raft_engine.testing.sim.rejoin_tracking import BLANK, BY_HAND, PLANNED, Returns
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import NodeId, Ticket
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import BarrierOutcome, Outcome, TriggerOutcome
-
-if TYPE_CHECKING:
-    from raft_engine.testing.simulator import Simulation
 
 GIVE_UP_MS = 3000.0
 LOOK_EVERY_MS = 400.0
@@ -44,7 +41,8 @@ LOOK_EVERY_MS = 400.0
 class Operators:
     """The actions of people on a cluster."""
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: SimCluster, returns: Returns) -> None:
+        self._returns = returns
         self._simulation = simulation
         self._chance = simulation.chaos.stream("operators")
 
@@ -129,7 +127,7 @@ class Operators:
             self._simulation.note("wipe_interrupted", f"{node.me} {error}")
             node.forget_promises(node.durable.hard_state)
         else:
-            self._simulation.returns.begin(node, PLANNED)
+            self._returns.begin(node, PLANNED)
             self._simulation.note("wipe", f"{node.me} until {barrier}")
             self._simulation.record(node, Wiped("kept_vote", barrier), [])
         node.end()
@@ -157,7 +155,7 @@ class Operators:
         simulation.record(node, Wiped("blank"), [])
         started_ms, permitted_ms = dice.random() * 1000, dice.random() * 3000
         if is_member:
-            simulation.returns.begin(node, BLANK if permitted_ms < started_ms else BY_HAND)
+            self._returns.begin(node, BLANK if permitted_ms < started_ms else BY_HAND)
         simulation.at(started_ms, lambda: simulation.restart(node))
         simulation.at(permitted_ms, self.allow_all)
 
@@ -202,11 +200,11 @@ class Operators:
 
     # -- repairs -----------------------------------------------------------------------------------
 
-    def look(self) -> None:
+    def look(self, look_at_copies: Callable[[], None]) -> None:
         """Check the cluster regularly: repair nodes that do not start, and permit fenced ones."""
         simulation = self._simulation
-        simulation.returns.look()
-        simulation.copies.look()
+        self._returns.look()
+        look_at_copies()
         leader = simulation.leader()
         if leader is not None and leader.engine is not None:
             for node in simulation.nodes.values():
@@ -218,7 +216,7 @@ class Operators:
         for node in simulation.nodes.values():
             if node.broken and not node.under_repair and (leader is None or not _is_known(leader, node)):
                 self._repair_non_member(node)
-        simulation.at(LOOK_EVERY_MS, self.look)
+        simulation.at(LOOK_EVERY_MS, lambda: self.look(look_at_copies))
 
     def _repair(self, node: SimNode, leader: SimNode) -> None:
         assert leader.engine is not None

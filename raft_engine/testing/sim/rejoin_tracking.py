@@ -7,14 +7,12 @@ node begins again.
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from raft_engine.core.progress import Mode
+from raft_engine.testing.sim.cluster import SimCluster
+from raft_engine.testing.sim.node import SimNode
 from raft_engine.types.ids import NodeId
-
-if TYPE_CHECKING:
-    from raft_engine.testing.sim.node import SimNode
-    from raft_engine.testing.simulator import Simulation
 
 PLANNED: Final = "planned, vote kept"
 BLANK: Final = "blank, permitted beforehand"
@@ -32,7 +30,7 @@ class _Away(NamedTuple):
 class Returns:
     """Counts the nodes that are away."""
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, simulation: SimCluster) -> None:
         self.begun: Counter[str] = Counter()
         self.completed: Counter[str] = Counter()
         self.overtaken: Counter[str] = Counter()

@@ -1,0 +1,209 @@
+"""A simulated cluster without its actors: virtual time, the nodes, their links and the trace."""
+
+from __future__ import annotations
+
+import hashlib
+import heapq
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Container
+from typing import Final
+
+from raft_engine.config import Config
+from raft_engine.core.commands import Command
+from raft_engine.core.events import MessageReceived, PeerConnected, PeerLost, PeerReplaced
+from raft_engine.testing.sim.faults import Chaos, Faults
+from raft_engine.testing.sim.handshake import Process
+from raft_engine.testing.sim.invariants import Checks
+from raft_engine.testing.sim.network import SimNetwork
+from raft_engine.testing.sim.node import Died, Machines, Notice, SimNode
+from raft_engine.types.entry import Entry
+from raft_engine.types.ids import Lineage, NodeId, PeerId
+from raft_engine.types.membership import NodeAddress
+from raft_engine.types.messages import RESPONSES, Message
+
+TRACE_LINES: Final = 400
+
+
+class SimCluster(ABC):
+    """What clients, operators and faults act on. `Simulation` adds them, and the nodes."""
+
+    def __init__(
+        self, seed: int, config: Config, faults: Faults, without: Container[int], workload: Machines | None
+    ) -> None:
+        self.seed = seed
+        self.config = config
+        self.faults = faults
+        self.workload = workload
+        self.now = 0.0
+        self.trace: deque[str] = deque(maxlen=TRACE_LINES)
+        self.trace_hash = hashlib.sha256()
+        self.counters: dict[str, int] = {}
+        self.chaos = Chaos(seed, without, lambda: self.now)
+        self.network = SimNetwork(self.chaos, lambda: self.now, self.at)
+        self.checks = Checks(self)
+        self.addresses: dict[NodeId, NodeAddress] = {}
+        self.nodes: dict[NodeId, SimNode] = {}
+        """The machine at each node's address."""
+        self.clones: list[SimNode] = []
+        """Second processes of nodes, at other addresses."""
+        self._queue: list[tuple[float, int, Callable[[], None]]] = []
+        self._serial = 0
+        self._violation = ""
+        self._leases_void_until = float("-inf")
+
+    @property
+    def committed(self) -> list[Entry]:
+        """The committed log from index 1, as far as it was seen."""
+        return self.checks.committed
+
+    def at(self, delay_ms: float, action: Callable[[], None]) -> None:
+        """Do `action` after `delay_ms` of virtual time."""
+        self._serial += 1
+        heapq.heappush(self._queue, (self.now + delay_ms, self._serial, action))
+
+    def _advance(self, until: float) -> None:
+        queue = self._queue
+        while queue and queue[0][0] <= until:
+            self.now, _, action = heapq.heappop(queue)
+            action()
+            assert not self._violation, self._violation
+        self.now = until
+
+    # -- records -----------------------------------------------------------------------------------
+
+    def note(self, what: str, detail: str) -> None:
+        line = f"{self.now:10.2f} {what} {detail}"
+        self.trace.append(line)
+        self.trace_hash.update(line.encode())
+        self.counters[what] = self.counters.get(what, 0) + 1
+
+    @abstractmethod
+    def record(self, node: SimNode, event: Notice, commands: list[Command]) -> None:
+        """Record what a node did with an event."""
+
+    def violated(self, what: str) -> None:
+        """Record a broken guarantee where an exception would be swallowed."""
+        self._violation = self._violation or what
+
+    def void_leases(self) -> None:
+        """Ignore lease reads for a while: a clock has jumped, and leases need clocks that run
+        alike.
+        """
+        self._leases_void_until = self.now + 3 * self.config.election_timeout_max_ms
+
+    def lease_is_void(self, since: float | None = None) -> bool:
+        return (self.now if since is None else since) < self._leases_void_until
+
+    # -- nodes -------------------------------------------------------------------------------------
+
+    def leader(self) -> SimNode | None:
+        """Return the leader of the highest term."""
+        leading = [node for node in self.nodes.values() if node.engine is not None and node.engine.is_leader]
+        return max(leading, key=lambda node: node.engine.term if node.engine else 0) if leading else None
+
+    def boot(self, node: SimNode) -> None:
+        """Start a process on the node's disk."""
+        restored = node.start()
+        if restored is None:
+            if node.broken:
+                self.note("refuses_to_start", f"{node.me} {node.broken}")
+            return
+        self.note("boot", f"{node.me} {restored.hard_state.vote} last {restored.last}")
+        node.begin(restored)
+        self.reconnect_all()
+
+    def restart(self, node: SimNode) -> None:
+        """Start a node that is down, unless an operator is working on it or it refuses to start."""
+        if node.engine is None and not node.under_repair and not node.broken:
+            self.boot(node)
+
+    def crash(self, node: SimNode, *, power: bool, how: str = "") -> None:
+        """End a process at once. With `power`, any part of the unsynced data is lost as well."""
+        if power:
+            if node.lose_power(node.dice):
+                self.chaos.count("torn_write")
+            if how == "crash_at_disk_call":
+                self.chaos.count("power_loss")
+        self._end(node, how or ("power" if power else "killed"))
+        if how == "crash_at_disk_call" and not node.under_repair:
+            self.at(node.dice.random() * 1000, lambda: self.restart(node))
+
+    def stop(self, node: SimNode) -> None:
+        """End a process as an operator does."""
+        self._end(node, "stopped")
+
+    def failed(self, node: SimNode, reason: str) -> None:
+        """Record that the engine ended by itself. An operator repairs the cause and starts it
+        again.
+        """
+        self.note("engine_failed", f"{node.me} {reason}")
+        self._end(node, "failed")
+        if not node.under_repair:
+            self.at(200 + node.dice.random() * 1500, lambda: self.restart(node))
+
+    def _end(self, node: SimNode, how: str) -> None:
+        was_running = node.engine is not None
+        node.end()
+        self.note("end", f"{node.me} {how}")
+        if was_running:
+            self.record(node, Died(how), [])
+        for other in self.nodes.values():
+            other.feed(PeerLost(node.me, "connection reset"))
+
+    # -- links -------------------------------------------------------------------------------------
+
+    def _dial(self) -> None:
+        """Connect again and again, as transports do, to nodes that cannot be reached, and find out
+        which node answers.
+        """
+        self.reconnect_all()
+        self.at(float(self.config.reconnect_backoff_max_ms), self._dial)
+
+    def reconnect_all(self) -> None:
+        """Tell every node which of its peers it can reach."""
+        for one in (*self.nodes.values(), *self.clones):
+            if one.engine is None:
+                continue
+            known = one.greeter.boots.known if one.greeter is not None else {}
+            for peer in sorted(one.engine.state.membership.members() or known):
+                other = self.nodes[peer.node_id]
+                if one.node_id == peer.node_id or other.engine is None:
+                    continue
+                if not (self.network.linked(one.node_id, other.node_id) and one.can_connect and other.can_connect):
+                    continue
+                if other.me != peer:
+                    one.feed(PeerReplaced(peer, other.me.incarnation))
+                elif peer not in one.engine.state.connected and (one.greeter is None or one.greeter.dial(other)):
+                    one.feed(PeerConnected(peer))
+                if one.engine is None:
+                    break
+
+    def answers_at_address(self, node_id: NodeId, asker: SimNode) -> tuple[PeerId, Lineage, bool] | None:
+        """Return which node, and which start of it, answers at this node's address, and whether it
+        runs on an unconfirmed copy. Return None if none answers.
+        """
+        node = self.nodes[node_id]
+        if node.greeter is None or self.now < node.paused_until or not self.network.linked(asker.node_id, node_id):
+            return None
+        if not (node.can_connect and asker.can_connect):
+            return None
+        return node.me, node.greeter.boots.mine, node.greeter.boots.is_unconfirmed()
+
+    def send(self, node: SimNode, target: PeerId, message: Message) -> None:
+        """Send a message to that incarnation of that node. Drop it if another one runs there."""
+        other: Process = self.nodes[target.node_id]
+        if node.greeter is not None and isinstance(message, RESPONSES):
+            other = node.greeter.accepted_from.get(target, other)
+        if other.me != target or other.engine is None:
+            return
+        start_number, event = other.start_number, MessageReceived(node.me, message)
+        lineage = node.greeter.boots.mine if node.greeter is not None else ()
+
+        def arrive() -> None:
+            if other.start_number == start_number and (
+                other.greeter is None or other.greeter.accepts_message(node, lineage, message)
+            ):
+                other.feed(event)
+
+        self.network.send(self.faults, node.node_id, target.node_id, arrive)
