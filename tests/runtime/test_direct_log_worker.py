@@ -2,7 +2,8 @@
 storage/log/tail.py, storage/_appender.c.
 
 The crash points are explored on the log's own `append`. They hold here too because the files are
-the same after every batch. tests/acceptance/test_storage_errors.py fails its system calls.
+the same after every batch, and the calls are (test_appender_order.py).
+tests/acceptance/test_storage_errors.py fails its system calls.
 """
 
 from __future__ import annotations
