@@ -63,6 +63,14 @@ from raft_engine.types.outcomes import Refusal, RefusalCode
 class RaftError(Exception):
     """Base class of all exceptions that this package raises."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickle without the constructor, whose parameters differ from `args`."""
+        return _unpickled, (type(self), self.args), vars(self)
+
+
+def _unpickled(kind: type[RaftError], args: tuple[object, ...]) -> RaftError:
+    return kind.__new__(kind, *args)
+
 
 class Refused(RaftError):
     """A request was refused, or its result is unknown."""
@@ -327,6 +335,10 @@ class StorageFailed(Fatal):
     def __init__(self, *args: object, error_name: str | None = None) -> None:
         super().__init__(*args)
         self._error_name = error_name
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """Keep `error_name`, as the cause is not pickled."""
+        return _unpickled, (type(self), self.args), vars(self) | {"_error_name": self.error_name}
 
     @property
     def error_name(self) -> str | None:

@@ -1,4 +1,4 @@
-"""The engine for programs without asyncio: Flask, Django, Celery, scripts.
+"""The engine for programs without asyncio: Flask, Django, scripts.
 
     with open_raft("data/1", node_id=1, members=members, state_machine=Counter) as raft:
         raft.write(b"5")
@@ -12,29 +12,90 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import os
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine, Mapping
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
-from raft_engine.errors import Fatal, RaftError
+from raft_engine.api.leader_watch import leads_since
+from raft_engine.config import Config
+from raft_engine.errors import RaftError, Stopped
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.opening import open_here
+from raft_engine.service.state_machine import MachineSource
+from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import WriteOutcome
 
 T = TypeVar("T")
 
 
-def open_raft(directory: str | Path, **options: Any) -> SyncRaft:
-    """Open (or create) `directory` and return its running engine. For options and errors, see
-    `raft_engine.open_raft`.
-    An object passed as `state_machine` is called in the engine's thread.
+def open_raft(
+    directory: str | Path,
+    *,
+    node_id: int,
+    members: Mapping[int, str | NodeAddress],
+    state_machine: MachineSource,
+    cluster: str = "raft",
+    config: Config | None = None,
+    management: str | None = None,
+    tls: Mapping[str, object] | None = None,
+    tokens: str | Path | None = None,
+    allowed_hosts: Collection[str] = (),
+    insecure_allow_plaintext: bool = False,
+    wait_s: float | None = None,
+) -> SyncRaft:
+    """Open or create a data directory, and run its node in a thread.
+
+    Only one process can open a directory. Other processes use `connect`.
+
+    Args:
+        directory: The node's data directory.
+        node_id: The id of this node.
+        members: The first members, including this node: a raft address host:port, or a `Member`
+            that also has the URL of its management endpoint. It is the same on each of them.
+        state_machine: An object, or a class or function that creates one. It is called in the
+            engine's threads.
+        cluster: The name of the cluster.
+        config: The engine's settings; None: the defaults.
+        management: The host:port on which the node listens for raftctl and `connect`.
+        tls: The settings of [tls] in node.toml, such as `{"cert": …, "key": …, "ca": …}`.
+        tokens: The file with the tokens for the management endpoint.
+        allowed_hosts: Further host names by which clients call the management endpoint.
+        insecure_allow_plaintext: Let other machines use the management endpoint without encryption.
+        wait_s: How long the first start waits for the other members; None: until all of them run.
+
+    Returns:
+        The running engine.
+
+    Raises:
+        ValueError: This node is not among the members.
+        ConfigError: A setting is invalid, or gevent or eventlet has replaced threads.
+        StorageError: The directory cannot be used; `DirectoryLocked`: another process has it.
+        TransportError: The node cannot listen on an address.
+        Fatal: The engine failed while it started.
     """
+    start = functools.partial(
+        open_here,
+        directory,
+        node_id=node_id,
+        members=members,
+        state_machine=state_machine,
+        cluster=cluster,
+        config=config,
+        management=management,
+        tls=tls,
+        tokens=tokens,
+        allowed_hosts=allowed_hosts,
+        insecure_allow_plaintext=insecure_allow_plaintext,
+        wait_s=wait_s,
+    )
     thread = EngineThread()
     try:
-        return SyncRaft(thread, thread.call(lambda: open_here(directory, **options)))
+        return SyncRaft(thread, thread.call(start))
     except BaseException:
         thread.stop()
         raise
@@ -49,37 +110,72 @@ class SyncRaft:
         self._thread = thread
         self._process = os.getpid()
         self._is_over = False
+        self.working_for: ContextVar[int | None] = ContextVar("working_for", default=None)
+        """The token of the work that `while_leading` runs in this thread."""
+        self._reading: ContextVar[bool] = ContextVar("reading", default=False)
         raft.use_for_state_machine(self)
         atexit.register(self._at_exit)
 
     def write(self, data: bytes, *, timeout_s: float = 10) -> WriteOutcome:
-        """Return when `data` is durable on a quorum and applied on this node. Works on any node,
-        and waits for a leader within `timeout_s`.
+        """Write on any node, and return when the entry is durable on a quorum and applied here.
 
-        Raises: ForwardToLeader, Overloaded, Rejected: the write was not done. OutcomeUnknown: it
-        may have been done. Fatal.
+        Args:
+            data: The data of the entry.
+            timeout_s: How long to wait, also for a leader.
+
+        Returns:
+            The entry's log id, and the result of this node's state machine.
+
+        Raises:
+            ForwardToLeader, Overloaded, Rejected: The write was not done.
+            OutcomeUnknown: It may have been done.
+            Fatal: The engine has ended.
         """
         return self.run(lambda raft: raft.client_write(data, timeout_s=timeout_s, forward=True))
 
     def read(self, function: Callable[[Any], T], *, timeout_s: float = 10) -> T:
-        """Call `function` with the state machine and return its result. The read is linearizable
-        and works on any node.
+        """Read the state machine linearizably, on any node.
 
-        Raises: Refused: no quorum confirmed the read in time. Fatal.
+        Args:
+            function: Called with the state machine while no entry is applied. It must not call the
+                engine.
+            timeout_s: How long to wait for a quorum.
+
+        Returns:
+            The result of `function`.
+
+        Raises:
+            Refused: No quorum confirmed the read in time.
+            Fatal: The engine has ended.
         """
-        return self.run(lambda raft: raft.read(function, timeout_s=timeout_s))
+
+        def reading(machine: Any) -> T:
+            before = self._reading.set(True)
+            try:
+                return function(machine)
+            finally:
+                self._reading.reset(before)
+
+        return self.run(lambda raft: raft.read(reading, timeout_s=timeout_s))
 
     def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine with the engine's handle and return its result: `raft.run(lambda raft:
-        raft.trigger.snapshot())`.
+        """Run a coroutine in the engine's thread: `raft.run(lambda raft: raft.trigger.snapshot())`.
+
+        Args:
+            work: Called with the engine's handle for asyncio.
+
+        Returns:
+            The result of the coroutine.
+
+        Raises:
+            Stopped: The engine was shut down.
+            RuntimeError: The call could never be answered: this process was forked from the one
+                with the engine, or the engine itself has called this code.
         """
-        if os.getpid() != self._process:
-            raise RuntimeError(
-                "this process was forked from the one that opened the engine, and has no engine; "
-                "open it after the fork (gunicorn: in post_fork, without --preload)"
-            )
         if self._is_over:
-            raise Fatal("the engine was shut down")
+            raise Stopped("the engine was shut down")
+        if self._reading.get():
+            raise RuntimeError("the function of read must not call the engine, which waits for it; use its argument")
         return self._thread.call(lambda: work(self.raft))
 
     def metrics(self) -> RaftMetrics:
@@ -88,16 +184,31 @@ class SyncRaft:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads, as far as it knows."""
-        return self.raft.is_leader
+        """Whether this node leads, as far as it knows. In the thread in which `while_leading` runs
+        its work, it is `leads(token)`.
+        """
+        token = self.working_for.get()
+        return self.raft.is_leader if token is None else self.leads(token)
+
+    def leads(self, token: int) -> bool:
+        """Check whether this node still leads in the term of `token`, as far as it knows.
+
+        Args:
+            token: What `while_leading` has passed to its work.
+
+        Returns:
+            False from the end of that term on, even if this node is elected again.
+        """
+        return leads_since(self.metrics()) == token
 
     def shutdown(self) -> None:
         """Transfer leadership and end the engine. Does nothing if it has ended. May be called from
-        `atexit` and signal handlers.
+        several threads, `atexit` and signal handlers.
         """
         if self._is_over or os.getpid() != self._process:
             return
-        self.run(lambda raft: raft.shutdown())
+        with contextlib.suppress(Stopped):  # by another thread
+            self.run(lambda raft: raft.shutdown())
         self._is_over = True
         self._thread.stop()
         atexit.unregister(self._at_exit)

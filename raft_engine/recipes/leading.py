@@ -25,24 +25,36 @@ def while_leading(raft: SyncRaft, work: Callable[[int], object]) -> None: ...
 
 
 def while_leading(raft: Raft | SyncRaft, work: Callable[[int], Any]) -> Awaitable[None] | None:
-    """Run `work(token)` while this node leads and has applied all earlier writes. Cancel it when
-    the node no longer leads.
+    """Run `work(token)` in each term in which this node leads, until the engine is shut down.
 
-    When `work` returns, it is not run again before this node is re-elected. Work that repeats
-    needs a loop.
+    The work begins when the node has applied all earlier writes. With asyncio it is cancelled when
+    the term ends. With `raft_engine.sync` this function blocks, and nothing interrupts the work: it
+    loops `while raft.leads(token)`. Work that returns is not run again in the same term.
 
     The token grows with each leader. Pass it to the systems that the work writes to, and let them
-    refuse lower tokens: a node that was suspended may not know yet that another one leads.
-    Returns when the engine was shut down. Raises: the error of `work`. Fatal: the engine failed.
+    refuse lower tokens: a node that was cut off or suspended may not know yet that another one
+    leads.
 
-    With an engine of `raft_engine.sync` it blocks, and `work` is an ordinary function that runs in
-    the calling thread. It cannot be cancelled: it returns when `raft.is_leader` is false.
+    Args:
+        raft: The engine that `open_raft` has returned.
+        work: A coroutine function; with `raft_engine.sync`, an ordinary one, which runs in the
+            calling thread.
+
+    Raises:
+        Exception: Whatever `work` raises.
+        Fatal: The engine failed.
+        TypeError: `raft` is not an engine.
     """
     if isinstance(raft, SyncRaft):
         if iscoroutinefunction(work):
             raise TypeError("with raft_engine.sync, work is an ordinary function, without async")
         _while_leading_here(raft, work)
         return None
+    if not isinstance(raft, Raft):
+        raise TypeError(
+            f"while_leading needs the engine that open_raft returns, not {type(raft).__name__}; "
+            "in a process that uses connect, put `with shared.lock(name):` around the work"
+        )
     return _while_leading(raft, work)
 
 
@@ -66,8 +78,12 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
     watch, over = raft.run(begin)
     try:
         while (term := terms.get()) is not None:
-            if raft.is_leader and raft.metrics().term == term:
-                work(term)
+            if raft.leads(term):
+                before = raft.working_for.set(term)
+                try:
+                    work(term)
+                finally:
+                    raft.working_for.reset(before)
         over.result()
     finally:
         with contextlib.suppress(Fatal):  # it was shut down

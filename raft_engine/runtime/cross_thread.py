@@ -5,8 +5,9 @@ raise an error that names the alternative.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from threading import get_ident
 from typing import Any, TypeVar
@@ -17,7 +18,12 @@ from raft_engine.runtime.deadlines import Deadlines
 T = TypeVar("T")
 
 _OVER = "the event loop on which this engine was opened has ended, and the engine with it"
+_FORKED = (
+    "this process was forked from the one that opened the engine, and has no engine; "
+    "use raft_engine.connect here, or raft_engine.sync.connect without asyncio"
+)
 _CHECK_EVERY_S = 0.1
+_CHECK_EVERY_MAX_S = 5.0
 
 
 class Home:
@@ -26,6 +32,7 @@ class Home:
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.thread = get_ident()
+        self.process = os.getpid()
         self.deadlines = Deadlines(self.loop)
 
     @property
@@ -55,9 +62,10 @@ class Home:
 
         Raises: Stopped: that loop no longer runs.
         """
+        check_process(self.process)
         if not self.loop.is_running():
             raise Stopped(_OVER)
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(), self.loop))
+        return await awaited_result_of(submit(work, self.loop), lambda: not self.loop.is_running())
 
     def ask(self, look: Callable[[], T]) -> T:
         """Return the result of `look`, which runs on the engine's event loop. Call it from another
@@ -65,6 +73,7 @@ class Home:
 
         Raises: Stopped: that loop no longer runs.
         """
+        check_process(self.process)
         if not self.loop.is_running():
             raise Stopped(_OVER)
         answer: Future[T] = Future()
@@ -81,6 +90,58 @@ class Home:
         return result_of(answer, lambda: not self.loop.is_running())
 
 
+def check_process(process: int) -> None:
+    """Raises: RuntimeError: this is a child of `process`, in which no event loop of it runs."""
+    if os.getpid() != process:
+        raise RuntimeError(_FORKED)
+
+
+def submit(work: Callable[[], Coroutine[Any, Any, T]], loop: asyncio.AbstractEventLoop) -> Future[T]:
+    """Start `work` on the loop of another thread. Raises: Stopped: that loop is closed."""
+
+    async def run() -> T:
+        return await work()
+
+    coroutine = run()
+    try:
+        return asyncio.run_coroutine_threadsafe(coroutine, loop)
+    except RuntimeError:
+        coroutine.close()
+        raise Stopped(_OVER) from None
+
+
+async def awaited_result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
+    """As `result_of`, without blocking. Cancelling the caller cancels the work."""
+    loop, done = asyncio.get_running_loop(), asyncio.Event()
+    timer: asyncio.TimerHandle
+
+    def wake(_future: Future[T]) -> None:
+        with suppress(RuntimeError):  # the caller's loop is closed
+            loop.call_soon_threadsafe(done.set)
+
+    def check(pause_s: float) -> None:
+        nonlocal timer
+        if has_ended():
+            done.set()
+        else:
+            timer = loop.call_later(pause_s, check, min(2 * pause_s, _CHECK_EVERY_MAX_S))
+
+    timer = loop.call_later(_CHECK_EVERY_S, check, _CHECK_EVERY_S)
+    future.add_done_callback(wake)
+    try:
+        await done.wait()
+    finally:
+        timer.cancel()
+        future.cancel()
+    return _result(future)
+
+
+def _result(future: Future[T]) -> T:
+    if future.cancelled():
+        raise Stopped(_OVER)
+    return future.result()
+
+
 def result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
     """Wait for work that was passed to an event loop. A loop that ends drops such work silently.
 
@@ -90,6 +151,8 @@ def result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
         try:
             future.exception(_CHECK_EVERY_S)  # unlike `result`, it raises no TimeoutError of the work
         except TimeoutError:
-            if has_ended() and future.cancel():
-                raise Stopped(_OVER) from None
-    return future.result()
+            if has_ended():
+                future.cancel()
+        except CancelledError:
+            break
+    return _result(future)

@@ -5,12 +5,16 @@ heartbeats.
 from __future__ import annotations
 
 import asyncio
+import os
+import sys
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
-from threading import Thread
+from contextlib import suppress
+from threading import Thread, current_thread
 from typing import Any, ParamSpec, TypeVar
 
-from raft_engine.runtime.cross_thread import result_of
+from raft_engine.errors import ConfigError
+from raft_engine.runtime.cross_thread import awaited_result_of, check_process, result_of, submit
 from raft_engine.runtime.io_threads import Workers
 
 LAST_WORD_S = 0.5
@@ -23,6 +27,10 @@ class EngineThread:
     """Runs until `stop`. The process may end without it."""
 
     def __init__(self) -> None:
+        """Raises: ConfigError: threads are greenlets in this process."""
+        _refuse_greenlets()
+        self._process = os.getpid()
+        self._stopping = asyncio.Event()
         self._loop = _new_loop()
         self._loop.set_default_executor(Workers(WORKERS, "raft-engine-worker"))
         self._thread = Thread(target=self._run, name="raft-engine", daemon=True)
@@ -30,7 +38,7 @@ class EngineThread:
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)
-        self._loop.run_forever()
+        self._loop.run_until_complete(self._stopping.wait())
         rest = asyncio.all_tasks(self._loop)
         if rest:  # who waits for the end learns of it
             _, rest = self._loop.run_until_complete(asyncio.wait(rest, timeout=LAST_WORD_S))
@@ -41,8 +49,17 @@ class EngineThread:
         self._loop.close()
 
     def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run `work` on the engine's loop. Return its result. Blocks."""
-        future = asyncio.run_coroutine_threadsafe(work(), self._loop)
+        """Run `work` on the engine's loop. Return its result. Blocks.
+
+        Raises: Stopped: the loop has ended. RuntimeError: the call could never be answered.
+        """
+        check_process(self._process)
+        if current_thread() is self._thread:
+            raise RuntimeError(
+                "a blocking call in the engine's own thread would wait for itself; in a state machine or the function "
+                "of read, use the state directly, and in raft.run, await the handle that the function gets"
+            )
+        future = submit(work, self._loop)
         try:
             return result_of(future, self._loop.is_closed)
         except BaseException:
@@ -50,20 +67,23 @@ class EngineThread:
             raise
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run `work` on the engine's loop. Return its result."""
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(), self._loop))
+        """Run `work` on the engine's loop. Return its result. Raises: Stopped."""
+        return await awaited_result_of(submit(work, self._loop), self._loop.is_closed)
 
     def stop(self) -> None:
-        """End the loop and the thread, and cancel the tasks that still run. Blocks."""
-        if self._thread.is_alive():
-            self._loop.call_soon_threadsafe(self._loop.stop)
-            self._thread.join()
+        """End the loop and the thread, and cancel the tasks that still run. Blocks. Several threads
+        may call it at once.
+        """
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._stopping.set)
+        self._thread.join()
 
     def work_without_threads(self) -> None:
         """Run blocking work on the loop itself: no thread can be started while the interpreter
         ends.
         """
-        self._loop.call_soon_threadsafe(self._loop.set_default_executor, _Inline(1))
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._loop.set_default_executor, _Inline(1))
 
 
 class _Inline(ThreadPoolExecutor):
@@ -76,6 +96,16 @@ class _Inline(ThreadPoolExecutor):
         except BaseException as error:  # noqa: BLE001 (raised in the caller)
             future.set_exception(error)
         return future
+
+
+def _refuse_greenlets() -> None:
+    """Raises: ConfigError: the engine's loop would run in a greenlet, and block all others."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread")):
+        raise ConfigError(
+            "the engine needs a real thread, and gevent or eventlet has replaced threads in this process; "
+            "run the node with raft-engine serve --state-machine, and use raft_engine.sync.connect here"
+        )
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:

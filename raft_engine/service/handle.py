@@ -15,7 +15,8 @@ from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
 from raft_engine.api.session import Session
 from raft_engine.api.trigger import Trigger
-from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, refused
+from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, Stopped, refused
+from raft_engine.runtime.cross_thread import check_process
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.engines_watch import EnginesWatch
 from raft_engine.service.state_machine import ServedMachine
@@ -143,6 +144,7 @@ class ServiceRaft(Raft):
 
     def _new_way(self, loop: asyncio.AbstractEventLoop) -> HandedOverWrites:
         """Connect a further loop, and forget closed ones: a program may run one for each write."""
+        check_process(self._home.process)
         for known in self._ways.copy():
             if known.is_closed():
                 self._ways.pop(known, None)
@@ -220,7 +222,8 @@ class ServiceRaft(Raft):
         """
         if not self._home.is_current:
             if self._home.loop.is_running():
-                await self._home.run(lambda: self.shutdown(reason))
+                with contextlib.suppress(Stopped):  # by another caller
+                    await self._home.run(lambda: self.shutdown(reason))
                 if self.thread is not None:
                     await asyncio.to_thread(self.thread.stop)
             return

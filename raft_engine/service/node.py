@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from raft_engine.api.raft import Raft
-from raft_engine.errors import RaftError, Rejected
+from raft_engine.errors import RaftError, Rejected, WrongDirectory
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.node_config import NodeConfig
 from raft_engine.runtime.cross_thread import Home
@@ -39,6 +39,8 @@ HINTS = {
     "start it with an empty one, then raftctl member add ID=RAFT,URL"
 }
 """Alarm -> what to do, where the usual hint needs a node.toml."""
+_EXCLUDING = frozenset({"not_admitted", "not_added", "data_elsewhere"})
+"""Alarms of a node that no cluster will serve until an operator acts."""
 SILENT_S = 3.0
 """Members of a cluster that start together find each other within this time."""
 
@@ -115,6 +117,8 @@ class ServiceNode(OperatedNode):
     async def form_cluster(self, wait_s: float | None) -> None:
         """Begin to form the cluster, unless the node belongs to one. Return when it is formed or
         the time is up.
+
+        Raises: WrongDirectory: the directory is empty, and this node's data seems to be elsewhere.
         """
         assert self._config.bootstrap is not None, "an application always names the members"
         self._member.begin_bootstrap(self._config.bootstrap)
@@ -128,6 +132,9 @@ class ServiceNode(OperatedNode):
                 await asyncio.wait([settled], timeout=None if wait_s is None else max(0.0, wait_s - SILENT_S))
         finally:
             settled.cancel()
+        why = self._exclusion()
+        if why is not None and why.code == "data_elsewhere":
+            raise WrongDirectory(why.detail, path=str(self._config.data_dir), hint=why.hint)
 
     async def close(self) -> None:
         """End the engine and everything around it. Every waiting call is answered."""
@@ -189,7 +196,7 @@ class ServiceNode(OperatedNode):
         return (*known, *differing_addresses(self.raft_handle.metrics(), self._config.bootstrap or {}))
 
     def _exclusion(self) -> Alarm | None:
-        return next((alarm for alarm in self._member.alarms if alarm.code in {"not_admitted", "not_added"}), None)
+        return next((alarm for alarm in self._member.alarms if alarm.code in _EXCLUDING), None)
 
     def request_shutdown(self) -> None:
         """Send SIGTERM to this process, as a supervisor does. The application shuts the engine down

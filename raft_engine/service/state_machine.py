@@ -242,6 +242,8 @@ class MachineMaker:
         self._directory = directory
         self._results = results
         self._is_made = is_object(source)
+        self._kept: StateMachine | None = None
+        """The one object for all engines, if the application may hold a reference to it."""
         self._empty: list[bytes] | None = None
         self._machine: ServiceMachine | None = None
 
@@ -251,8 +253,13 @@ class MachineMaker:
         Raises: ConfigError: the object still has the state of the previous engine and cannot be
         emptied.
         """
-        source = self._source if self._is_made else self._source(*self._arguments())
-        if self._is_made and source.applied() == BEFORE_LOG:
+        if self._kept is None:
+            source = self._source if self._is_made else self._source(*self._arguments())
+            if self._is_made or isinstance(source, ServedMachine):
+                self._kept = source
+        else:
+            source = self._kept
+        if self._kept is not None and source.applied() == BEFORE_LOG:
             self._empty_again(source)
         self._machine = self._wrapped(source)
         return self._machine

@@ -17,6 +17,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.forks import close_in_children
 from raft_engine.errors import StorageFailed
 from raft_engine.storage.creation_time import created_at
 from raft_engine.storage.spare_descriptors import SPARES
@@ -165,6 +166,7 @@ class Files:
     def lock(self, descriptor: int) -> None:
         """Lock the file for this process. Raises: BlockingIOError: another one has it."""
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        close_in_children(descriptor)
 
     def random_bits(self, count: int) -> int:
         """Return a random number for incarnations, salts and names."""

@@ -221,7 +221,8 @@ class DirectoryLock:
             raise DirectoryLocked(
                 f"process {holder} has this data directory open",
                 path=str(directory),
-                hint="one process per data directory: stop that one, or give this node another data_dir",
+                hint="one process per data directory: if that one is not meant to run, stop it; "
+                "further processes of an application, such as workers and scripts, use raft_engine.connect",
             ) from error
         except BaseException:
             files.close(self._descriptor)

@@ -14,6 +14,7 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
+from raft_engine.common.forks import close_in_children
 from raft_engine.transport.reporting import LogOnce
 
 BACKLOG: Final = 2048
@@ -49,6 +50,7 @@ class Acceptor:
                 raise
             raise OSError(error.errno, os.strerror(error.errno)) from error
         self._listener.setblocking(False)
+        close_in_children(self._listener.fileno())
         self._loop.add_reader(self._listener, self._accept)
         bound = self._listener.getsockname()
         return str(bound[0]), int(bound[1])
@@ -82,6 +84,7 @@ class Acceptor:
                 self._pause = self._loop.call_later(_PAUSE_S, self._loop.add_reader, self._listener, self._accept)
                 return
             accepted.setblocking(False)
+            close_in_children(accepted.fileno())
             task = self._loop.create_task(self._open(accepted))
             self._opening.add(task)
             task.add_done_callback(self._opening.discard)

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from raft_engine.common.certificates import Certificate
+from raft_engine.common.forks import close_in_children
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import LENGTH
 from raft_engine.transport.tls import end_sending
@@ -217,6 +218,7 @@ def _tune(sock: socket.socket | None) -> None:
     """Disable delayed sending and detect dead hosts."""
     if sock is None or sock.family not in {socket.AF_INET, socket.AF_INET6}:
         return
+    close_in_children(sock.fileno())
     options = [
         (socket.IPPROTO_TCP, "TCP_NODELAY", 1),
         (socket.SOL_SOCKET, "SO_KEEPALIVE", 1),

@@ -84,4 +84,4 @@ print(raft.write(b"1").result)
     words = [sys.executable, "-c", PROGRAM + child, str(tmp_path / "1"), f"127.0.0.1:{port}"]
     ended = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
     first, message, last = ended.stdout.splitlines()
-    assert ("5", True, "6") == (first, "open it after the fork" in message, last)
+    assert ("5", True, "6") == (first, "raft_engine.sync.connect" in message, last)
