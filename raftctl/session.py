@@ -153,8 +153,8 @@ class Session:
 
         if not tls.always:
             return
-        for path, ends_at in ending(tls).items():
-            self.output.warn(f"{path} {expiry(ends_at)}; renew it: {how_to_renew(path)}")
+        for what, path, ends_at in ending(tls):
+            self.output.warn(f"{what} {expiry(ends_at)}; renew it: {how_to_renew(path)}")
 
     def _has_acted(self) -> None:
         self.output.acted = True

@@ -33,14 +33,16 @@ class Authority:
     NAME.key.
     """
 
-    def __init__(self, folder: Path, name: str = "test authority", *, issuer: Authority | None = None) -> None:
+    def __init__(
+        self, folder: Path, name: str = "test authority", *, issuer=None, key_of=None, begins=-DAY, ends=3650 * DAY
+    ) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder
         self.name = _name(name)
-        self.key = ec.generate_private_key(ec.SECP256R1())
+        self.key = key_of.key if key_of else ec.generate_private_key(ec.SECP256R1())
         signer = issuer or self
         self.certificate = (
-            self._builder(self.name, signer.name, self.key, -DAY, 3650 * DAY)
+            self._builder(self.name, signer.name, self.key, begins, ends)
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
             .sign(signer.key, hashes.SHA256())
         )

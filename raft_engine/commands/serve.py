@@ -95,8 +95,8 @@ def run_check(options: argparse.Namespace) -> int:
     from raft_engine.commands.directory import check_usable, why_not_new
     from raft_engine.commands.exposure import exposure
     from raft_engine.node_config import why_not_reached
-    from raft_engine.server.certificate_watch import CertificateWatch, load_or_refuse, why_misnamed
-    from raft_engine.transport.credentials import NodeTls
+    from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
+    from raft_engine.server.certificate_watch import load_or_refuse
 
     config = load(options.config)
     check_apart(options.config, config.listen_management, config.listen_raft)
@@ -113,7 +113,7 @@ def run_check(options: argparse.Namespace) -> int:
             print(f"warning: {unreached}", file=sys.stderr)
     for sentence in exposure(config):
         print(f"without credentials: {sentence}")
-    for alarm in (*config.alarms, *CertificateWatch(NodeTls(loaded_tls), config.node_id).alarms):
+    for alarm in (*config.alarms, *alarms_of(loaded_tls, config.node_id)):
         print(f"warning: {alarm.code}: {alarm.detail}; {alarm.hint}", file=sys.stderr)
     elsewhere = why_not_new(config)
     if elsewhere:

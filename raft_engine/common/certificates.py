@@ -6,20 +6,21 @@ has refused it. `cryptography` parses it, and is imported only then: most comman
 
 from __future__ import annotations
 
-import binascii
 import calendar
+import functools
 import hashlib
-import re
+import ipaddress
 import time
 import warnings
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from raft_engine.common.pem import certificates_in
+
 if TYPE_CHECKING:
     from cryptography import x509
 
-_PEM: Final = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", re.DOTALL)
 _NAME_PARTS: Final = frozenset({"CN", "O", "OU"})
 _PURPOSE_NAMES: Final = {"1.3.6.1.5.5.7.3.1": "serverAuth", "1.3.6.1.5.5.7.3.2": "clientAuth", "2.5.29.37.0": "any"}
 
@@ -42,6 +43,7 @@ class Certificate(msgspec.Struct, frozen=True):
     is_authority: bool
     fingerprint: str
     """`sha256:` and 64 hex digits."""
+    der: bytes = b""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -50,6 +52,19 @@ class Certificate(msgspec.Struct, frozen=True):
     @property
     def renewal_due(self) -> float:
         return renewal_due(self.not_before, self.not_after)
+
+    def is_valid_at(self, now: float) -> bool:
+        return self.not_before <= now < self.not_after
+
+    def covers(self, host: str) -> bool:
+        """Return whether clients accept the certificate for a host. As in OpenSSL, a wildcard stands
+        for one label, and needs two after it.
+        """
+        try:
+            return str(ipaddress.ip_address(host)) in self.addresses
+        except ValueError:
+            parent = host.lower().partition(".")[2]
+            return host.lower() in self.hosts or ("." in parent and f"*.{parent}" in self.hosts)
 
     def serves(self, purpose: str) -> bool:
         """Return whether the certificate may be used as `serverAuth` or `clientAuth`."""
@@ -68,13 +83,7 @@ def read_certificates(pem: bytes) -> tuple[Certificate, ...]:
 
     Raises: ValueError: one of them is damaged.
     """
-    found = []
-    for match in _PEM.finditer(pem):
-        try:
-            found.append(read_certificate(binascii.a2b_base64(match[1])))
-        except binascii.Error as error:
-            raise ValueError(f"certificate {len(found) + 1} in it is damaged: {error}") from error
-    return tuple(found)
+    return tuple(map(read_certificate, certificates_in(pem)))
 
 
 def read_certificate(der: bytes) -> Certificate:
@@ -95,6 +104,28 @@ def read_certificate(der: bytes) -> Certificate:
         x509.UnsupportedGeneralNameType,
     ) as error:
         raise ValueError(f"the certificate is damaged, or not encoded as RFC 5280 requires ({error})") from error
+
+
+def has_signed(issuer: Certificate, certificate: Certificate) -> bool:
+    """Return whether the key of `issuer` has signed `certificate`."""
+    return issuer.subject == certificate.issuer and _has_signed(issuer.der, certificate.der)
+
+
+@functools.lru_cache(maxsize=256)
+def _has_signed(issuer: bytes, certificate: bytes) -> bool:
+    """Cached, as every status and scrape asks."""
+    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+
+    signer, signed = _parsed(issuer), _parsed(certificate)
+    try:
+        signed.verify_directly_issued_by(signer)
+    except InvalidSignature:
+        return False
+    except ValueError:  # another kind of key; or the same name in another encoding, which OpenSSL accepts
+        return signer.subject == signed.issuer and signer.subject.public_bytes() != signed.issuer.public_bytes()
+    except (UnsupportedAlgorithm, TypeError):  # OpenSSL knows more algorithms
+        return signer.subject == signed.issuer
+    return True
 
 
 def utc(seconds: float) -> str:
@@ -142,6 +173,7 @@ def _described(certificate: x509.Certificate, der: bytes) -> Certificate:
         purposes=tuple(purposes),
         is_authority=is_authority,
         fingerprint=f"sha256:{hashlib.sha256(der).hexdigest()}",
+        der=der,
     )
 
 

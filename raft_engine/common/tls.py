@@ -5,17 +5,22 @@ Source: RFC 8446; RFC 6125; docs/security.md.
 
 from __future__ import annotations
 
+import contextlib
 import pwd
 import re
 import ssl
 import stat
+import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from raft_engine.common.certificates import Certificate, read_certificates, utc
+from raft_engine.common.certificate_path import CertificatePath, path_in_use
+from raft_engine.common.certificates import Certificate, has_signed, read_certificates, utc
+from raft_engine.common.pem import is_regular, why_no_certificate, why_no_key
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """The authorities of a whole system need a quarter of this."""
@@ -49,6 +54,12 @@ class Credentials(msgspec.Struct, frozen=True):
     chain: tuple[Certificate, ...] = ()
     """The own certificate, then its intermediates."""
     authorities: tuple[Certificate, ...] = ()
+    irregular: frozenset[Path] = frozenset()
+    """The files that OpenSSL cannot read as they are."""
+
+    def path(self, now: float) -> CertificatePath:
+        """Return the path of the own certificate at the time `now`."""
+        return path_in_use(self.chain, self.authorities, now)
 
 
 class Explanation(msgspec.Struct, frozen=True):
@@ -96,17 +107,26 @@ def node_ids(certificate: Certificate, domain: str) -> frozenset[int]:
 
 
 def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Credentials:
-    """Read and check the files. The key may be in the file of the certificate.
+    """Read and check the files. The key may be in the file of the certificate, and the certificate
+    anywhere among its intermediates.
 
     Raises: TlsFileError: a file cannot be read, or holds something else; or the key is encrypted.
     """
-    chain = _certificates(cert) if cert is not None else ()
+    irregular: set[Path] = set()
+    chain = _certificates(cert, irregular) if cert is not None else ()
     if cert is not None:
         key = key or cert
-        _check_key(key)
+        if why := why_no_key(key, _content(key)):
+            raise TlsFileError(f"{key} {why[0]}", why[1])
+        # The sort is stable, and a file whose first certificate has issued none stays as it is.
+        ordered = tuple(sorted(chain, key=lambda one: any(other != one and has_signed(one, other) for other in chain)))
+        if ordered[0] != chain[0]:
+            chain = ordered
+            irregular.add(cert)
     elif key is not None:
         raise TlsFileError(f"{key} is a key without a certificate", "name the file of the certificate, too")
-    return Credentials(cert, key, ca, chain, _certificates(ca) if ca is not None else ())
+    authorities = _certificates(ca, irregular) if ca is not None else ()
+    return Credentials(cert, key, ca, chain, authorities, frozenset(irregular))
 
 
 def why_exposed(key: Path) -> str:
@@ -119,27 +139,19 @@ def why_exposed(key: Path) -> str:
     return f"other users can read or change {key} ({_owner_and_mode(key)})" if excess else ""
 
 
-def _certificates(path: Path) -> tuple[Certificate, ...]:
+def _certificates(path: Path, irregular: set[Path]) -> tuple[Certificate, ...]:
+    """Return the certificates of a file, and add it to `irregular` if it is."""
     data = _content(path)
     try:
         found = read_certificates(data)
     except ValueError as error:
         raise TlsFileError(f"{path} cannot be used: {error}", "copy the file again, or create a new one") from error
-    if found:
-        return found
-    if b"PRIVATE KEY-----" in data:
-        raise TlsFileError(f"{path} holds a key and no certificate", "certificate and key may be swapped")
-    raise TlsFileError(
-        f"{path} holds no certificate in PEM form", f"if it is in DER form: openssl x509 -inform der -in {path} -out NEW"
-    )
-
-
-def _check_key(path: Path) -> None:
-    data = _content(path)
-    if b"ENCRYPTED" in data:
-        raise TlsFileError(f"{path} is encrypted, and passphrases are not supported", f"openssl pkey -in {path} -out NEW")
-    if b"PRIVATE KEY-----" not in data:
-        raise TlsFileError(f"{path} holds no private key in PEM form", "name the key of the certificate")
+    if not found:
+        why, hint = why_no_certificate(path, data)
+        raise TlsFileError(f"{path} {why}", hint)
+    if not is_regular(data):
+        irregular.add(path)
+    return found
 
 
 def _content(path: Path) -> bytes:
@@ -234,14 +246,17 @@ def _prepare(context: ssl.SSLContext, own: Credentials, least: ssl.TLSVersion, *
     if accept_expired:
         context.verify_flags |= NO_CHECK_TIME
     try:
-        if own.ca is not None:
+        if own.ca in own.irregular:
+            context.load_verify_locations(cadata=b"".join(one.der for one in own.authorities))
+        elif own.ca is not None:
             context.load_verify_locations(own.ca)
     except OSError as error:
         raise TlsFileError(f"{own.ca} cannot be used: {_reason(error)}", "it must hold certificates in PEM form") from error
     try:
         if own.cert is not None:
-            # Without a password OpenSSL would ask on the terminal.
-            context.load_cert_chain(own.cert, own.key, password=lambda: "")
+            with _regular_chain(own, own.cert) as chain:
+                # Without a password OpenSSL would ask on the terminal.
+                context.load_cert_chain(chain, own.key, password=lambda: "")
     except OSError as error:
         if _reason(error) in _OF_ANOTHER_KEY:
             raise TlsFileError(
@@ -249,6 +264,28 @@ def _prepare(context: ssl.SSLContext, own: Credentials, least: ssl.TLSVersion, *
             ) from error
         both = f"{own.cert} with {own.key}" if own.key != own.cert else str(own.cert)
         raise TlsFileError(f"{both} cannot be used: {_reason(error)}", "create a new certificate and key") from error
+
+
+@contextlib.contextmanager
+def _regular_chain(own: Credentials, cert: Path) -> Iterator[Path]:
+    """Yield a file with the chain as OpenSSL reads it; `ssl` takes none from memory.
+
+    Raises: TlsFileError.
+    """
+    if cert not in own.irregular:
+        yield cert
+        return
+    with contextlib.ExitStack() as stack:
+        try:
+            copy = stack.enter_context(tempfile.NamedTemporaryFile("w", encoding="ascii"))
+            copy.writelines(ssl.DER_cert_to_PEM_cert(one.der) for one in own.chain)
+            copy.flush()
+        except OSError as error:
+            raise TlsFileError(
+                f"{cert} has an unusual order, encoding or line end, and a corrected copy cannot be written: {_reason(error)}",
+                "set TMPDIR, or put the certificate before its intermediates, in ASCII, each -----BEGIN on a new line",
+            ) from error
+        yield Path(copy.name)
 
 
 def _reason(error: OSError) -> str:
@@ -296,14 +333,14 @@ def explain(
         theirs: its certificate, if that is known.
         now: this machine's clock; by default the present time.
     """
-    clock = f"this machine's clock says {utc(time.time() if now is None else now)}"
+    now = time.time() if now is None else now
     if isinstance(error, ssl.SSLCertVerificationError):
         reason = _OF_VERIFY_CODE.get(error.verify_code, "other")
-        return _distrusted(reason, error.verify_message, other, own or Credentials(), host, theirs, clock)
+        return _distrusted(reason, error.verify_message, other, own or Credentials(), host, theirs, now)
     name = str(getattr(error, "reason", None) or "")
     alert = next((reason for end, reason in _OF_ALERT.items() if name.endswith(end)), None)
     if alert is not None:
-        return _refused(alert, other, own or Credentials(), clock)
+        return _refused(alert, other, own or Credentials(), now)
     if name == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
         return Explanation("no_certificate", f"{other} sent no certificate", "nodes have one: [tls] in node.toml")
     if name in _NO_TLS:
@@ -315,19 +352,14 @@ def explain(
 
 
 def _distrusted(
-    reason: str, message: str, other: str, own: Credentials, host: str, theirs: Certificate | None, clock: str
+    reason: str, message: str, other: str, own: Credentials, host: str, theirs: Certificate | None, now: float
 ) -> Explanation:
     """Explain why this side refuses the certificate of `other`."""
     match reason:
         case "expired":
-            when = f" on {utc(theirs.not_after)}" if theirs else ""
-            return Explanation(
-                reason, f"the certificate of {other} expired{when}; {clock}", "renew it, or correct the clock"
-            )
+            return Explanation(reason, _dated(other, own, theirs, now, has_ended=True), "renew it, or correct the clock")
         case "not_yet_valid":
-            when = f" before {utc(theirs.not_before)}" if theirs else " yet"
-            detail = f"the certificate of {other} is not valid{when}; {clock}"
-            return Explanation(reason, detail, "correct the clock that is wrong")
+            return Explanation(reason, _dated(other, own, theirs, now, has_ended=False), "correct the clock that is wrong")
         case "wrong_name":
             has = f", only {', '.join(theirs.names) or 'nothing'}" if theirs else ""
             detail = f"the certificate of {other} does not name {host or 'it'}{has}"
@@ -344,16 +376,41 @@ def _distrusted(
             return Explanation("other", f"the certificate of {other} is refused: {message}")
 
 
-def _refused(reason: str, other: str, own: Credentials, clock: str) -> Explanation:
+def _dated(other: str, own: Credentials, theirs: Certificate | None, now: float, *, has_ended: bool) -> str:
+    """Return which certificate on the path of `other` has expired, or is not valid yet.
+
+    `ssl` does not hand out the intermediates that `other` has sent, but they are often the own ones.
+    """
+    state = "expired" if has_ended else "is not valid yet"
+    if theirs is None:
+        return f"the certificate of {other}, or one that vouches for it, {state}; {_clock(now)}"
+    path = path_in_use((theirs, *own.chain[1:]), own.authorities, now)
+    one = path.first_to_end if has_ended else path.last_to_begin
+    if one.is_valid_at(now):
+        above = f"the intermediate certificate {path.certificates[-1].issuer} that it sends, or one above that,"
+        return f"the certificate of {other} is valid, but {above} {state}; {_clock(now)}"
+    when = f"expired on {utc(one.not_after)}" if has_ended else f"is not valid before {utc(one.not_before)}"
+    where = f" (in {own.ca})" if one is path.authority else ""
+    return f"{path.name_of(one)} of {other}{where} {when}; {_clock(now)}"
+
+
+def _clock(now: float) -> str:
+    return f"this machine's clock says {utc(now)}"
+
+
+def _refused(reason: str, other: str, own: Credentials, now: float) -> Explanation:
     """Explain why `other` refuses the certificate of this side."""
-    mine = own.chain[0] if own.chain else None
+    path, clock = own.path(now) if own.chain else None, _clock(now)
+    mine = path.own if path else None
     named = f"the certificate {own.cert}" if own.cert else "this certificate"
     match reason:
         case "expired":
-            when = f", valid until {utc(mine.not_after)}" if mine else ""
+            when = f", valid until {utc(path.first_to_end.not_after)}" if path else ""
+            if path and path.first_to_end is not mine:
+                when += f", when {path.name_of(path.first_to_end)} ends"
             detail, hint = f"{other} refuses {named} as expired{when}; {clock}", "renew it, or correct the clock there"
         case "not_yet_valid":
-            when = f", valid from {utc(mine.not_before)} to {utc(mine.not_after)}" if mine else ""
+            when = f", valid from {utc(path.last_to_begin.not_before)} to {utc(path.first_to_end.not_after)}" if path else ""
             detail, hint = f"{other} refuses {named}{when}; {clock}", "compare the clocks of both machines"
         case "unknown_authority":
             issuer = f" ({mine.issuer})" if mine else ""

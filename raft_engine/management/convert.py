@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 
 from msgspec import UNSET
 
@@ -120,24 +121,28 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         fatal_code=_fatal_code(node.fatal or metrics.fatal),
         free_bytes=node.free_bytes(),
         kv=schema.KeyValueCounts(*counts),
-        tls=_tls_body(node.tls),
+        tls=_tls_body(node.tls, metrics.membership.membership),
         replication=UNSET
         if metrics.replication is None
         else {node_id: _replication_body(target) for node_id, target in sorted(metrics.replication.items())},
     )
 
 
-def _tls_body(tls: NodeTls) -> schema.TlsBody | None:
+def _tls_body(tls: NodeTls, membership: Membership) -> schema.TlsBody | None:
     loaded, links = tls.loaded, tls.links()
     if loaded is None:
         return None
-    failures = {node_id: why for node_id, why in sorted(tls.failures.items()) if node_id not in links}
+    unlinked = membership.nodes.keys() - links.keys()
+    failures = {node_id: why for node_id, why in sorted(tls.failures.items()) if node_id in unlinked}
+    path = loaded.own.path(time.time())
     return schema.TlsBody(
         mode=loaded.settings.mode,
         domain=loaded.settings.domain,
         certificate=_certificate_body(loaded.own.chain[0]),
         authorities=[_certificate_body(authority) for authority in loaded.own.authorities],
-        peers={node_id: _certificate_body(certificate) for node_id, certificate in sorted(tls.peers.items())},
+        intermediates=[_certificate_body(one) for one in path.intermediates],
+        authority=None if path.authority is None else _certificate_body(path.authority),
+        peers={node_id: _certificate_body(one) for node_id, one in tls.certificates_of(membership.nodes).items()},
         links=dict(sorted(links.items())),
         failures={node_id: schema.TlsFailureBody(why.reason, why.detail, why.hint) for node_id, why in failures.items()},
     )

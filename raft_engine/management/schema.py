@@ -124,15 +124,19 @@ class TlsFailureBody(msgspec.Struct, frozen=True):
 
 
 class TlsBody(msgspec.Struct, frozen=True):
-    """The TLS settings in use. `peers`: the certificate that each other node has shown last.
-    `links`: whether the connection to each member uses TLS. `failures`: the members to which none
-    is possible because of certificates or TLS.
+    """The TLS settings in use. `authorities`: all that are trusted. `intermediates` and `authority`:
+    those that vouch for `certificate`, which works only while they are valid. `peers`: the
+    certificate that each other member has shown last. `links`: whether the connection to each
+    member uses TLS. `failures`: the members to which none is possible because of certificates or
+    TLS.
     """
 
     mode: str
     domain: str
     certificate: CertificateBody
     authorities: list[CertificateBody]
+    intermediates: list[CertificateBody]
+    authority: CertificateBody | None
     peers: dict[int, CertificateBody]
     links: dict[int, bool]
     failures: dict[int, TlsFailureBody]

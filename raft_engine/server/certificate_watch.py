@@ -10,24 +10,24 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from pathlib import Path
 from typing import Final
-from urllib.parse import urlsplit
 
-from raft_engine.common.certificates import Certificate, utc
-from raft_engine.common.file_stamp import Stamp, stamp_of
+from raft_engine.common.certificates import utc
 from raft_engine.common.tls import TlsFileError
 from raft_engine.errors import ConfigError
+from raft_engine.server.certificate_alarms import alarms_of, why_worse
+from raft_engine.server.file_watch import FileWatch
 from raft_engine.transport.credentials import LoadedTls, NodeTls, load_tls
 from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import Alarm
 
-LOOK_S: Final = 10.0
-"""Between two checks whether a file was changed."""
 ALARM_AFTER_S: Final = 30.0
+RETRY_S: Final = 10.0
+"""Before files that were refused are read again although they are unchanged: a certificate may have
+become valid."""
 logger = logging.getLogger("raft_engine.tls")
-
-_Stamps = tuple[Stamp, ...]
 
 
 def load_or_refuse(settings: TlsSettings | None, node_id: NodeId) -> LoadedTls | None:
@@ -40,35 +40,43 @@ def load_or_refuse(settings: TlsSettings | None, node_id: NodeId) -> LoadedTls |
         raise ConfigError(f"tls: {error}; {error.hint}") from error
 
 
+async def load_in_thread(settings: TlsSettings | None, node_id: NodeId) -> LoadedTls | None:
+    """Return what the files of [tls] hold. Raises: ConfigError: they cannot be used, or stall."""
+    if settings is None:
+        return None
+    return await FileWatch().read(_files_of(settings), lambda: load_or_refuse(settings, node_id))
+
+
 class CertificateWatch:
     """Keeps `tls` up to date with the files that its settings name."""
 
-    def __init__(self, tls: NodeTls, node_id: NodeId) -> None:
+    def __init__(self, tls: NodeTls, node_id: NodeId, management: str = "") -> None:
+        """
+        Args:
+            management: The URL of the node, whose host a new certificate must name.
+        """
         self._tls = tls
         self._node_id = node_id
-        self._seen = _stamps_of(tls.loaded.settings if tls.loaded is not None else None)
+        self._management = management
+        self._files = FileWatch()
         self._lock = asyncio.Lock()
         """Settings are checked in a thread, and the last ones must win."""
         self._of_files: Alarm | None = None
         self._of_settings: Alarm | None = None
         self._failing_since: float | None = None
-
-    async def watch(self) -> None:
-        """Check the files whenever they were changed. Never returns."""
-        while True:
-            await asyncio.sleep(LOOK_S)
-            await self.check()
+        self._read_at = 0.0
 
     async def check(self) -> None:
         """Use the files if they were changed."""
         async with self._lock:
-            loaded = self._tls.loaded
-            if loaded is None:
+            present = self._tls.loaded
+            if present is None:
                 return
-            if self._failing_since is None and await asyncio.to_thread(_stamps_of, loaded.settings) == self._seen:
+            is_due = self._failing_since is not None and time.monotonic() >= self._read_at + RETRY_S
+            if not is_due and not await self._files.has_changed(_files_of(present.settings)):
                 return
             try:
-                await self._load(loaded.settings)
+                await self._load(present.settings, self._management)
             except ConfigError as error:
                 now = time.monotonic()
                 self._failing_since = self._failing_since or now
@@ -77,16 +85,19 @@ class CertificateWatch:
             else:
                 self._of_files = self._failing_since = None
 
-    async def use(self, settings: TlsSettings | None) -> bool:
+    async def use(self, settings: TlsSettings | None, management: str = "") -> bool:
         """Use other settings, or the same with other files. Return whether they can be used;
         otherwise the present ones stay.
+
+        Args:
+            management: The URL of the node under these settings; by default the present one.
         """
         async with self._lock:
             present = self._tls.loaded
             if settings is None and present is None:
                 return True
             try:
-                await self._load(settings)
+                await self._load(settings, management or self._management)
             except ConfigError as error:
                 if present is not None and settings == present.settings:
                     self._failing_since = self._failing_since or time.monotonic()
@@ -97,17 +108,27 @@ class CertificateWatch:
             self._of_files = self._of_settings = self._failing_since = None
             return True
 
-    async def _load(self, settings: TlsSettings | None) -> None:
+    async def _load(self, settings: TlsSettings | None, management: str) -> None:
         """Raises: ConfigError: the files cannot be used."""
-        seen = await asyncio.to_thread(_stamps_of, settings)  # before the files are read: a later change counts
-        loaded = await asyncio.to_thread(load_or_refuse, settings, self._node_id)
-        self._tls.use(loaded)
-        self._seen = seen
-        if loaded is None:
+        if settings is None:
+            self._tls.use(None)
             logger.warning("TLS is switched off")
-        else:
-            until = utc(loaded.own.chain[0].not_after)
-            logger.info("the certificate %s is in use, valid until %s", loaded.settings.cert, until)
+            return
+        present, self._read_at = self._tls.loaded, time.monotonic()
+        loaded = await self._files.read(_files_of(settings), lambda: self._read(settings, present, management))
+        self._management = management
+        if present is None or (loaded.settings, loaded.own) != (present.settings, present.own):
+            self._tls.use(loaded)
+            until = utc(loaded.own.path(time.time()).first_to_end.not_after)
+            logger.info("the certificate %s is in use, valid until %s", settings.cert, until)
+
+    def _read(self, settings: TlsSettings, present: LoadedTls | None, management: str) -> LoadedTls:
+        """Raises: ConfigError: the files cannot be used, or would make the node unreachable."""
+        loaded = load_or_refuse(settings, self._node_id)
+        assert loaded is not None, "there are settings"
+        if present is not None and (why := why_worse(loaded, present, management)):
+            raise ConfigError(f"tls: {why}")
+        return loaded
 
     def _alarm(self, before: Alarm | None, error: ConfigError) -> Alarm:
         if before is None:
@@ -117,77 +138,9 @@ class CertificateWatch:
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        found = [alarm for alarm in (self._of_files, self._of_settings) if alarm is not None]
-        loaded = self._tls.loaded
-        if loaded is not None:
-            found += self._alarms_of(loaded)
-        return tuple(found)
-
-    def _alarms_of(self, loaded: LoadedTls) -> list[Alarm]:
-        settings, found = loaded.settings, []
-        if settings.mode == "allow":
-            detail = "connections without TLS are accepted, so a process between two nodes can force plaintext"
-            found.append(Alarm("tls_not_required", detail, 'tls.mode = "require" on every node, then SIGHUP', self._node_id))
-        if settings.accept_expired:
-            detail = "certificates are accepted whatever their dates are"
-            hint = "renew those that have expired, take accept_expired out of [tls], then SIGHUP"
-            found.append(Alarm("expired_accepted", detail, hint, self._node_id))
-        if loaded.own.chain[0].fingerprint in settings.refuse:
-            detail = f"tls.refuse lists the certificate of this node, {settings.cert}, so others refuse it, too"
-            hint = f"renew it: raftctl cert node {self._node_id} --renew; then copy both files here"
-            found.append(Alarm("own_certificate_refused", detail, hint, self._node_id))
-        for what, certificate in [
-            ("the certificate", loaded.own.chain[0]),
-            *(("the authority", ca) for ca in _issuers(loaded)),
-        ]:
-            code = when_to_renew(certificate)
-            if code:
-                verb = "expired" if code == "certificate_expired" else "expires"
-                file = settings.cert if what == "the certificate" else settings.ca
-                detail = (
-                    f"{what} in {file} {verb} on {utc(certificate.not_after)}; this machine's clock says {utc(time.time())}"
-                )
-                is_own = what == "the certificate"
-                command = f"raftctl cert node {self._node_id} --renew" if is_own else "raftctl cert ca --renew"
-                hint = f"{command}, or whatever writes that file"
-                if not _is_of_raftctl(loaded):
-                    hint = "renew it where it was made (not by raftctl); the node takes up new files by itself"
-                found.append(Alarm(code, detail, hint, self._node_id))
-        return found
+        not_loaded = [alarm for alarm in (self._of_files, self._of_settings) if alarm is not None]
+        return (*not_loaded, *alarms_of(self._tls.loaded, self._node_id))
 
 
-def when_to_renew(certificate: Certificate) -> str:
-    """Return `certificate_expired`, `certificate_expires` if that is near, or ""."""
-    now = time.time()
-    if now >= certificate.not_after:
-        return "certificate_expired"
-    return "certificate_expires" if now > certificate.renewal_due else ""
-
-
-def _issuers(loaded: LoadedTls) -> list[Certificate]:
-    """Return the authorities that vouch for this node's certificate."""
-    issuers = {certificate.issuer for certificate in loaded.own.chain}
-    return [authority for authority in loaded.own.authorities if authority.subject in issuers]
-
-
-def _is_of_raftctl(loaded: LoadedTls) -> bool:
-    """Return whether `raftctl cert` made the authority of this node: it names the domain."""
-    return any(authority.names == (loaded.settings.domain,) for authority in _issuers(loaded))
-
-
-def why_misnamed(loaded: LoadedTls | None, management: str) -> str:
-    """Return why clients refuse the certificate at the URL of this node, or ""."""
-    host = urlsplit(management).hostname
-    if loaded is None or host is None or not management.startswith("https:"):
-        return ""
-    names = loaded.own.chain[0].names
-    if host in names or f"*.{host.partition('.')[2]}" in names:
-        return ""
-    return (
-        f"advertise.management = {management!r}, but {loaded.settings.cert} does not name {host}, only {', '.join(names)}; "
-        "clients will refuse it"
-    )
-
-
-def _stamps_of(settings: TlsSettings | None) -> _Stamps:
-    return () if settings is None else tuple(map(stamp_of, (settings.cert, settings.key, settings.ca)))
+def _files_of(settings: TlsSettings) -> tuple[Path, ...]:
+    return settings.cert, settings.key, settings.ca

@@ -19,7 +19,8 @@ from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.management.http.server import ManagementServer
 from raft_engine.node_config import NodeConfig, why_not_reached
-from raft_engine.server.certificate_watch import load_or_refuse, why_misnamed
+from raft_engine.server.certificate_alarms import why_misnamed
+from raft_engine.server.certificate_watch import load_in_thread
 from raft_engine.server.file_watch import keep_checking
 from raft_engine.server.operated_node import OperatedNode
 from raft_engine.server.settings_file import SettingsFile
@@ -74,7 +75,7 @@ class Node(OperatedNode):
         Raises: ConfigError: the certificate files cannot be used. StorageError: the directory
         cannot be used. TransportError: it is not possible to listen on an address.
         """
-        loaded_tls = await asyncio.to_thread(load_or_refuse, config.tls, config.node_id)
+        loaded_tls = await load_in_thread(config.tls, config.node_id)
         data_dir = DataDir(
             config.data_dir,
             config.cluster,
@@ -112,7 +113,7 @@ class Node(OperatedNode):
 
     async def _use_security(self, config: NodeConfig) -> None:
         """Use these settings. If the certificate files cannot be used, the present ones stay."""
-        if not await self._certificates.use(config.tls):
+        if not await self._certificates.use(config.tls, config.advertise.management):
             present = self._config.tls
             config = msgspec.structs.replace(
                 config, tls=present, security=msgspec.structs.replace(config.security, tls=present)
@@ -123,7 +124,7 @@ class Node(OperatedNode):
         """Return when the node has ended, after `ending` was set. `on_end` is called when it begins
         to end.
         """
-        watches = [asyncio.ensure_future(self._certificates.watch()), self._watch_tokens()]
+        watches = [asyncio.ensure_future(keep_checking(self._certificates.check)), self._watch_tokens()]
         if self._file is not None:
             watches.append(asyncio.ensure_future(keep_checking(self._file.check)))
         await self._ending.wait()

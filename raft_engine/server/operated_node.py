@@ -73,7 +73,7 @@ class OperatedNode(ABC):
         self._ending = ending
         self.security = config.security
         self.tls = NodeTls(loaded_tls)
-        self._certificates = CertificateWatch(self.tls, config.node_id)
+        self._certificates = CertificateWatch(self.tls, config.node_id, config.advertise.management)
         self._tokens = TokenFile(lambda: self._config, self._use_config)
         self.audit = AuditLog(AuditFile(config.data_dir), config.node_id)
         self.store: KeyValueStore = MemoryStore()

@@ -16,6 +16,7 @@ from raft_engine.errors import RaftError, Rejected, WrongDirectory
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.node_config import NodeConfig
 from raft_engine.runtime.cross_thread import Home
+from raft_engine.server.file_watch import keep_checking
 from raft_engine.server.operated_node import OperatedNode
 from raft_engine.service.addresses import differing_addresses
 from raft_engine.service.forwarder import Forwarder
@@ -106,7 +107,7 @@ class ServiceNode(OperatedNode):
         if self._config.tokens_file is not None:
             self._watching.append(self._watch_tokens())
         if self.tls.loaded is not None:
-            self._watching.append(asyncio.create_task(self._certificates.watch(), name="raft-certificates"))
+            self._watching.append(asyncio.create_task(keep_checking(self._certificates.check), name="raft-certificates"))
         if listen_management is not None:
             from raft_engine.management.http.server import ManagementServer
 

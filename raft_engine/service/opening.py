@@ -18,7 +18,7 @@ from raft_engine.config import Config
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import host_name, is_loopback
 from raft_engine.node_config import NodeConfig, check_address, parse_node_config
-from raft_engine.server.certificate_watch import load_or_refuse
+from raft_engine.server.certificate_watch import load_in_thread
 from raft_engine.service.addresses import add_management_addresses, log_differing_addresses
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.handle import ServiceRaft
@@ -133,7 +133,7 @@ async def open_here(
     )
     for alarm in settings.alarms:  # without an endpoint, only the log shows them
         logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
-    loaded_tls = await asyncio.to_thread(load_or_refuse, settings.tls, settings.node_id)
+    loaded_tls = await load_in_thread(settings.tls, settings.node_id)
     node = ServiceNode(settings, state_machine, is_open=insecure_allow_plaintext, loaded_tls=loaded_tls)
     raft = node.raft_handle
     try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import ssl
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Final
 from weakref import WeakSet
 
@@ -45,8 +45,6 @@ class LoadedTls(msgspec.Struct, frozen=True, eq=False):
     peers_in: ssl.SSLContext
     peers_out: ssl.SSLContext
     clients_in: ssl.SSLContext
-    dated: str = ""
-    """Why peers refuse the certificate at present: its dates, or those of its authority."""
 
 
 def load_tls(settings: TlsSettings, node_id: NodeId) -> LoadedTls:
@@ -74,14 +72,11 @@ def load_tls(settings: TlsSettings, node_id: NodeId) -> LoadedTls:
             f"{settings.cert} does not name {wanted}, only {', '.join(own.chain[0].names) or 'nothing'}",
             f"make one with the DNS name {wanted}, or correct tls.domain",
         )
-    dated = ""
     if not settings.accept_expired:
         for context in (peers_in, peers_out):
             context.verify_flags &= ~NO_CHECK_TIME
-        if error := _rehearse(peers_in, peers_out):
-            dated = explain(error, str(settings.cert), own=own, theirs=own.chain[0]).detail
     clients_in = server_context(own, clients=ssl.CERT_OPTIONAL, accept_expired=settings.accept_expired)
-    return LoadedTls(settings, own, peers_in, peers_out, clients_in, dated)
+    return LoadedTls(settings, own, peers_in, peers_out, clients_in)
 
 
 def _authorities(loaded: LoadedTls) -> set[str]:
@@ -150,6 +145,10 @@ class NodeTls:
         if node_id is not None:
             self.peers[node_id] = certificate
             self.on_peer(node_id)
+
+    def certificates_of(self, members: Container[NodeId]) -> dict[NodeId, Certificate]:
+        """Return the certificates that members have shown, by id. A removed node may still connect."""
+        return {node_id: certificate for node_id, certificate in sorted(self.peers.items()) if node_id in members}
 
     def cannot_connect(self, node_id: NodeId | None, why: Explanation) -> Explanation:
         """Record why a connection to a node failed, and return it."""

@@ -47,8 +47,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
 
     `before` and `now`: two polls a moment apart. Without time for a second one they are the same,
     `has_two_polls` is false, and rules that compare them are skipped. `token_mode`: permissions of
-    the token file, None: there is none. `ending_certificates`: files of raftctl itself that should
-    be renewed, and when their certificates end. `authorities`: those that raftctl itself trusts, if
+    the token file, None: there is none. `ending_certificates`: those of raftctl itself that should
+    be renewed, each with its file and its end. `authorities`: those that raftctl itself trusts, if
     the context names them. `certificate_folder`: where `raftctl cert` renews those of the cluster.
     `is_local`: `raftctl dev up` starts the nodes. `unfinished_runs`:
     unfinished runbooks on this cluster in the journals of this machine, with the commands that end
@@ -63,7 +63,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     clocks: Mapping[int, Clock] = {}
     token_path: str = ""
     token_mode: int | None = None
-    ending_certificates: Mapping[Path, float] = {}
+    ending_certificates: Sequence[tuple[str, Path, float]] = ()
     authorities: Sequence[Certificate] = ()
     certificate_folder: Path = Path(FOLDER)
     version: str = ""

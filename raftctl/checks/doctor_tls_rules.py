@@ -21,35 +21,61 @@ from raftctl.text import expiry, listed, node_list
 
 def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Those of raftctl."""
-    for path, ends_at in facts.ending_certificates.items():
+    for what, path, ends_at in facts.ending_certificates:
         severity = Severity.BAD if ends_at < time.time() else Severity.WARN
-        yield Diagnosis(severity=severity, evidence=f"{path} of this machine {expiry(ends_at)}", fix=how_to_renew(path))
+        yield Diagnosis(severity=severity, evidence=f"{what} of this machine {expiry(ends_at)}", fix=how_to_renew(path))
 
 
 def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Of a node that does not answer, the others know the certificate."""
-    yield from _ending_authority(facts)
+    yield from _ending_issuers(facts)
     for node, certificate in sorted(known_certificates(facts).items()):
         if _is_due(certificate):
-            ends_at = seconds(certificate.not_after)
-            severity = Severity.BAD if ends_at < time.time() else Severity.WARN
-            fix = renewing_of_node(facts, node, certificate)
-            yield Diagnosis(severity=severity, node=node, evidence=f"its certificate {expiry(ends_at)}", fix=fix)
+            yield _ending("its certificate", certificate, renewing_of_node(facts, node, certificate), node)
 
 
-def _ending_authority(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """An authority ends that signed certificates in use, and no node knows its successor."""
-    authorities = {one.subject: one for _status, tls in _with_tls(facts) for one in tls.authorities}
-    latest = max(authorities.values(), key=lambda one: one.not_after, default=None)
-    if latest is None or not _is_due(latest):
-        return
-    ends_at = seconds(latest.not_after)
+def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """An intermediate or an authority ends that vouches for the certificates of nodes."""
+    secure = _with_tls(facts)
+    for one in dict.fromkeys(one for _status, tls in secure for one in tls.intermediates if _is_due(one)):
+        nodes = node_list([status.node_id for status, tls in secure if one in tls.intermediates])
+        fix = "renew it where it was made (not by raftctl); then replace it in the file in tls.cert"
+        yield _ending(f"the intermediate certificate {one.subject} of {nodes}", one, fix)
+    for authority in dict.fromkeys(_authority_in_use(tls) for _status, tls in secure):
+        if authority is None or not _is_due(authority):
+            continue
+        own = [one for _status, tls in secure for one in _own_authorities(tls)]
+        if authority not in own:
+            fix = (
+                "renew it where it was made (not by raftctl); then add the new one to the file in tls.ca of every node; "
+                "if its name or key is new, issue the nodes' certificates from it"
+            )
+        elif all(_is_due(one) for one in own):
+            fix = f"{renewing('ca', facts.certificate_folder)}; then copy ca.crt to every machine"
+        else:  # it has a successor
+            user = next(status.node_id for status, tls in secure if _authority_in_use(tls) == authority)
+            fix = _renewed(facts, user)
+            if any(all(map(_is_due, _own_authorities(tls))) for _status, tls in secure):
+                fix = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to every machine"
+        yield _ending(f"the authority {authority.subject}", authority, fix)
+
+
+def lasting_authorities(observed: Observation) -> set[str]:
+    """Return the subjects of the authorities that vouch for nodes, and need no renewal there."""
+    in_use = [_authority_in_use(status.tls) for status in observed.statuses if status.tls is not None]
+    return {one.subject for one in in_use if one is not None and not _is_due(one)}
+
+
+def _authority_in_use(tls: Tls) -> Certificate | None:
+    """Return the authority that vouches for a node. For version 0.2.0 it is found by its name."""
+    named = [one for one in tls.authorities if one.subject == tls.certificate.issuer]
+    return tls.authority or max(named or tls.authorities, key=lambda one: one.not_after, default=None)
+
+
+def _ending(what: str, certificate: Certificate, fix: str, node: int | None = None) -> Diagnosis:
+    ends_at = seconds(certificate.not_after)
     severity = Severity.BAD if ends_at < time.time() else Severity.WARN
-    if any(latest in _own_authorities(tls) for _status, tls in _with_tls(facts)):
-        fix = f"{renewing('ca', facts.certificate_folder)}; then copy ca.crt to every machine"
-    else:
-        fix = "renew it where it was made (not by raftctl); then add the new one to the file in tls.ca of every node"
-    yield Diagnosis(severity=severity, evidence=f"the authority {latest.subject} {expiry(ends_at)}", fix=fix)
+    return Diagnosis(severity=severity, node=node, evidence=f"{what} {expiry(ends_at)}", fix=fix)
 
 
 def _is_due(certificate: Certificate) -> bool:
@@ -63,7 +89,7 @@ def known_certificates(facts: DoctorInput) -> dict[int, Certificate]:
     found: dict[int, Certificate] = {}
     for _status, tls in _with_tls(facts):
         for node, certificate in tls.peers.items():
-            if node not in found or found[node].not_after < certificate.not_after:
+            if node in facts.now.membership.nodes and (node not in found or found[node].not_after < certificate.not_after):
                 found[node] = certificate
     return found | {status.node_id: tls.certificate for status, tls in _with_tls(facts)}
 

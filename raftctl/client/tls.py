@@ -10,7 +10,7 @@ import contextlib
 import re
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -50,17 +50,29 @@ def stamps_of(files: Tls) -> tuple[Stamp, ...]:
     return tuple(map(stamp_of, (files.cert, files.key, files.cacert)))
 
 
-def ending(files: Tls) -> dict[Path, float]:
-    """Return the files whose certificates should be renewed by now, and when each ends. Of several
-    authorities the last one counts.
+def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, float]]:
+    """Return the certificates that should be renewed by now: what to call each, its file, its end.
+
+    Args:
+        in_use: The subjects of the authorities that vouch for the nodes. If there is none of them
+            in `cacert`, its last authority to end counts.
 
     Raises: CtlError: config, a file cannot be used.
     """
     with _as_config_error():
         own = read_credentials(files.cert, files.key, files.cacert)
-    found = {files.cert: own.chain[:1], files.cacert: own.authorities}
-    latest = {path: max(some, key=lambda one: one.not_after) for path, some in found.items() if path is not None}
-    return {path: one.not_after for path, one in latest.items() if one.renewal_due < time.time()}
+    now, found = time.time(), []
+    if files.cert is not None:
+        path = own.path(now)
+        found += [(f"{files.cert}", files.cert, path.own)]
+        found += [(f"{path.name_of(one)} in {files.cert}", files.cert, one) for one in path.intermediates]
+    if files.cacert is not None:
+        by_end = sorted(own.authorities, key=lambda one: one.not_after)
+        used = {one.subject: one for one in by_end if one.subject in in_use}
+        for one in used.values() or by_end[-1:]:
+            what = f"the authority {one.subject} in {files.cacert}" if len(by_end) > 1 else f"{files.cacert}"
+            found.append((what, files.cacert, one))
+    return [(what, file, one.not_after) for what, file, one in found if one.renewal_due < now]
 
 
 def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlError | None:

@@ -133,14 +133,17 @@ class TlsFailure(msgspec.Struct, frozen=True):
 
 
 class Tls(msgspec.Struct, frozen=True):
-    """`peers`: the certificates that other nodes presented; `links`: whether the connection to each
-    of them uses TLS; `failures`: to which of them none is possible.
+    """`intermediates` and `authority` vouch for `certificate` (version 0.2.0 reports neither).
+    `peers`: the certificates that other nodes presented; `links`: whether the connection to each of
+    them uses TLS; `failures`: to which of them none is possible.
     """
 
     mode: str = ""
     domain: str = ""
     certificate: Certificate = Certificate()
     authorities: tuple[Certificate, ...] = ()
+    intermediates: tuple[Certificate, ...] = ()
+    authority: Certificate | None = None
     peers: dict[int, Certificate] = {}
     links: dict[int, bool] = {}
     failures: dict[int, TlsFailure] = {}

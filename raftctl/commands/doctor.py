@@ -10,6 +10,7 @@ from raft_engine.common.tls import read_credentials
 from raftctl import __version__
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
+from raftctl.checks.doctor_tls_rules import lasting_authorities
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import ending
@@ -85,7 +86,7 @@ def _gather(session: Session) -> DoctorInput:
         clocks=_clocks(clocks),
         token_path=path,
         token_mode=mode,
-        ending_certificates=_ending_certificates(session),
+        ending_certificates=_ending_certificates(session, now),
         authorities=_authorities(session),
         certificate_folder=folder_of(session.settings.cacert),
         version=__version__,
@@ -122,11 +123,11 @@ def _token_file(session: Session) -> tuple[str, int | None]:
         return str(path), None
 
 
-def _ending_certificates(session: Session) -> Mapping[Path, float]:
+def _ending_certificates(session: Session, observed: Observation) -> Sequence[tuple[str, Path, float]]:
     settings = session.settings
     if not settings.always_tls:
-        return {}
-    return ending(Tls(settings.cacert, settings.cert, settings.key))
+        return ()
+    return ending(Tls(settings.cacert, settings.cert, settings.key), lasting_authorities(observed))
 
 
 def _authorities(session: Session) -> Sequence[Certificate]:

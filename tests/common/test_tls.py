@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import base64
 import os
 import ssl
 
 import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.serialization import pkcs7, pkcs12
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
-from raft_engine.common import tls
+from raft_engine.common import pem, tls
 from raft_engine.common.certificates import read_certificates
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials, server_context
 from tests.certificates import CLIENT, DAY, SERVER, Authority
-
-NOW = 1_800_000_000
+from tests.properties import examples
 
 
 @pytest.fixture(scope="module")
@@ -122,8 +126,8 @@ def explanations(authority, *, server=None, client=None, host="localhost", clien
     theirs = own.chain[0]
     there = mine.chain[0] if mine.chain else None
     return (
-        errors[0] and explain(errors[0], "node 1", own=mine, host=host, theirs=theirs, now=NOW),
-        errors[1] and explain(errors[1], "10.0.0.9", own=own, theirs=there, now=NOW),
+        errors[0] and explain(errors[0], "node 1", own=mine, host=host, theirs=theirs),
+        errors[1] and explain(errors[1], "10.0.0.9", own=own, theirs=there),
     )
 
 
@@ -135,7 +139,7 @@ def test_an_expired_certificate_is_reported_with_its_date_and_this_clock(authori
     here, there = explanations(authority, server=authority.node(1, begins=-9 * DAY, ends=-DAY))
     assert here.reason == "expired"
     assert "of node 1 expired on 20" in here.detail
-    assert here.detail.endswith("this machine's clock says 2027-01-15T08:00:00Z")
+    assert "; this machine's clock says 20" in here.detail
     assert (there.reason, there.is_refusal) == ("expired", True)
     here, there = explanations(authority, client=authority.client("bob", begins=-9 * DAY, ends=-DAY))
     assert (here.reason, here.is_refusal) == ("expired", True)
@@ -219,3 +223,90 @@ def test_an_intermediate_authority_is_sufficient(authority, tmp_path):
     between = Authority(tmp_path, "intermediate", issuer=authority)
     own = read_credentials(*between.node(1), between.file)
     assert shake(*contexts(own, own)) == [None, None]
+
+
+# --- chains ---
+
+
+def chained(issuing: Authority, files):
+    files[0].write_bytes(files[0].read_bytes() + issuing.pem)
+    return files
+
+
+def test_an_expired_intermediate_is_named_to_both_sides(authority, tmp_path):
+    issuing = Authority(tmp_path, "Issuing", issuer=authority, begins=-9 * DAY, ends=-DAY)
+    server, client = chained(issuing, issuing.node(1)), chained(issuing, issuing.client("bob"))
+    here, _ = explanations(authority, server=server)
+    assert "node 1 is valid, but the intermediate certificate CN=Issuing that it sends" in here.detail
+    here, _ = explanations(authority, server=server, client=client)
+    assert here.detail.startswith("the intermediate certificate CN=Issuing of node 1 expired on")
+    here, _ = explanations(authority, client=client)
+    assert "when the intermediate certificate CN=Issuing ends" in here.detail
+
+
+FORMS = {
+    "no line end": lambda *parts: b"".join(part.rstrip() for part in parts),
+    "reversed": lambda *parts: b"".join(reversed(parts)),
+    "UTF-16": lambda *parts: b"".join(parts).decode().encode("utf-16"),
+    "indented": lambda *parts: b"  " + b"".join(parts).replace(b"\n", b"\n  "),
+    "escaped": lambda *parts: b"".join(parts).replace(b"\n", b"\\n"),
+    "one line": lambda *parts: b"".join(parts).replace(b"\n", b" "),
+    "Windows": lambda *parts: b"\xef\xbb\xbf" + b"".join(parts).replace(b"\n", b"\r\n"),
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_certificates_in_another_order_or_encoding_work(authority, tmp_path, form):
+    issuing = Authority(tmp_path, "Issuing", issuer=authority)
+    cert, key = issuing.node(1)
+    cert.write_bytes(FORMS[form](cert.read_bytes(), issuing.pem, authority.pem))
+    bundle = tmp_path / "bundle.crt"
+    bundle.write_bytes(FORMS[form](Authority(tmp_path / "other", "other").pem, authority.pem))
+    own = read_credentials(cert, key, bundle)
+    assert shake(*contexts(own, own, ssl.CERT_REQUIRED)) == [None, None]
+
+
+@pytest.mark.parametrize(
+    ("write", "cause"),
+    [
+        (lambda ca: b"", "is empty"),
+        (lambda ca: ca.pem + ca.pem[:100], "certificate 2 in it is cut off"),
+        (lambda ca: base64.b64encode(ca.pem), "base64"),
+        (lambda ca: ca.pem.replace(b" CERTIFICATE", b" TRUSTED CERTIFICATE"), "TRUSTED CERTIFICATE"),
+        (lambda ca: ca.certificate.public_bytes(serialization.Encoding.DER), "DER"),
+        (lambda ca: pkcs7.serialize_certificates([ca.certificate], serialization.Encoding.DER), "PKCS#7"),
+        (
+            lambda ca: pkcs12.serialize_key_and_certificates(
+                b"a", ca.key, ca.certificate, None, serialization.NoEncryption()
+            ),
+            "PKCS#12",
+        ),
+    ],
+)
+def test_the_form_of_a_file_that_cannot_be_used_is_named(authority, tmp_path, write, cause):
+    (tmp_path / "file").write_bytes(write(authority))
+    with pytest.raises(TlsFileError) as raised:
+        read_credentials(None, None, tmp_path / "file")
+    assert cause in str(raised.value).removeprefix(str(tmp_path))
+
+
+@pytest.mark.parametrize(("form", "cause"), [("no line end", "lacks a line end"), ("UTF-16", "is in UTF-16")])
+def test_the_form_of_a_key_that_cannot_be_used_is_named(authority, form, cause):
+    cert, key = authority.node(8)
+    key.write_bytes(FORMS[form](cert.read_bytes(), key.read_bytes()))
+    with pytest.raises(TlsFileError, match=cause):
+        read_credentials(cert, key, None)
+
+
+@settings(max_examples=examples(200), derandomize=True, deadline=None)
+@given(data=st.data())
+def test_openssl_finds_the_same_certificates_in_a_regular_file(authority, data):
+    pieces = st.sampled_from([authority.pem, authority.pem.rstrip(), b"\n", b"\r\n", b" ", b"text", b"\xef\xbb\xbf"])
+    text = b"".join(data.draw(st.lists(pieces, max_size=5)))
+    found = pem.certificates_in(text)
+    assert len(found) == text.count(b"BEGIN")
+    if found and pem.is_regular(text):
+        (authority.folder / "drawn").write_bytes(text)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(authority.folder / "drawn")
+        assert set(found) == set(context.get_ca_certs(binary_form=True))

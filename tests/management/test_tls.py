@@ -8,17 +8,23 @@ import asyncio
 import gc
 import socket
 import ssl
+import time
 import weakref
 
 import msgspec
 import pytest
 import pytest_asyncio
 
+from raft_engine.common.certificates import read_certificates
 from raft_engine.common.tls import client_context, read_credentials
 from raft_engine.management.access import Role, Security, Token
+from raft_engine.management.context import Context
+from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.http.server import ManagementServer
+from raft_engine.management.routes.prometheus import exposition
+from raft_engine.management.store_reads import Counts
 from raft_engine.transport.credentials import NodeTls, TlsSettings, load_tls
-from tests.certificates import Authority
+from tests.certificates import DAY, Authority
 from tests.management.fakes import FakeNode
 
 PUT = b"PUT /v1/kv/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n%b\r\nv"
@@ -152,3 +158,29 @@ async def test_a_session_of_tls_1_2_ends_with_the_settings_of_its_handshake(endp
     _, session = await asyncio.to_thread(connect, None)
     endpoint.node.tls.use(load_tls(settings_of(endpoint.authority), 1))
     assert (await asyncio.to_thread(connect, session))[0] is False
+
+
+def test_status_and_metrics_have_only_certificates_in_use(tmp_path):
+    old = Authority(tmp_path / "old", "Root", begins=-9 * DAY, ends=-DAY)
+    root = Authority(tmp_path / "new", "Root", key_of=old)
+    issuing = Authority(tmp_path, "Issuing", issuer=root)
+    cert, _ = issuing.node(1)
+    cert.write_bytes(cert.read_bytes() + issuing.pem)
+    issuing.file.write_bytes(old.pem + root.pem)
+    node = Endpoint(issuing).node
+    for member_or_not in (2, 9):
+        node.tls.met(read_certificates(issuing.node(member_or_not)[0].read_bytes())[0], member_or_not)
+    lines = [line.rpartition(" ") for line in exposition(Context(node), Counts(0, 0), None).splitlines()]
+    ends = {series: float(value) for series, _, value in lines if series.startswith("raft_tls_not_after_seconds")}
+    assert [series.partition("{")[2] for series in ends] == [
+        'which="own",node="0",subject="CN=node-1"}',
+        'which="intermediate",node="0",subject="CN=Issuing"}',
+        'which="ca",node="0",subject="CN=Root"}',
+        'which="peer",node="2",subject="CN=node-2"}',
+    ]
+    assert min(ends.values()) > time.time()
+    series = [series for series, _, _ in lines if series.startswith("raft_tls")]
+    assert len(series) == len(set(series))
+    shown = status_body(node, metrics_of(node), Counts(0, 0)).tls
+    assert (["CN=Issuing"], [2]) == ([one.subject for one in shown.intermediates], list(shown.peers))
+    assert shown.authority == shown.authorities[1]

@@ -230,7 +230,8 @@ class Operator:
         later = utc(time.time() + 365 * 86400)
         for number, status in self.world.nodes.items():
             tls = status["tls"]
-            for one in [tls["certificate"]] if node == number else tls["authorities"] if node == 0 else []:
+            issuers = [*tls["authorities"], *tls.get("intermediates", [])]
+            for one in [tls["certificate"]] if node == number else issuers if node == 0 else []:
                 one |= {"not_before": utc(time.time()), "not_after": later}
         return True
 

@@ -240,6 +240,13 @@ def other_authority(world: World, **ages: int) -> None:
             authority["names"] = ["Example Ltd"]
 
 
+def ending_intermediate(world: World) -> None:
+    other_authority(world)
+    begins, ends = (f"{datetime.now(UTC) + timedelta(days=days):%FT%TZ}" for days in (-300, 2))
+    for status in world.nodes.values():
+        status["tls"]["intermediates"] = [{"subject": "CN=Issuing", "not_before": begins, "not_after": ends}]
+
+
 def distrusted(world: World, reason: str, **ages: int) -> None:
     """The leader cannot connect to node 3 because of its certificate."""
     secure(world, **ages)
@@ -304,6 +311,7 @@ CASES = {
         "they have expired": lambda w: secure(w, days_ago=400),
         "a silent node's has expired": silent_and_expired,
         "the authority ends": lambda w: secure(w, authority_days_ago=3630),
+        "an intermediate ends": ending_intermediate,
         "those of a company end soon": lambda w: other_authority(w, days_ago=350),
         "the authority of a company ends": lambda w: other_authority(w, authority_days_ago=3630),
     },

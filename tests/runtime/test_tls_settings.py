@@ -4,6 +4,7 @@ network.
 
 from __future__ import annotations
 
+import os
 import time
 
 import pytest
@@ -126,9 +127,14 @@ def test_the_role_of_a_certificate_is_in_the_tokens_file(tmp_path):
 # --- the files of a running node ---
 
 
+def without_delays(monkeypatch) -> None:
+    monkeypatch.setattr("raft_engine.server.certificate_watch.ALARM_AFTER_S", 0.0)
+    monkeypatch.setattr("raft_engine.server.certificate_watch.RETRY_S", 0.0)
+
+
 def watch_of(tmp_path, text: str = FILES) -> CertificateWatch:
-    tls = load(tmp_path, text).tls
-    return CertificateWatch(NodeTls(load_or_refuse(tls, NodeId(1))), NodeId(1))
+    config = load(tmp_path, text)
+    return CertificateWatch(NodeTls(load_or_refuse(config.tls, NodeId(1))), NodeId(1), config.advertise.management)
 
 
 @pytest.mark.parametrize(
@@ -139,6 +145,7 @@ def watch_of(tmp_path, text: str = FILES) -> CertificateWatch:
         ({"begins": -6 * DAY, "ends": 3 * DAY}, []),
         ({"begins": -7 * DAY, "ends": 1 * DAY}, ["certificate_expires"]),
         ({"begins": -7 * DAY, "ends": -1 * DAY}, ["certificate_expired"]),
+        ({"begins": DAY}, ["certificate_not_yet_valid"]),
     ],
 )
 def test_an_alarm_comes_in_time(tmp_path, how, codes):
@@ -167,7 +174,7 @@ async def test_new_files_are_used_and_wrong_ones_are_not(tmp_path, monkeypatch):
     (tmp_path / "node-1.key").write_text("nothing")
     await watch.check()
     assert (watch.alarms, watch._tls.loaded) == ((), second), "the other file may follow"
-    monkeypatch.setattr("raft_engine.server.certificate_watch.ALARM_AFTER_S", 0.0)
+    without_delays(monkeypatch)
     await watch.check()
     assert [alarm.code for alarm in watch.alarms] == ["certificates_not_loaded"]
     assert "holds no private key" in watch.alarms[0].detail
@@ -215,7 +222,9 @@ def test_the_command_for_an_authority_that_ends_renews_the_authority(tmp_path, m
     monkeypatch.setattr(time, "time", lambda: then)
     hints = {alarm.detail.partition(" in ")[0]: alarm.hint for alarm in watch.alarms}
     assert hints["the certificate"].startswith("raftctl cert node 1 --renew")
-    assert hints["the authority"].startswith("raftctl cert ca --renew")
+    assert next(hint for what, hint in hints.items() if what.startswith("the authority")).startswith(
+        "raftctl cert ca --renew"
+    )
 
 
 def test_a_certificate_of_another_authority_is_renewed_there(tmp_path, monkeypatch):
@@ -250,3 +259,92 @@ def test_the_certificate_of_the_node_is_no_authority(tmp_path):
 def test_the_example_of_an_address_has_the_scheme_of_the_endpoint(tmp_path):
     with pytest.raises(ConfigError, match='management = "https://THIS-HOST:9101"'):
         load(tmp_path, f"{FILES}[security]\n{TOKENS}", "0.0.0.0")
+
+
+def test_an_intermediate_that_ends_first_raises_the_alarm(tmp_path):
+    issuing = Authority(tmp_path / "issuing", "Issuing", issuer=Authority(tmp_path), begins=-90 * DAY, ends=2 * DAY)
+    cert, key = issuing.node(1)
+    (tmp_path / cert.name).write_bytes(cert.read_bytes() + issuing.pem)
+    key.rename(tmp_path / key.name)
+    (alarm,) = watch_of(tmp_path).alarms
+    assert alarm.code == "certificate_expires"
+    assert alarm.detail.startswith(f"the intermediate certificate CN=Issuing in {tmp_path / cert.name} expires on")
+
+
+def test_the_expired_predecessor_of_the_authority_raises_no_alarm(tmp_path):
+    old = Authority(tmp_path / "old", begins=-90 * DAY, ends=-DAY)
+    new = Authority(tmp_path, key_of=old)
+    new.node(1)
+    new.file.write_bytes(old.pem + new.pem)
+    assert watch_of(tmp_path).alarms == ()
+
+
+@pytest.mark.parametrize(
+    ("replace", "why"),
+    [
+        (lambda ca: ca.node(1, begins=-9 * DAY, ends=-DAY), "node-1.crt expired on"),
+        (lambda ca: ca.node(1, begins=DAY), "node-1.crt is not valid before"),
+        (lambda ca: Authority(ca.folder, key_of=ca, begins=-9 * DAY, ends=-DAY), "ca.crt expired on"),
+        (lambda ca: ca.issue("node-1", "node-1.demo"), "does not name 127.0.0.1"),
+    ],
+)
+@pytest.mark.parametrize("text", [FILES, FILES + "accept_expired = true\n"], ids=["strict", "accept_expired"])
+async def test_a_reload_keeps_the_certificate_that_works(tmp_path, replace, why, text):
+    authority = Authority(tmp_path)
+    authority.node(1)
+    watch = watch_of(tmp_path, text)
+    present = watch._tls.loaded
+    replace(authority)
+    await watch.check()
+    assert not await watch.use(present.settings)
+    assert watch._tls.loaded is present
+    assert ("certificates_not_loaded", True) == (watch.alarms[0].code, why in watch.alarms[0].detail)
+
+
+async def test_a_reload_does_not_return_to_a_refused_certificate(tmp_path):
+    authority = Authority(tmp_path)
+    stolen = {path: path.read_bytes() for path in authority.node(1)}
+    (refused,) = read_certificates(stolen[tmp_path / "node-1.crt"])
+    authority.node(1)
+    watch = watch_of(tmp_path, f'{FILES}refuse = ["{refused.fingerprint}"]\n')
+    for path, data in stolen.items():
+        path.write_bytes(data)
+    await watch.check()
+    assert watch._tls.loaded.own.chain[0] != refused
+
+
+async def test_a_future_certificate_is_used_when_it_becomes_valid(tmp_path, monkeypatch):
+    authority = Authority(tmp_path)
+    authority.node(1)
+    watch = watch_of(tmp_path)
+    (future,) = read_certificates(authority.node(1, begins=DAY)[0].read_bytes())
+    without_delays(monkeypatch)
+    await watch.check()
+    assert [alarm.code for alarm in watch.alarms] == ["certificates_not_loaded"]
+    monkeypatch.setattr(time, "time", lambda: future.not_before)
+    await watch.check()
+    assert (watch._tls.loaded.own.chain, watch.alarms) == ((future,), ())
+
+
+async def test_a_stalled_file_raises_an_alarm_and_blocks_nothing(tmp_path, monkeypatch):
+    cert, _ = Authority(tmp_path).node(1)
+    watch = watch_of(tmp_path)
+    present = watch._tls.loaded
+    cert.unlink()
+    os.mkfifo(cert)
+    monkeypatch.setattr("raft_engine.server.file_watch.STALLED_AFTER_S", 0.2)
+    try:
+        assert not await watch.use(present.settings)
+    finally:
+        os.close(os.open(cert, os.O_RDWR))
+    assert watch._tls.loaded is present
+    assert "has not responded" in watch.alarms[0].detail
+
+
+@pytest.mark.parametrize(("host", "warns"), [("raft-0.raft", True), ("raft-0.raft.prod", False), ("a.b.raft.prod", True)])
+def test_check_config_judges_wildcards_as_clients_do(tmp_path, capsys, host, warns):
+    Authority(tmp_path).node(1, "demo", "*.raft", "*.raft.prod")
+    path = write(tmp_path, f'{FILES}[advertise]\nmanagement = "https://{host}:9101"\n')
+    assert main(["check-config", "--config", str(path)]) == 0
+    said = capsys.readouterr().err
+    assert (warns, host == "raft-0.raft") == (f"does not name {host}" in said, "needs two labels" in said)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 import msgspec
 import pytest
@@ -310,8 +311,7 @@ def test_a_certificate_of_another_authority_is_not_loaded(authority, tmp_path):
         load_tls(msgspec.structs.replace(settings_of(own, 1), ca=authority.file), 1)
 
 
-def test_an_expired_certificate_is_loaded_with_a_remark(tmp_path):
+def test_an_expired_certificate_is_loaded(tmp_path):
     own = Authority(tmp_path)
     own.node(1, begins=-9 * DAY, ends=-DAY)
-    assert "expired on" in load_tls(settings_of(own, 1), 1).dated
-    assert load_tls(settings_of(own, 1, accept_expired=True), 1).dated == ""
+    assert load_tls(settings_of(own, 1), 1).own.chain[0].not_after < time.time()

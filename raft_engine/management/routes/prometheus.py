@@ -8,12 +8,13 @@ Source: Prometheus exposition format 0.0.4; naming after etcd and the Prometheus
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+import time
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from raft_engine.management.admission import descriptors_max, open_descriptors
 from raft_engine.management.convert import metrics_of
-from raft_engine.types.ids import NOBODY, Millis
+from raft_engine.types.ids import NOBODY, Millis, NodeId
 from raft_engine.types.messages import (
     AppendRequest,
     AppendResponse,
@@ -135,7 +136,7 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
         [({"code": code, "node": who}, 1) for code, who in sorted(alarms)],
     )
     if node.tls.loaded is not None:
-        _tls(node.tls, node.tls.loaded, family)
+        _tls(node.tls, node.tls.loaded, metrics.membership.membership.nodes, family)
     family(
         "raft_http_requests_total",
         "counter",
@@ -148,16 +149,22 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
     return "\n".join(lines) + "\n"
 
 
-def _tls(tls: NodeTls, loaded: LoadedTls, family: Callable[[str, str, str, Iterable[Sample]], None]) -> None:
+def _tls(
+    tls: NodeTls, loaded: LoadedTls, members: Container[NodeId], family: Callable[[str, str, str, Iterable[Sample]], None]
+) -> None:
+    path = loaded.own.path(time.time())
+    # Of two intermediates with one subject, the one that ends first is written last, and stays.
+    intermediates = {one.subject: one for one in sorted(path.intermediates, key=lambda one: -one.not_after)}
     known = [
-        ("own", NOBODY, loaded.own.chain[0]),
-        *(("ca", NOBODY, authority) for authority in loaded.own.authorities),
-        *(("peer", node_id, certificate) for node_id, certificate in sorted(tls.peers.items())),
+        ("own", NOBODY, path.own),
+        *(("intermediate", NOBODY, one) for one in intermediates.values()),
+        *([] if path.authority is None else [("ca", NOBODY, path.authority)]),
+        *(("peer", node_id, one) for node_id, one in tls.certificates_of(members).items()),
     ]
     family(
         "raft_tls_not_after_seconds",
         "gauge",
-        "When a certificate expires, as a Unix time.",
+        "When a certificate in use expires, as a Unix time. `which`: own, intermediate, ca or peer.",
         [({"which": which, "node": node, "subject": one.subject}, one.not_after) for which, node, one in known],
     )
     family(
@@ -165,6 +172,15 @@ def _tls(tls: NodeTls, loaded: LoadedTls, family: Callable[[str, str, str, Itera
         "gauge",
         "When it should be renewed: 30 days before it expires, or after three quarters of a shorter life.",
         [({"which": which, "node": node, "subject": one.subject}, one.renewal_due) for which, node, one in known],
+    )
+    family(
+        "raft_tls_trusted_not_after_seconds",
+        "gauge",
+        "When each authority in tls.ca expires, in use or not.",
+        [
+            ({"subject": one.subject, "fingerprint": one.fingerprint}, one.not_after)
+            for one in dict.fromkeys(loaded.own.authorities)
+        ],
     )
     family(
         "raft_tls_refused_total",

@@ -1,0 +1,73 @@
+"""The path from a certificate to the authority that is trusted, and what its dates mean.
+
+A certificate works only while every certificate on its path is valid, and others in the same files
+do not matter. Metrics, alarms, reloads and messages all judge certificates here.
+Source: RFC 5280 6.1; the order of the search is that of OpenSSL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from raft_engine.common.certificates import Certificate, has_signed
+
+
+class CertificatePath(msgspec.Struct, frozen=True):
+    """A certificate and those that vouch for it."""
+
+    own: Certificate
+    intermediates: tuple[Certificate, ...] = ()
+    """Those that are sent with it."""
+    authority: Certificate | None = None
+    """The trusted one; None: it is not among the known authorities, or it is `own` itself."""
+
+    @property
+    def certificates(self) -> tuple[Certificate, ...]:
+        return (self.own, *self.intermediates, *([] if self.authority is None else [self.authority]))
+
+    @property
+    def first_to_end(self) -> Certificate:
+        return min(self.certificates, key=lambda one: one.not_after)
+
+    @property
+    def last_to_begin(self) -> Certificate:
+        return max(self.certificates, key=lambda one: one.not_before)
+
+    def is_valid_at(self, now: float) -> bool:
+        return all(one.is_valid_at(now) for one in self.certificates)
+
+    def name_of(self, one: Certificate) -> str:
+        """Return what messages call a certificate of this path."""
+        if one is self.own:
+            return "the certificate"
+        return f"the {'authority' if one is self.authority else 'intermediate certificate'} {one.subject}".rstrip()
+
+
+def path_in_use(chain: Sequence[Certificate], authorities: Sequence[Certificate], now: float) -> CertificatePath:
+    """Return the path that a handshake at the time `now` uses.
+
+    It ends at the first trusted authority, even if `chain` goes on. Of an authority that was renewed
+    with the same key, the certificate that is valid longest counts.
+
+    Args:
+        chain: A certificate, then its intermediates in any order.
+        authorities: The trusted ones.
+    """
+    path, unused = [chain[0]], list(chain[1:])
+    while chain[0] not in authorities:
+        trusted = _issuer_of(path[-1], authorities, now)
+        if trusted is not None:
+            return CertificatePath(path[0], tuple(path[1:]), trusted)
+        sent = _issuer_of(path[-1], unused, now)
+        if sent is None or has_signed(sent, sent):  # a root counts only if it is trusted
+            break
+        unused.remove(sent)
+        path.append(sent)
+    return CertificatePath(path[0], tuple(path[1:]))
+
+
+def _issuer_of(certificate: Certificate, candidates: Sequence[Certificate], now: float) -> Certificate | None:
+    issuers = [one for one in candidates if has_signed(one, certificate)]
+    return max(issuers, key=lambda one: (one.is_valid_at(now), one.not_after), default=None)

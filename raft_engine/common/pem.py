@@ -1,0 +1,92 @@
+"""Finds the certificates in a file as programs and editors write it, or says what it holds instead.
+
+Source: RFC 7468.
+"""
+
+from __future__ import annotations
+
+import binascii
+import codecs
+import re
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+_BEGIN: Final = b"-----BEGIN CERTIFICATE-----"
+_END: Final = b"-----END CERTIFICATE-----"
+_REGULAR: Final = re.compile(rb"^%b *\r?\n(?:[A-Za-z0-9+/=]+ *\r?\n)+%b *\r?$" % (_BEGIN, _END), re.MULTILINE)
+_KEY: Final = re.compile(rb"^-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----\s*$", re.MULTILINE)
+_UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_PKCS_12: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x02\x01\x03", re.DOTALL)
+_PKCS_7: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02", re.DOTALL)
+_BEGIN_IN_BASE64: Final = b"LS0tLS1CRUdJTi"
+
+
+def certificates_in(data: bytes) -> tuple[bytes, ...]:
+    """Return each certificate as DER. UTF-16, indentation, and missing or escaped line ends are
+    accepted.
+
+    Raises:
+        ValueError: One of them is damaged.
+    """
+    if data.startswith(_UTF_16):
+        data = data.decode("utf-16", "replace").encode()
+    found = []
+    for number, block in enumerate(data.split(_BEGIN)[1:], 1):
+        text, end, _ = block.partition(_END)
+        if not end:
+            raise ValueError(f"certificate {number} in it is cut off")
+        try:
+            found.append(binascii.a2b_base64(re.sub(rb"\\[nr]", b"", text)))
+        except binascii.Error as error:
+            raise ValueError(f"certificate {number} in it is damaged: {error}") from error
+    return tuple(found)
+
+
+def is_regular(data: bytes) -> bool:
+    """Return whether OpenSSL finds the same certificates in the file as `certificates_in`."""
+    text = data.removeprefix(codecs.BOM_UTF8)
+    return not data.startswith(_UTF_16) and len(_REGULAR.findall(text)) == text.count(_BEGIN)
+
+
+def why_no_certificate(path: Path, data: bytes) -> tuple[str, str]:
+    """Return what a file without a certificate in PEM form holds, and the remedy."""
+    file = quote(str(path))
+    if b"BEGIN TRUSTED CERTIFICATE" in data:
+        return "holds a TRUSTED CERTIFICATE, a form of OpenSSL alone", f"convert it: openssl x509 -in {file} -out NEW"
+    if b"CERTIFICATE REQUEST-----" in data:
+        return "holds a certificate request", "name the certificate that the authority issued for it"
+    if b"BEGIN PKCS7" in data or _PKCS_7.match(data):
+        form = " -inform der" if _PKCS_7.match(data) else ""
+        return "is a PKCS#7 file", f"convert it: openssl pkcs7{form} -in {file} -print_certs -out NEW"
+    if b"PRIVATE KEY-----" in data:
+        return "holds a key and no certificate", "certificate and key may be swapped"
+    if _PKCS_12.match(data):
+        return "is a PKCS#12 file", f"convert it: openssl pkcs12 -in {file} -nokeys -out NEW"
+    return _why_not_pem(file, data, "x509") or ("holds no certificate in PEM form", "name the file of the certificate")
+
+
+def why_no_key(path: Path, data: bytes) -> tuple[str, str] | None:
+    """Return why OpenSSL finds no private key in a file, and the remedy; None if it finds one."""
+    file = quote(str(path))
+    if b"ENCRYPTED" in data:
+        return "is encrypted, and passphrases are not supported", f"openssl pkey -in {file} -out NEW"
+    if _KEY.search(data.removeprefix(codecs.BOM_UTF8)) and b"PRIVATE KEY----------" not in data:
+        return None
+    if b"PRIVATE KEY-----" in data:
+        return "lacks a line end at its key", "put each -----BEGIN and -----END on a line of its own, not indented"
+    if data.startswith(_UTF_16):
+        return "is in UTF-16", f"convert it: iconv -f UTF-16 -t UTF-8 {file} > NEW"
+    if _PKCS_12.match(data):
+        return "is a PKCS#12 file", f"convert it: openssl pkcs12 -in {file} -nocerts -nodes -out NEW"
+    return _why_not_pem(file, data, "pkey") or ("holds no private key in PEM form", "name the key of the certificate")
+
+
+def _why_not_pem(file: str, data: bytes, command: str) -> tuple[str, str] | None:
+    if not data.strip():
+        return "is empty", "copy the file again"
+    if data.lstrip().startswith(_BEGIN_IN_BASE64):
+        return "is PEM encoded once more in base64, as in a Kubernetes secret", f"decode it: base64 -d {file} > NEW"
+    if data.startswith(b"\x30") and not data.isascii():
+        return "is in DER form", f"convert it to PEM: openssl {command} -inform der -in {file} -out NEW"
+    return None

@@ -1,0 +1,85 @@
+"""What is wrong with the TLS settings and certificates of a node, or would be with new ones."""
+
+from __future__ import annotations
+
+import time
+from urllib.parse import urlsplit
+
+from raft_engine.common.certificate_path import CertificatePath
+from raft_engine.common.certificates import Certificate, utc
+from raft_engine.transport.credentials import LoadedTls
+from raft_engine.types.ids import NodeId
+from raft_engine.types.metrics import Alarm
+
+
+def alarms_of(loaded: LoadedTls | None, node_id: NodeId) -> list[Alarm]:
+    """Return the alarms of a node that uses these settings."""
+    if loaded is None:
+        return []
+    settings, found, now = loaded.settings, [], time.time()
+    if settings.mode == "allow":
+        detail = "connections without TLS are accepted, so a process between two nodes can force plaintext"
+        found.append(Alarm("tls_not_required", detail, 'tls.mode = "require" on every node, then SIGHUP', node_id))
+    if settings.accept_expired:
+        detail = "certificates are accepted whatever their dates are"
+        hint = "renew those that have expired, take accept_expired out of [tls], then SIGHUP"
+        found.append(Alarm("expired_accepted", detail, hint, node_id))
+    if loaded.own.chain[0].fingerprint in settings.refuse:
+        detail = f"tls.refuse lists the certificate of this node, {settings.cert}, so others refuse it, too"
+        hint = f"renew it: raftctl cert node {node_id} --renew; then copy both files here"
+        found.append(Alarm("own_certificate_refused", detail, hint, node_id))
+    path = loaded.own.path(now)
+    for one in path.certificates:
+        if now < one.not_before:
+            hint = "correct the clock that is wrong, here or where it was made"
+            found.append(Alarm("certificate_not_yet_valid", _dates(loaded, path, one, now), hint, node_id))
+        elif now > one.renewal_due:
+            code = "certificate_expires" if one.is_valid_at(now) else "certificate_expired"
+            found.append(Alarm(code, _dates(loaded, path, one, now), _renewal(loaded, path, one, node_id), node_id))
+    return found
+
+
+def why_worse(new: LoadedTls, present: LoadedTls, management: str) -> str:
+    """Return why a node that can be reached with `present` could not be with `new`, or "".
+
+    Args:
+        management: The URL of the node.
+    """
+    now = time.time()
+    if not present.own.path(now).is_valid_at(now):
+        return ""
+    path = new.own.path(now)
+    for one in path.certificates:
+        if not one.is_valid_at(now):
+            return _dates(new, path, one, now)
+    refuse = new.settings.refuse
+    if path.own.fingerprint in refuse and present.own.chain[0].fingerprint not in refuse:
+        return f"tls.refuse lists the certificate in {new.settings.cert}"
+    return "" if why_misnamed(present, management) else why_misnamed(new, management)
+
+
+def why_misnamed(loaded: LoadedTls | None, management: str) -> str:
+    """Return why clients refuse the certificate at the URL of this node, or ""."""
+    host = urlsplit(management).hostname
+    if loaded is None or host is None or not management.startswith("https:") or loaded.own.chain[0].covers(host):
+        return ""
+    names = loaded.own.chain[0].names
+    wildcard = " (a wildcard needs two labels after it)" if f"*.{host.partition('.')[2]}" in names else ""
+    return (
+        f"advertise.management = {management!r}, but {loaded.settings.cert} does not name {host}, "
+        f"only {', '.join(names)}{wildcard}; clients will refuse it"
+    )
+
+
+def _dates(loaded: LoadedTls, path: CertificatePath, one: Certificate, now: float) -> str:
+    file = loaded.settings.ca if one is path.authority else loaded.settings.cert
+    ends = f"{'expires' if one.is_valid_at(now) else 'expired'} on {utc(one.not_after)}"
+    when = f"is not valid before {utc(one.not_before)}" if now < one.not_before else ends
+    return f"{path.name_of(one)} in {file} {when}; this machine's clock says {utc(now)}"
+
+
+def _renewal(loaded: LoadedTls, path: CertificatePath, one: Certificate, node_id: NodeId) -> str:
+    """Return how to renew a certificate. An authority of `raftctl cert` names the domain."""
+    if one in path.intermediates or path.authority is None or path.authority.names != (loaded.settings.domain,):
+        return "renew it where it was made (not by raftctl); the node takes up new files by itself"
+    return f"raftctl cert {f'node {node_id}' if one is path.own else 'ca'} --renew, or whatever writes that file"
