@@ -35,13 +35,12 @@ than once.
 """
 CREDENTIALS_HINT: Final = "see --token-file, and --cert with --key"
 _ANOTHER: Final = "correct the endpoints; if that is the right cluster now: raftctl context use NAME"
-_DIGITS_MAX: Final = 18
 _ELECT_S_MIN: Final = 3.0
 """How long it may take until every node knows of a change."""
 
 
 class TypedNode(str):
-    """A node as it was typed. Both parsers leave it so, as only the session knows what the cluster
+    """A node as it was typed. The parser leaves it so, as only the session knows what the cluster
     runs.
     """
 
@@ -198,12 +197,12 @@ class Session:
         Raises: CtlError: usage; on etcd also not_found_here, unreachable.
         """
         if self.settings.engine is not Engine.ETCD:
-            return _node_number(typed)
+            return node_number(typed)
         try:
             self.observe()
         except CtlError:
             if typed.isdigit():
-                return _node_number(typed)  # the command may wait longer for an answer
+                return node_number(typed)  # the command may wait longer for an answer
             raise
         number = cast("EtcdClient", self.client).node_named(typed)
         if typed != str(number):
@@ -223,17 +222,8 @@ class Session:
             self.client.close()
 
 
-def _node_number(typed: str) -> int:
-    """Return the id of a node. Raises: CtlError: usage."""
-    if typed.isascii() and typed.isdigit() and typed[0] != "0" and len(typed) <= _DIGITS_MAX:
-        return int(typed)
-    return node_number(typed)
-
-
 class Invocation:
-    """One run of the program: the options before the command, then the session of the command. Both
-    parsers use it.
-    """
+    """One run of the program: the options before the command, then the session of the command."""
 
     def __init__(self) -> None:
         self.session = Session(Flags())
@@ -243,7 +233,7 @@ class Invocation:
         self.session = Session(flags.over(self.session.flags))
 
     def call(self, function: Callable[..., None], values: Mapping[str, Any]) -> None:
-        """Run the command. Both parsers call this."""
+        """Run the command."""
         self.session.settings.check()
         self.session.timeout_meaning = timeout_meaning_of(function)
         self.session.command = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"

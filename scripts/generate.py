@@ -13,10 +13,8 @@ from pathlib import Path
 from raftctl.commands.completion_scripts import FILES, script
 from scripts import (
     generate_cli_reference,
-    generate_command_table,
     generate_configuration,
     generate_console,
-    generate_help_pages,
     generate_http_api,
     generate_man_pages,
     generate_metrics,
@@ -27,8 +25,6 @@ def generated() -> dict[Path, str]:
     """Return the text of every generated file, by its path below the top of the clone."""
     return {
         **{Path("completions") / name: script(shell) for shell, name in FILES.items()},
-        generate_command_table.PAGE: generate_command_table.source(),
-        generate_help_pages.PAGE: generate_help_pages.source(),
         generate_cli_reference.PAGE: generate_cli_reference.page(),
         generate_configuration.PAGE: generate_configuration.page(),
         generate_console.PAGE: generate_console.page(),

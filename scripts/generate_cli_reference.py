@@ -5,9 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
-import typer.main
-
-from raftctl.cli.app import app
+from raftctl.cli.app import whole_tree
 from raftctl.cli.reference import reference
 
 PAGE: Final = Path("docs/cli.md")
@@ -22,5 +20,5 @@ explain when to use each command.
 
 def page() -> str:
     """Return the whole page."""
-    root: Any = typer.main.get_command(app)
+    root: Any = whole_tree()
     return _HEAD + reference(root, root.make_context("raftctl", ["version"]))

@@ -10,11 +10,11 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-import typer.main
+import typer
 
 from raft_engine.commands.program import make_parser
-from raftctl.cli.app import app
-from raftctl.cli.help import PANELS
+from raftctl.cli.app import whole_tree
+from raftctl.cli.command_table import PANELS
 from raftctl.cli.help_texts import EXAMPLES, EXIT_CODES
 from raftctl.cli.reference import arguments_of, options_of
 from raftctl.commands.options import GLOBAL_PANEL
@@ -55,7 +55,7 @@ def _entries(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
 
 
 def _raftctl() -> Iterator[str]:
-    root: Any = typer.main.get_command(app)
+    root: Any = whole_tree()
     context = root.make_context("raftctl", ["version"])
     yield from _head("raftctl", "operate a Raft cluster", "COMMAND [OPTIONS]")
     yield from [".SH DESCRIPTION", "Exit status 0 means that the effect was observed."]

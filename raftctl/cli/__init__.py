@@ -1,3 +1,1 @@
-"""From the command line to the function that carries a command out: the Typer application, the fast
-parser, completion.
-"""
+"""From the command line to the function of a command: the Typer application, help and completion."""

@@ -1,76 +1,100 @@
-"""All commands, and the heading of each in the help."""
+"""The Typer application. It imports a command of `command_table` when that is called."""
 
 from __future__ import annotations
 
+import importlib
 from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Annotated, Any, Final, cast
 
 import typer
+import typer.main
 
-from raftctl.cli.fast_completion import TOPICS
-from raftctl.cli.fast_help import COLUMNS
+from raftctl.cli.command_table import COMMANDS, panel_of, subcommands
 from raftctl.cli.help import Command, Group, command_help, topic_page
 from raftctl.cli.reference import reference
-from raftctl.commands import (
-    backup,
-    backup_restore,
-    cert,
-    cluster_setup,
-    completion,
-    context,
-    context_refresh,
-    dev,
-    doctor,
-    etcd,
-    explain,
-    kv,
-    maintenance,
-    member,
-    recover,
-    rejoin,
-    runbooks,
-    runs,
-    snapshots,
-    status,
-    token,
-    top,
-    trigger,
-    verify,
-    watch,
-)
 from raftctl.commands.options import flags_only, with_session
 from raftctl.commands.version import version as print_version
 from raftctl.config.settings import Flags
 from raftctl.errors import usage
 from raftctl.session import Invocation
 
-_TRIGGERS: dict[str, Callable[..., None]] = {
-    "elect": trigger.elect,
-    "heartbeat": trigger.heartbeat,
-    "snapshot": trigger.snapshot,
-    "purge-log": trigger.purge_log,
-    "transfer-leader": trigger.transfer_leader,
-    "allow-next-revert": trigger.allow_next_revert,
-}
+TOPICS: Final = ("options", "exit-codes", "cli")
+"""The pages of `raftctl help` that describe no command."""
+_SETTINGS: Final = {"help_option_names": ["-h", "--help"], "max_content_width": 80}
 
 
-_SETTINGS = {"help_option_names": ["-h", "--help"], "max_content_width": COLUMNS}
+class LazyGroup(Group):
+    """A group whose commands are placeholders with a summary until they are called."""
+
+    def declare(self, path: str) -> None:
+        """Add a placeholder for each command of the group at `path`."""
+        self._unloaded = {one.rpartition(" ")[2]: one for one in subcommands(path)}
+        for name, one in self._unloaded.items():
+            self.add_command(Command(name, help=COMMANDS[one].summary, rich_help_panel=panel_of(one)))
+
+    def load(self, name: str) -> None:
+        """Replace a placeholder with its command."""
+        if name in self._unloaded:
+            self.add_command(_build(self._unloaded.pop(name)), name)
+
+    def load_all(self) -> None:
+        """Load every command below this group."""
+        for name in self.commands:
+            self.load(name)
+            if isinstance(group := self.commands[name], LazyGroup):
+                group.load_all()
+
+    def get_command(self, ctx: Any, cmd_name: str) -> Any:
+        if cmd_name in self.commands and not self.commands[cmd_name].help:
+            self.load(cmd_name)
+        return super().get_command(ctx, cmd_name)
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        self.load(args[0])
+        return super().resolve_command(ctx, args)
 
 
-def _group(help_text: str | None = None) -> typer.Typer:
+def root() -> LazyGroup:
+    """Return the program as a command."""
+    return _group("", flags_only(_callback))
+
+
+def whole_tree() -> LazyGroup:
+    """Return the program with every command loaded, for the reference and for tests."""
+    program = root()
+    program.load_all()
+    return program
+
+
+def _build(path: str) -> Any:
+    """Import the command or group at `path`."""
+    function = _help if path == "help" else None
+    if COMMANDS[path].function:
+        module, _, name = COMMANDS[path].function.partition(".")
+        function = with_session(getattr(importlib.import_module(f"raftctl.commands.{module}"), name))
+    if function is None or subcommands(path):
+        return _group(path, function)
+    app = _typer()
+    app.command(path.rpartition(" ")[2], cls=Command, rich_help_panel=panel_of(path))(function)
+    return typer.main.get_command(app)
+
+
+def _group(path: str, function: Callable[..., None] | None) -> LazyGroup:
+    """Return a group. With a function it is also a command, as `snapshot` is."""
+    app = _typer(name=path.rpartition(" ")[2], cls=LazyGroup)
+    if function is None:
+        app.callback(help=COMMANDS[path].summary, no_args_is_help=True, rich_help_panel=panel_of(path))(lambda: None)
+    else:
+        app.callback(invoke_without_command=True, rich_help_panel=panel_of(path))(function)
+    group = cast("LazyGroup", typer.main.get_command(app))
+    group.declare(path)
+    return group
+
+
+def _typer(**settings: Any) -> typer.Typer:
     return typer.Typer(
-        help=help_text,
-        cls=Group,
-        rich_markup_mode=None,
-        add_completion=False,
-        no_args_is_help=help_text is not None,
-        pretty_exceptions_enable=False,
-        context_settings=_SETTINGS,
+        rich_markup_mode=None, add_completion=False, pretty_exceptions_enable=False, context_settings=_SETTINGS, **settings
     )
-
-
-def _add(group: typer.Typer, name: str, function: Callable[..., None], panel: str | None = None) -> None:
-    group.command(name, cls=Command, rich_help_panel=panel, context_settings=_SETTINGS)(with_session(function))
 
 
 def _callback(typer_context: typer.Context, flags: Flags, version: bool) -> None:
@@ -84,14 +108,11 @@ def _callback(typer_context: typer.Context, flags: Flags, version: bool) -> None
         typer.echo(typer_context.get_help())
 
 
-def complete_help(ctx: typer.Context, incomplete: str) -> list[str]:
-    """Return the topics of `raftctl help`, or the subcommands of a group that was typed."""
-    group: Any = ctx.find_root().command
-    words = ctx.params.get("command") or ()
-    for word in words:
-        group = group.get_command(ctx, word) if hasattr(group, "get_command") else None
-    names = group.list_commands(ctx) if hasattr(group, "list_commands") else []
-    return [name for name in (*(() if words else TOPICS), *names) if name.startswith(incomplete)]
+def _complete_help(ctx: typer.Context, incomplete: str) -> list[str]:
+    """Return the topics of `raftctl help`, or the commands of the group that was typed."""
+    path = " ".join(ctx.params.get("command") or ())
+    names = [one.rpartition(" ")[2] for one in subcommands(path)]
+    return [name for name in (*(() if path else TOPICS), *names) if name.startswith(incomplete)]
 
 
 def _help(
@@ -99,181 +120,18 @@ def _help(
     command: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[COMMAND...]", help="A command, options, exit-codes, or cli: everything.", autocompletion=complete_help
+            metavar="[COMMAND...]", help="A command, options, exit-codes, or cli: everything.", autocompletion=_complete_help
         ),
     ] = None,
 ) -> None:
     """Show help for a command, or the common options."""
-    words = command or []
-    root, context = typer_context.find_root().command, typer_context.find_root()
-    if len(words) == 1 and words[0] in TOPICS:
-        page = reference(root, context) if words[0] == "cli" else topic_page(words[0], root, context)
-        typer.echo(page.rstrip())
-        return
-    text = command_help(words, root, context)
-    if text is None:
+    words, context = command or [], typer_context.find_root()
+    if words == ["cli"]:
+        page = reference(whole_tree(), context)
+    elif len(words) == 1 and words[0] in TOPICS:
+        page = topic_page(words[0], context.command, context)
+    elif not words or (" ".join(words) in COMMANDS and " ".join(words).split() == words):
+        page = command_help(words, context)
+    else:
         raise usage(f"there is no command {' '.join(words)}", "see: raftctl --help")
-    typer.echo(text)
-
-
-def _add_group(
-    name: str,
-    help_text: str,
-    panel: str | None,
-    commands: dict[str, Callable[..., None]],
-    *,
-    into: typer.Typer | None = None,
-) -> typer.Typer:
-    group = _group(help_text)
-    (into or app).add_typer(group, name=name, rich_help_panel=panel)
-    for command, function in commands.items():
-        _add(group, command, function)
-    return group
-
-
-def _also_a_command(name: str, function: Callable[..., None], panel: str, commands: dict[str, Callable[..., None]]) -> None:
-    """Add a command that also has subcommands."""
-    group = _group()
-    group.callback(invoke_without_command=True, help=function.__doc__)(with_session(function))
-    app.add_typer(group, name=name, rich_help_panel=panel)
-    for command, sub in commands.items():
-        _add(group, command, sub)
-
-
-app = _group()
-app.callback(invoke_without_command=True)(flags_only(_callback))
-
-_add(app, "status", status.status, "Observe")
-_add(app, "nodes", status.nodes, "Observe")
-_add(app, "health", status.health, "Observe")
-_add(app, "top", top.top, "Observe")
-_add(app, "doctor", doctor.doctor, "Observe")
-_add(app, "watch", watch.watch, "Observe")
-_add_group("verify", "Check that all nodes hold the same data.", "Observe", {"digest": verify.digest})
-_explain = _add_group(
-    "explain",
-    "Show what an action would do, without doing it.",
-    "Observe",
-    {
-        "elect": explain.elect,
-        "heartbeat": explain.heartbeat,
-        "snapshot": explain.snapshot,
-        "purge-log": explain.purge_log,
-        "transfer-leader": explain.transfer_leader,
-        "allow-next-revert": explain.allow_next_revert,
-    },
-)
-_add_group(
-    "member",
-    "Membership changes.",
-    None,
-    {"add": explain.add, "promote": explain.promote, "demote": explain.demote, "remove": explain.remove},
-    into=_explain,
-)
-_add(_explain, "rejoin-node", explain.rejoin_node)
-_add(_explain, "replace-node", explain.replace_node)
-_add(_explain, "rolling-restart", explain.rolling_restart)
-_add(_explain, "drain", explain.drain)
-
-for _name, _function in _TRIGGERS.items():
-    if _name != "snapshot":  # it has a subcommand
-        _add(app, _name, _function, "Trigger")
-_add_group("trigger", "Trigger a Raft action: trigger elect, trigger snapshot, …", "Trigger", _TRIGGERS)
-_also_a_command("snapshot", trigger.snapshot, "Trigger", {"list": snapshots.list_snapshots, "save": etcd.save_snapshot})
-
-_add(app, "init", cluster_setup.init, "Change")
-_add_group(
-    "member",
-    "Add, move, promote, demote or remove members.",
-    "Change",
-    {
-        "add": member.add,
-        "set-address": member.set_address,
-        "promote": member.promote,
-        "demote": member.demote,
-        "remove": member.remove,
-    },
-)
-_add_group(
-    "runtime-config",
-    "Switch elections, heartbeats or pre-vote on and off.",
-    "Change",
-    {"get": cluster_setup.runtime_config_get, "set": cluster_setup.runtime_config_set},
-)
-
-_add(app, "compact", etcd.compact, "Change")
-_add(app, "defragment", etcd.defragment, "Change")
-_add_group("alarm", "Clear the alarms of etcd.", "Change", {"clear": etcd.clear_alarms})
-
-_add(app, "rejoin-node", rejoin.rejoin_node, "Runbooks")
-_add(app, "replace-node", maintenance.replace_node, "Runbooks")
-_add(app, "rolling-restart", maintenance.rolling_restart, "Runbooks")
-_add(app, "drain", maintenance.drain, "Runbooks")
-_add_group(
-    "recover",
-    "Recover a cluster that lost its majority.",
-    "Runbooks",
-    {"plan": recover.plan, "finish": recover.finish},
-)
-_add_group(
-    "runbook",
-    "List, check and run runbooks written as TOML files.",
-    "Runbooks",
-    {"list": runbooks.list_runbooks, "show": runbooks.show, "validate": runbooks.validate, "run": runbooks.run},
-)
-_add_group(
-    "runs",
-    "List, resume or undo runs of runbooks.",
-    "Runbooks",
-    {"list": runs.list_runs, "show": runs.show, "resume": runs.resume, "abort": runs.abort, "export": runs.export},
-)
-
-_add_group(
-    "kv",
-    "Read and write the bundled key-value store.",
-    "Data",
-    {"get": kv.get, "put": kv.put, "delete": kv.delete, "list": kv.list_keys},
-)
-
-_add_group(
-    "backup",
-    "Save, verify, read and restore backups.",
-    "Data",
-    {
-        "save": backup.save,
-        "verify": backup.verify,
-        "list": backup.list_keys,
-        "get": backup.get,
-        "status": backup.status,
-        "restore-keys": backup.restore_keys,
-        "restore": backup_restore.restore,
-    },
-)
-
-_add_group(
-    "context",
-    "Choose the cluster that raftctl works on.",
-    "Set-up",
-    {
-        "list": context.list_contexts,
-        "show": context.show,
-        "use": context.use,
-        "add": context.add,
-        "refresh": context_refresh.refresh,
-        "remove": context.remove,
-    },
-)
-_add_group(
-    "cert",
-    "Create and show the certificates of a cluster.",
-    "Set-up",
-    {"ca": cert.ca, "node": cert.node, "client": cert.client, "show": cert.show},
-)
-_add(app, "token", token.token, "Set-up")
-_add_group("config", "Show the configuration file.", "Set-up", {"path": context.show_path, "view": context.view})
-_add_group(
-    "dev", "Run a local cluster to experiment with.", "Set-up", {"up": dev.up, "status": dev.status, "down": dev.down}
-)
-app.command("help", cls=Command, rich_help_panel="Set-up", context_settings=_SETTINGS)(_help)
-_add(app, "completion", completion.completion, "Set-up")
-_add(app, "version", print_version, "Set-up")
+    typer.echo(page.rstrip())

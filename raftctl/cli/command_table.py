@@ -1,151 +1,161 @@
-"""Every command as plain data. Written by `make fix`; do not edit.
-
-A row of `COMMANDS`: its short help, `module:function`, its subcommands, its parameters before those of every command, with
-those of them that mean something of their own to it.
-A row of a parameter: names on the command line (none: an argument), name in Python, kind of value, bounds, default,
-what completes it, its help.
-"""
-# ruff: noqa: E501, Q000
-# fmt: off
+"""All commands, in the order of the help. A new command gets a line here."""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
-Parameter = tuple[tuple[str, ...], str, str, "tuple[int | None, int | None] | None", "str | int | bool | None", str, str]
-Command = tuple[str, str, tuple[str, ...], tuple[Parameter, ...]]
 
-HELP: Final[Parameter] = (('--help', '-h'), 'help', 'flag', None, None, '', 'Show this message and exit.')
-COMMON: Final[tuple[Parameter, ...]] = (
-    (('--context', '-c'), 'context', 'text', None, None, 'complete_contexts', 'Context to use; default: the current one.'),
-    (('--endpoint', '-e'), 'endpoint', 'many', None, None, '', 'Management URL of a node; repeatable. Replaces the context.'),
-    (('--output', '-o'), 'output', 'raftctl.config.settings:OutputFormat', None, None, 'table wide json jsonl name', 'table, wide, json, jsonl or name.'),
-    (('--request-timeout',), 'request_timeout', 'text', None, None, '', 'Limit for one request; default 5s, 1s for a status poll.'),
-    (('--timeout',), 'timeout', 'text', None, None, '', 'Give up after this time; default 30s, 0: try once.'),
-    (('--yes', '-y'), 'yes', 'flag', None, False, '', 'Answer yes to questions.'),
-    (('--confirm',), 'confirm', 'text', None, None, '', 'Cluster name; required for dangerous actions.'),
-    (('--no-input',), 'no_input', 'flag', None, False, '', 'Never ask; fail instead.'),
-    (('--dry-run',), 'dry_run', 'flag', None, False, '', 'Show the plan and its rules; change nothing.'),
-    (('--override',), 'override', 'many', None, None, '', 'Continue although this rule fails; repeatable.'),
-    (('--reason',), 'reason', 'text', None, None, '', 'Reason, kept in the journal and the audit logs.'),
-    (('--token-file',), 'token_file', 'path', None, None, '', 'File with the bearer token (or RAFTCTL_TOKEN).'),
-    (('--cacert',), 'cacert', 'path', None, None, '', 'CA certificate of the nodes.'),
-    (('--cert',), 'cert', 'path', None, None, '', 'Client certificate.'),
-    (('--key',), 'tls_key', 'path', None, None, '', 'Client key; default: the .key file next to --cert.'),
-    (('--engine',), 'engine', 'raftctl.config.settings:Engine', None, None, 'raft etcd', 'What the cluster runs: raft or etcd.'),
-    (('--user',), 'user', 'text', None, None, '', 'etcd user name.'),
-    (('--password-file',), 'password_file', 'path', None, None, '', "File with the user's password (or RAFTCTL_PASSWORD)."),
-    (('--color',), 'color', 'raftctl.config.settings:ColorChoice', None, None, 'auto always never', 'auto, always or never; NO_COLOR is respected.'),
-    (('--quiet', '-q'), 'quiet', 'flag', None, False, '', 'Print no notes on stderr.'),
-    (('--verbose', '-v'), 'verbose', 'flag', None, False, '', 'Print every request on stderr.'),
-)
-COMMANDS: Final[dict[str, Command]] = {
-    '': ('', '', ('status', 'nodes', 'health', 'watch', 'top', 'doctor', 'explain', 'verify', 'elect', 'heartbeat', 'snapshot', 'purge-log', 'transfer-leader', 'allow-next-revert', 'trigger', 'init', 'compact', 'defragment', 'rejoin-node', 'replace-node', 'rolling-restart', 'drain', 'token', 'help', 'completion', 'version', 'member', 'runtime-config', 'alarm', 'recover', 'runbook', 'runs', 'kv', 'backup', 'context', 'cert', 'config', 'dev'), ((('--version',), 'version', 'flag', None, False, '', 'Print the version of raftctl.'),)),
-    'status': ('Show every node, its log position and its problems.', 'raftctl.commands.status:status', (), ((('--watch', '-w'), 'watch', 'flag', None, False, '', 'Repeat until interrupted, or until --timeout expires.'), (('--interval',), 'interval', 'text', None, '1s', '', 'Time between polls with --watch.'), (('--all-contexts',), 'all_contexts', 'flag', None, False, '', 'One line for the cluster of each context, worst first.'))),
-    'nodes': ('List the nodes and their addresses.', 'raftctl.commands.status:nodes', (), ()),
-    'health': ('Check the health of the cluster.', 'raftctl.commands.status:health', (), ((('--wait',), 'wait', 'flag', None, False, '', 'Poll until the cluster is healthy.'), (('--all-contexts',), 'all_contexts', 'flag', None, False, '', 'One line for the cluster of each context, worst first.'))),
-    'watch': ('Show events as they happen.', 'raftctl.commands.watch:watch', (), ((('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Only this node; default: all.'), (('--kind',), 'kind', 'many', None, None, '', 'Only events of this kind: leader, term, membership, replication, …; repeatable.'), (('--count',), 'count', 'number', (1, None), None, '', 'Stop after this many events.'), (('--for',), 'seconds', 'text', None, None, '', 'Stop after this time.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Has no effect here.'))),
-    'top': ('Show write rate, lag and events, refreshed continuously.', 'raftctl.commands.top:top', (), ((('--interval',), 'interval', 'text', None, '1s', '', 'Time between samples.'), (('--count',), 'count', 'number', (1, None), None, '', 'Stop after this many samples.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Has no effect here.'))),
-    'doctor': ('Find problems, and print the command that fixes each.', 'raftctl.commands.doctor:doctor', (), ((('--all-contexts',), 'all_contexts', 'flag', None, False, '', 'One line for the cluster of each context, worst first.'),)),
-    'explain': ('Show what an action would do, without doing it.', '', ('elect', 'heartbeat', 'snapshot', 'purge-log', 'transfer-leader', 'allow-next-revert', 'rejoin-node', 'replace-node', 'rolling-restart', 'drain', 'member'), ()),
-    'explain elect': ('Make a node start an election.', 'raftctl.commands.explain:elect', (), ((('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Voter that campaigns. Default, if there is no leader: the one with the longest log.'), (('--pre-vote', '--no-pre-vote'), 'pre_vote', 'switch', None, True, '', 'Campaign only if the node can win. --no-pre-vote disturbs a working leader.'))),
-    'explain heartbeat': ('Make the leader send a heartbeat to every member.', 'raftctl.commands.explain:heartbeat', (), ()),
-    'explain snapshot': ('Build a snapshot of everything applied so far.', 'raftctl.commands.explain:snapshot', (), ((('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Node id; default: the leader.'), (('--all',), 'everywhere', 'flag', None, False, '', 'Every node that answers; exit 10 if a member does not answer.'))),
-    'explain purge-log': ('Delete log entries that a snapshot covers.', 'raftctl.commands.explain:purge_log', (), ((('--upto',), 'upto', 'number!', (1, None), None, '', 'Last entry to delete, inclusive.'), (('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Node id; default: the leader.'), (('--all',), 'everywhere', 'flag', None, False, '', 'Every node that answers; exit 10 if a member does not answer.'), (('--strict',), 'strict', 'flag', None, False, '', 'Fail instead of deleting fewer entries.'))),
-    'explain transfer-leader': ('Transfer leadership to another voter.', 'raftctl.commands.explain:transfer_leader', (), ((('--to',), 'to', 'number!', (None, None), None, 'complete_nodes', 'Id of the new leader.'),)),
-    'explain allow-next-revert': ('Let a node that lost data rejoin, once.', 'raftctl.commands.explain:allow_next_revert', (), ((('--to',), 'to', 'number!', (None, None), None, 'complete_nodes', 'Id of the node that lost data.'), (('--allow', '--no-allow'), 'allow', 'switch', None, True, '', 'Grant or revoke the permission.'), (('--ttl',), 'ttl', 'text', None, '10m', '', 'Expiry of the permission; 0: none.'))),
-    'explain rejoin-node': ("Wipe a node's data and rebuild it from the other nodes.", 'raftctl.commands.explain:rejoin_node', (), (((), 'node', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'), (('--driver',), 'driver', 'text', None, None, '', 'How to stop, wipe and start the node: http, local, command or manual. Default: from the context, else http.'), (('--backup',), 'backup', 'text', None, None, '', 'On etcd: file for the snapshot that is saved first.'), (('--blank',), 'blank', 'flag', None, False, '', 'The data directory is lost: re-admit the node with a new incarnation, wipe nothing.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for planning, and for the node to catch up; default 15m, 0: try once.'))),
-    'explain replace-node': ('Replace a voter, dead or alive, with a new node.', 'raftctl.commands.explain:replace_node', (), (((), 'old', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'), (('--with',), 'new', 'text!', None, None, '', 'Id, raft address and management URL of the new node.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for planning, and for the new node to catch up; default 15m, 0: try once.'))),
-    'explain rolling-restart': ('Restart all nodes one at a time, the leader last.', 'raftctl.commands.explain:rolling_restart', (), ((('--only',), 'only', 'many', None, None, 'complete_nodes', 'Only this node; repeatable.'), (('--driver',), 'driver', 'text', None, None, '', 'http restarts the engine, which reads node.toml again; local, command and manual restart the process, as a new version needs. Default: from the context, else http; on etcd manual.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for planning, and for each node to return; default 2m, 0: try once.'))),
-    'explain drain': ('Move leadership off a node, and keep it from campaigning.', 'raftctl.commands.explain:drain', (), (((), 'node', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'), (('--undo',), 'undo', 'flag', None, False, '', 'Let the node campaign again.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for planning; default 30s, 0: try once.'))),
-    'explain member': ('Membership changes.', '', ('add', 'promote', 'demote', 'remove'), ()),
-    'explain member add': ('Add a node as a learner, and wait until it has caught up.', 'raftctl.commands.explain:add', (), (((), 'member', 'text!', None, None, '', 'Id, raft address and management URL of the node.'),)),
-    'explain member promote': ('Turn a learner that has caught up into a voter.', 'raftctl.commands.explain:promote', (), (((), 'node', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'),)),
-    'explain member demote': ('Turn a voter into a learner.', 'raftctl.commands.explain:demote', (), (((), 'node', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'),)),
-    'explain member remove': ('Remove a voter or a learner.', 'raftctl.commands.explain:remove', (), (((), 'node', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'),)),
-    'verify': ('Check that all nodes hold the same data.', '', ('digest',), ()),
-    'verify digest': ('Check that all nodes hold the same data.', 'raftctl.commands.verify:digest', (), ((('--at',), 'at', 'number', (1, None), None, '', 'Compare at this earlier barrier entry; default: now.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Give up after this time; default 5m, 0: try once.'))),
-    'elect': ('Make a node start an election.', 'raftctl.commands.trigger:elect', (), ((('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Voter that campaigns. Default, if there is no leader: the one with the longest log.'), (('--pre-vote', '--no-pre-vote'), 'pre_vote', 'switch', None, True, '', 'Campaign only if the node can win. --no-pre-vote disturbs a working leader.'))),
-    'heartbeat': ('Make the leader send a heartbeat to every member.', 'raftctl.commands.trigger:heartbeat', (), ()),
-    'snapshot': ('Build a snapshot of everything applied so far.', 'raftctl.commands.trigger:snapshot', ('list', 'save'), ((('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Node id; default: the leader.'), (('--all',), 'everywhere', 'flag', None, False, '', 'Every node that answers; exit 10 if a member does not answer.'))),
-    'snapshot list': ('List the latest snapshot of each node.', 'raftctl.commands.snapshots:list_snapshots', (), ()),
-    'snapshot save': ('Save and verify an etcd snapshot, by default from a follower.', 'raftctl.commands.etcd:save_snapshot', (), (((), 'file', 'text!', None, None, '', 'File to write.'), (('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Member that makes it; default: a follower.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Give up after this time; default 60m, 0: try once.'))),
-    'purge-log': ('Delete log entries that a snapshot covers.', 'raftctl.commands.trigger:purge_log', (), ((('--upto',), 'upto', 'number!', (1, None), None, '', 'Last entry to delete, inclusive.'), (('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Node id; default: the leader.'), (('--all',), 'everywhere', 'flag', None, False, '', 'Every node that answers; exit 10 if a member does not answer.'), (('--strict',), 'strict', 'flag', None, False, '', 'Fail instead of deleting fewer entries.'))),
-    'transfer-leader': ('Transfer leadership to another voter.', 'raftctl.commands.trigger:transfer_leader', (), ((('--to',), 'to', 'number!', (None, None), None, 'complete_nodes', 'Id of the new leader.'),)),
-    'allow-next-revert': ('Let a node that lost data rejoin, once.', 'raftctl.commands.trigger:allow_next_revert', (), ((('--to',), 'to', 'number!', (None, None), None, 'complete_nodes', 'Id of the node that lost data.'), (('--allow', '--no-allow'), 'allow', 'switch', None, True, '', 'Grant or revoke the permission.'), (('--ttl',), 'ttl', 'text', None, '10m', '', 'Expiry of the permission; 0: none.'))),
-    'trigger': ('Trigger a Raft action: trigger elect, trigger snapshot, …', '', ('elect', 'heartbeat', 'snapshot', 'purge-log', 'transfer-leader', 'allow-next-revert'), ()),
-    'trigger elect': ('Make a node start an election.', 'raftctl.commands.trigger:elect', (), ((('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Voter that campaigns. Default, if there is no leader: the one with the longest log.'), (('--pre-vote', '--no-pre-vote'), 'pre_vote', 'switch', None, True, '', 'Campaign only if the node can win. --no-pre-vote disturbs a working leader.'))),
-    'trigger heartbeat': ('Make the leader send a heartbeat to every member.', 'raftctl.commands.trigger:heartbeat', (), ()),
-    'trigger snapshot': ('Build a snapshot of everything applied so far.', 'raftctl.commands.trigger:snapshot', (), ((('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Node id; default: the leader.'), (('--all',), 'everywhere', 'flag', None, False, '', 'Every node that answers; exit 10 if a member does not answer.'))),
-    'trigger purge-log': ('Delete log entries that a snapshot covers.', 'raftctl.commands.trigger:purge_log', (), ((('--upto',), 'upto', 'number!', (1, None), None, '', 'Last entry to delete, inclusive.'), (('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Node id; default: the leader.'), (('--all',), 'everywhere', 'flag', None, False, '', 'Every node that answers; exit 10 if a member does not answer.'), (('--strict',), 'strict', 'flag', None, False, '', 'Fail instead of deleting fewer entries.'))),
-    'trigger transfer-leader': ('Transfer leadership to another voter.', 'raftctl.commands.trigger:transfer_leader', (), ((('--to',), 'to', 'number!', (None, None), None, 'complete_nodes', 'Id of the new leader.'),)),
-    'trigger allow-next-revert': ('Let a node that lost data rejoin, once.', 'raftctl.commands.trigger:allow_next_revert', (), ((('--to',), 'to', 'number!', (None, None), None, 'complete_nodes', 'Id of the node that lost data.'), (('--allow', '--no-allow'), 'allow', 'switch', None, True, '', 'Grant or revoke the permission.'), (('--ttl',), 'ttl', 'text', None, '10m', '', 'Expiry of the permission; 0: none.'))),
-    'init': ('Form a new cluster from its first members.', 'raftctl.commands.cluster_setup:init', (), ((('--member',), 'member', 'many', None, None, '', 'Id, raft address and management URL of a member; repeatable. Default: the nodes at the endpoints.'), (('--abort',), 'abort', 'flag', None, False, '', 'Cancel an init that never completed.'))),
-    'compact': ("Delete the history of etcd's keys before a revision.", 'raftctl.commands.etcd:compact', (), ((('--upto',), 'upto', 'number!', (1, None), None, '', 'Oldest revision to keep.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Give up after this time; default 60m, 0: try once.'))),
-    'defragment': ("Shrink etcd's database files, one member at a time, the leader last.", 'raftctl.commands.etcd:defragment', (), ((('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Only this member; default: all.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Give up after this time; default 60m, 0: try once.'))),
-    'rejoin-node': ("Wipe a node's data and rebuild it from the other nodes.", 'raftctl.commands.rejoin:rejoin_node', (), (((), 'node', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'), (('--driver',), 'driver', 'text', None, None, '', 'How to stop, wipe and start the node: http, local, command or manual. Default: from the context, else http.'), (('--backup',), 'backup', 'text', None, None, '', 'On etcd: file for the snapshot that is saved first.'), (('--blank',), 'blank', 'flag', None, False, '', 'The data directory is lost: re-admit the node with a new incarnation, wipe nothing.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for planning, and for the node to catch up; default 15m, 0: try once.'))),
-    'replace-node': ('Replace a voter, dead or alive, with a new node.', 'raftctl.commands.maintenance:replace_node', (), (((), 'old', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'), (('--with',), 'new', 'text!', None, None, '', 'Id, raft address and management URL of the new node.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for planning, and for the new node to catch up; default 15m, 0: try once.'))),
-    'rolling-restart': ('Restart all nodes one at a time, the leader last.', 'raftctl.commands.maintenance:rolling_restart', (), ((('--only',), 'only', 'many', None, None, 'complete_nodes', 'Only this node; repeatable.'), (('--driver',), 'driver', 'text', None, None, '', 'http restarts the engine, which reads node.toml again; local, command and manual restart the process, as a new version needs. Default: from the context, else http; on etcd manual.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for planning, and for each node to return; default 2m, 0: try once.'))),
-    'drain': ('Move leadership off a node, and keep it from campaigning.', 'raftctl.commands.maintenance:drain', (), (((), 'node', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'), (('--undo',), 'undo', 'flag', None, False, '', 'Let the node campaign again.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for planning; default 30s, 0: try once.'))),
-    'token': ('Create a token, and print its line for the tokens file.', 'raftctl.commands.token:token', (), (((), 'role', 'text!', None, None, '', 'monitor, read, write, operate or admin.'), ((), 'name', 'text!', None, None, '', 'Owner: a person or a program.'), (('--to',), 'to', 'path', None, None, '', 'New file for the token; default: NAME.token; -: stdout.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Has no effect here.'))),
-    'help': ('Show help for a command, or the common options.', '', (), (((), 'command', 'many', None, None, 'complete_help', 'A command, options, exit-codes, or cli: everything.'),)),
-    'completion': ('Print the completion script of a shell.', 'raftctl.commands.completion:completion', (), (((), 'shell', 'raftctl.commands.completion:Shell!', None, None, 'bash zsh fish powershell', 'bash, zsh, fish or powershell.'),)),
-    'version': ('Print the version of raftctl.', 'raftctl.commands.version:version', (), ()),
-    'member': ('Add, move, promote, demote or remove members.', '', ('add', 'set-address', 'promote', 'demote', 'remove'), ()),
-    'member add': ('Add a node as a learner, and wait until it has caught up.', 'raftctl.commands.member:add', (), (((), 'member', 'text!', None, None, '', 'Id, raft address and management URL of the node.'),)),
-    'member set-address': ('Change the addresses of a member that has moved.', 'raftctl.commands.member:set_address', (), (((), 'member', 'text!', None, None, '', 'Id, new raft address and new management URL.'),)),
-    'member promote': ('Turn a learner that has caught up into a voter.', 'raftctl.commands.member:promote', (), (((), 'node', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'),)),
-    'member demote': ('Turn a voter into a learner.', 'raftctl.commands.member:demote', (), (((), 'node', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'),)),
-    'member remove': ('Remove a voter or a learner.', 'raftctl.commands.member:remove', (), (((), 'node', 'number!', (None, None), None, 'complete_nodes', 'Node id, or the name of an etcd member.'),)),
-    'runtime-config': ('Switch elections, heartbeats or pre-vote on and off.', '', ('get', 'set'), ()),
-    'runtime-config get': ('Show which automatic actions are switched on.', 'raftctl.commands.cluster_setup:runtime_config_get', (), ((('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Only this node; default: all.'),)),
-    'runtime-config set': ('Switch elections, heartbeats or pre-vote on and off.', 'raftctl.commands.cluster_setup:runtime_config_set', (), (((), 'setting', 'many!', None, None, '', 'enable_tick, enable_heartbeat, enable_elect, enable_pre_vote.'), (('--node',), 'node', 'number', (None, None), None, 'complete_nodes', 'Node id; default: the leader.'))),
-    'alarm': ('Clear the alarms of etcd.', '', ('clear',), ()),
-    'alarm clear': ("Clear etcd's alarms, and check that it accepts writes again.", 'raftctl.commands.etcd:clear_alarms', (), ()),
-    'recover': ('Recover a cluster that lost its majority.', '', ('plan', 'finish'), ()),
-    'recover plan': ('Plan the recovery of a cluster that lost its majority.', 'raftctl.commands.recover:plan', (), (((), 'report', 'many!', None, None, '', 'Output of raft-engine inspect DIR -o json for each surviving node.'), (('--lost',), 'lost', 'many', None, None, '', 'A node whose data is destroyed, not just unreachable; repeatable.'), (('--to',), 'to', 'text', None, None, '', 'Write the plan to a new file.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time to check whether the lost nodes answer; default 30s, 0: try once.'))),
-    'recover finish': ('Add the remaining voters to a recovered cluster.', 'raftctl.commands.recover:finish', (), (((), 'plan_file', 'text!', None, None, '', 'Plan file from `raftctl recover plan`.'), (('--add',), 'add', 'many', None, None, '', 'An empty node in place of a lost one; repeatable.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for planning, and for the new nodes to catch up; default 15m, 0: try once.'))),
-    'runbook': ('List, check and run runbooks written as TOML files.', '', ('list', 'show', 'validate', 'run'), ()),
-    'runbook list': ('List the built-in runbooks, and those in the runbook directory.', 'raftctl.commands.runbooks:list_runbooks', (), ()),
-    'runbook show': ('Show the parameters and steps of a runbook.', 'raftctl.commands.runbooks:show', (), (((), 'file', 'text!', None, None, '', 'TOML file, or a name from `raftctl runbook list`.'),)),
-    'runbook validate': ('Check a runbook without a cluster.', 'raftctl.commands.runbooks:validate', (), (((), 'file', 'text!', None, None, '', 'TOML file, or a name from `raftctl runbook list`.'),)),
-    'runbook run': ('Run a runbook.', 'raftctl.commands.runbooks:run', (), (((), 'file', 'text!', None, None, '', 'TOML file, or a name from `raftctl runbook list`.'), (('--set',), 'values', 'many', None, None, '', 'Value of a parameter; repeatable.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for planning, and for each step without a limit of its own; default 2m, 0: try once.'))),
-    'runs': ('List, resume or undo runs of runbooks.', '', ('list', 'show', 'resume', 'abort', 'export'), ()),
-    'runs list': ('List runs, newest first.', 'raftctl.commands.runs:list_runs', (), ()),
-    'runs show': ('Show the steps of a run, and whether its journal is intact.', 'raftctl.commands.runs:show', (), (((), 'run', 'text!', None, None, 'complete_runs', 'Run id.'),)),
-    'runs resume': ('Continue a run that was interrupted, or that needs attention.', 'raftctl.commands.runs:resume', (), (((), 'run', 'text!', None, None, 'complete_runs', 'Run id, or a journal file from another machine.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for each step to find a leader or reach a node; default 1m, 0: try once.'))),
-    'runs abort': ('Undo an unfinished run, as far as that is possible.', 'raftctl.commands.runs:abort', (), (((), 'run', 'text!', None, None, 'complete_runs', 'Run id, or a journal file from another machine.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for each step to find a leader or reach a node; default 1m, 0: try once.'))),
-    'runs export': ('Export the journal of a run, to resume it on another machine or to keep it as evidence.', 'raftctl.commands.runs:export', (), (((), 'run', 'text!', None, None, 'complete_runs', 'Run id.'), (('--to',), 'to', 'path', None, None, '', 'File to write; default: standard output.'))),
-    'kv': ('Read and write the bundled key-value store.', '', ('get', 'put', 'delete', 'list'), ()),
-    'kv get': ('Print a value.', 'raftctl.commands.kv:get', (), (((), 'key', 'text!', None, None, '', ''), (('--consistency',), 'consistency', 'text', None, 'linearizable', '', 'linearizable, lease or stale.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Give up after this time; default 10s, 0: try once.'))),
-    'kv put': ('Write a value.', 'raftctl.commands.kv:put', (), (((), 'key', 'text!', None, None, '', ''), ((), 'value', 'text', None, None, '', 'Value; - reads stdin.'), (('--file',), 'file', 'path', None, None, '', 'Read the value from a file.'), (('--if-revision',), 'if_revision', 'number', (1, None), None, '', 'Only if this is the revision of the key.'), (('--if-absent',), 'if_absent', 'flag', None, False, '', 'Only if the key does not exist.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Give up after this time; default 10s, 0: try once.'))),
-    'kv delete': ('Delete a key.', 'raftctl.commands.kv:delete', (), (((), 'key', 'text!', None, None, '', ''), (('--if-revision',), 'if_revision', 'number', (1, None), None, '', 'Only if this is the revision of the key.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Give up after this time; default 10s, 0: try once.'))),
-    'kv list': ('List keys and values, in byte order.', 'raftctl.commands.kv:list_keys', (), (((), 'prefix', 'text', None, '', '', 'Only keys with this prefix.'), (('--limit',), 'limit', 'number', (1, None), None, '', 'Maximum number of keys; default: all.'), (('--consistency',), 'consistency', 'text', None, 'linearizable', '', 'linearizable, lease or stale.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for each 1000 keys; default 10s, 0: try once.'))),
-    'backup': ('Save, verify, read and restore backups.', '', ('status', 'verify', 'save', 'list', 'get', 'restore-keys', 'restore'), ()),
-    'backup status': ('Show the last backup that was recorded in the cluster.', 'raftctl.commands.backup:status', (), ((('--max-age',), 'max_age', 'text', None, None, '', "Exit 10 if the backup is older; default: the context's backup-max-age."),)),
-    'backup verify': ('Check every byte and every key of a backup.', 'raftctl.commands.backup:verify', (), (((), 'file', 'path!', None, None, '', 'Backup; - reads stdin.'), (('--record',), 'record', 'flag', None, False, '', 'Record it in the cluster as its last backup, as save does.'))),
-    'backup save': ('Save a backup of the cluster and verify it.', 'raftctl.commands.backup:save', (), (((), 'target', 'text!', None, None, '', 'File, or directory for dated files; -: stdout.'), (('--node',), 'node', 'number', (1, None), None, '', 'Node that makes it; default: an up-to-date follower.'), (('--keep',), 'keep', 'number', (1, None), None, '', 'Keep only the latest N backups in DIR.'), (('--keep-within',), 'keep_within', 'text', None, None, '', 'Delete backups older than TIME, except those of --keep.'), (('--forget',), 'forget', 'text', None, None, '', 'Delete the backups in DIR of this earlier cluster, too.'), (('--stale',), 'stale', 'flag', None, False, '', 'Without a quorum: save what one node has.'), (('--compare',), 'compare', 'flag', None, False, '', 'First check that all nodes hold the same data.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Give up after this time; default 60m, 0: try once.'))),
-    'backup list': ('List the keys in a backup.', 'raftctl.commands.backup:list_keys', (), (((), 'file', 'path!', None, None, '', 'Backup; - reads stdin.'), ((), 'prefix', 'text', None, '', '', 'Only keys with this prefix.'), (('--after',), 'after', 'number', (0, None), 0, '', 'Only writes after this revision.'))),
-    'backup get': ('Print one value of a backup.', 'raftctl.commands.backup:get', (), (((), 'file', 'path!', None, None, '', 'Backup; - reads stdin.'), ((), 'key', 'text!', None, None, '', ''))),
-    'backup restore-keys': ('Restore keys from a backup into the running cluster.', 'raftctl.commands.backup:restore_keys', (), (((), 'file', 'path!', None, None, '', 'Backup.'), (('--prefix',), 'prefix', 'text', None, None, '', 'Restore the keys with this prefix.'), (('--only',), 'only', 'many', None, None, '', 'Restore this key; repeatable.'), (('--all',), 'every', 'flag', None, False, '', 'Restore all keys.'), (('--delete-newer',), 'delete_newer', 'flag', None, False, '', 'Delete selected keys that are not in the backup.'), (('--after',), 'after', 'number', (0, None), None, '', 'Only keys written after REVISION.'), (('--missing',), 'missing', 'flag', None, False, '', 'Only keys that are missing from the cluster.'), (('--deletions',), 'deletions', 'flag', None, False, '', 'With --after: also replay deletions since that revision.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for each request; default 10s, 0: try once.'))),
-    'backup restore': ('Create a new cluster from a backup, on empty nodes.', 'raftctl.commands.backup_restore:restore', (), (((), 'file', 'path!', None, None, '', 'Backup.'), (('--member',), 'member', 'many!', None, None, '', 'An empty node; repeatable. The first one gets the backup.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Time for the upload, and for the catch-up; default 15m, 0: try once.'))),
-    'context': ('Choose the cluster that raftctl works on.', '', ('list', 'show', 'use', 'add', 'refresh', 'remove'), ()),
-    'context list': ('List the contexts; * marks the current one.', 'raftctl.commands.context:list_contexts', (), ()),
-    'context show': ('Show one context; default: the current one.', 'raftctl.commands.context:show', (), (((), 'name', 'text', None, None, 'complete_contexts', ''),)),
-    'context use': ('Make a context the current one.', 'raftctl.commands.context:use', (), (((), 'name', 'text!', None, None, 'complete_contexts', ''),)),
-    'context add': ('Add a context for the endpoints given with --endpoint.', 'raftctl.commands.context:add', (), (((), 'name', 'text!', None, None, '', ''), (('--driver',), 'driver', 'many', None, None, '', 'How runbooks stop and start this node; repeatable.'))),
-    'context refresh': ('Set the endpoints of a context to the current members of its cluster.', 'raftctl.commands.context_refresh:refresh', (), ()),
-    'context remove': ('Remove a context.', 'raftctl.commands.context:remove', (), (((), 'name', 'text!', None, None, 'complete_contexts', ''),)),
-    'cert': ('Create and show the certificates of a cluster.', '', ('ca', 'node', 'client', 'show'), ()),
-    'cert ca': ('Create the certificate authority of a cluster.', 'raftctl.commands.cert:ca', (), ((('--domain',), 'domain', 'text', None, None, '', 'Name of the cluster, as in node.toml.'), (('--days',), 'days', 'number', (1, None), None, '', 'Validity; default: CA 3650, node 365, client 90.'), (('--renew',), 'renew', 'flag', None, False, '', 'Replace the existing certificate.'), (('--drop-earlier',), 'drop_earlier', 'flag', None, False, '', 'Trust only the latest authority; renew all certificates first.'), (('--dir',), 'directory', 'path', None, None, '', 'Directory of the certificates; default: certs.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Has no effect here.'))),
-    'cert node': ('Create node certificates, signed by the authority.', 'raftctl.commands.cert:node', (), (((), 'nodes', 'many!', None, None, '', 'Node id, and the addresses of its machine.'), (('--host',), 'host', 'many', None, None, '', 'Address of the machine of each node; repeatable.'), (('--days',), 'days', 'number', (1, None), None, '', 'Validity; default: CA 3650, node 365, client 90.'), (('--renew',), 'renew', 'flag', None, False, '', 'Replace the existing certificate.'), (('--dir',), 'directory', 'path', None, None, '', 'Directory of the certificates; default: certs.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Has no effect here.'))),
-    'cert client': ('Create client certificates, signed by the authority.', 'raftctl.commands.cert:client', (), (((), 'names', 'many!', None, None, '', 'Name of a person or a program.'), (('--role',), 'role', 'text', None, None, '', 'Role to record in the tokens file: monitor, read, write, operate or admin.'), (('--days',), 'days', 'number', (1, None), None, '', 'Validity; default: CA 3650, node 365, client 90.'), (('--renew',), 'renew', 'flag', None, False, '', 'Replace the existing certificate.'), (('--dir',), 'directory', 'path', None, None, '', 'Directory of the certificates; default: certs.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Has no effect here.'))),
-    'cert show': ('Show certificate details: names, authority, dates, fingerprint.', 'raftctl.commands.cert:show', (), (((), 'file', 'text', None, None, '', 'Certificate, or a node; default: all in the directory.'), (('--dir',), 'directory', 'path', None, None, '', 'Directory of the certificates; default: certs.'), (('--timeout',), 'timeout', 'text', None, None, '', 'Has no effect here.'))),
-    'config': ('Show the configuration file.', '', ('path', 'view'), ()),
-    'config path': ('Print the path of the configuration file.', 'raftctl.commands.context:show_path', (), ()),
-    'config view': ('Show the configuration file.', 'raftctl.commands.context:view', (), ()),
-    'dev': ('Run a local cluster to experiment with.', '', ('status', 'up', 'down'), ()),
-    'dev status': ('Show the processes of the local cluster.', 'raftctl.commands.dev:status', (), ((('--dir',), 'directory', 'path', None, None, '', 'Directory of the cluster (or RAFTCTL_DEV_DIR); default: ~/.local/state/raftctl/dev.'),)),
-    'dev up': ('Start a cluster on this machine, and add the context dev for it.', 'raftctl.commands.dev:up', (), ((('--nodes',), 'nodes', 'number', (1, 9), 3, '', 'Number of nodes.'), (('--dir',), 'directory', 'path', None, None, '', 'Directory of the cluster (or RAFTCTL_DEV_DIR); default: ~/.local/state/raftctl/dev.'), (('--base-port',), 'base_port', 'number', (None, None), 9101, '', 'HTTP port of node 1; the others follow. Peer ports are 100 higher.'), (('--tls',), 'tls', 'flag', None, False, '', 'Create certificates, and require TLS.'))),
-    'dev down': ('Stop the local cluster.', 'raftctl.commands.dev:down', (), ((('--dir',), 'directory', 'path', None, None, '', 'Directory of the cluster (or RAFTCTL_DEV_DIR); default: ~/.local/state/raftctl/dev.'), (('--purge',), 'purge', 'flag', None, False, '', 'Also remove its data and its context.'))),
+class Entry(NamedTuple):
+    """A command, or a group of commands.
+
+    Args:
+        function: `module.function` in `raftctl.commands`; empty for a mere group.
+        summary: the line in the list of commands. Groups need it, and so do top-level commands, so
+            that `raftctl --help` imports none; for them it repeats the first line of the docstring.
+    """
+
+    function: str = ""
+    summary: str = ""
+
+
+_OBSERVE: Final = {
+    "status": Entry("status.status", "Show every node, its log position and its problems."),
+    "nodes": Entry("status.nodes", "List the nodes and their addresses."),
+    "health": Entry("status.health", "Check the health of the cluster."),
+    "watch": Entry("watch.watch", "Show events as they happen."),
+    "top": Entry("top.top", "Show write rate, lag and events, refreshed continuously."),
+    "doctor": Entry("doctor.doctor", "Find problems, and print the command that fixes each."),
+    "explain": Entry(summary="Show what an action would do, without doing it."),
+    "explain elect": Entry("explain.elect"),
+    "explain heartbeat": Entry("explain.heartbeat"),
+    "explain snapshot": Entry("explain.snapshot"),
+    "explain purge-log": Entry("explain.purge_log"),
+    "explain transfer-leader": Entry("explain.transfer_leader"),
+    "explain allow-next-revert": Entry("explain.allow_next_revert"),
+    "explain rejoin-node": Entry("explain.rejoin_node"),
+    "explain replace-node": Entry("explain.replace_node"),
+    "explain rolling-restart": Entry("explain.rolling_restart"),
+    "explain drain": Entry("explain.drain"),
+    "explain member": Entry(summary="Membership changes."),
+    "explain member add": Entry("explain.add"),
+    "explain member promote": Entry("explain.promote"),
+    "explain member demote": Entry("explain.demote"),
+    "explain member remove": Entry("explain.remove"),
+    "verify": Entry(summary="Check that all nodes hold the same data."),
+    "verify digest": Entry("verify.digest"),
 }
+_TRIGGER: Final = {
+    "elect": Entry("trigger.elect", "Make a node start an election."),
+    "heartbeat": Entry("trigger.heartbeat", "Make the leader send a heartbeat to every member."),
+    "snapshot": Entry("trigger.snapshot", "Build a snapshot of everything applied so far."),
+    "snapshot list": Entry("snapshots.list_snapshots"),
+    "snapshot save": Entry("etcd.save_snapshot"),
+    "purge-log": Entry("trigger.purge_log", "Delete log entries that a snapshot covers."),
+    "transfer-leader": Entry("trigger.transfer_leader", "Transfer leadership to another voter."),
+    "allow-next-revert": Entry("trigger.allow_next_revert", "Let a node that lost data rejoin, once."),
+    "trigger": Entry(summary="Trigger a Raft action: trigger elect, trigger snapshot, …"),
+    "trigger elect": Entry("trigger.elect"),
+    "trigger heartbeat": Entry("trigger.heartbeat"),
+    "trigger snapshot": Entry("trigger.snapshot"),
+    "trigger purge-log": Entry("trigger.purge_log"),
+    "trigger transfer-leader": Entry("trigger.transfer_leader"),
+    "trigger allow-next-revert": Entry("trigger.allow_next_revert"),
+}
+_CHANGE: Final = {
+    "init": Entry("cluster_setup.init", "Form a new cluster from its first members."),
+    "compact": Entry("etcd.compact", "Delete the history of etcd's keys before a revision."),
+    "defragment": Entry("etcd.defragment", "Shrink etcd's database files, one member at a time, the leader last."),
+    "member": Entry(summary="Add, move, promote, demote or remove members."),
+    "member add": Entry("member.add"),
+    "member set-address": Entry("member.set_address"),
+    "member promote": Entry("member.promote"),
+    "member demote": Entry("member.demote"),
+    "member remove": Entry("member.remove"),
+    "runtime-config": Entry(summary="Switch elections, heartbeats or pre-vote on and off."),
+    "runtime-config get": Entry("cluster_setup.runtime_config_get"),
+    "runtime-config set": Entry("cluster_setup.runtime_config_set"),
+    "alarm": Entry(summary="Clear the alarms of etcd."),
+    "alarm clear": Entry("etcd.clear_alarms"),
+}
+_RUNBOOKS: Final = {
+    "rejoin-node": Entry("rejoin.rejoin_node", "Wipe a node's data and rebuild it from the other nodes."),
+    "replace-node": Entry("maintenance.replace_node", "Replace a voter, dead or alive, with a new node."),
+    "rolling-restart": Entry("maintenance.rolling_restart", "Restart all nodes one at a time, the leader last."),
+    "drain": Entry("maintenance.drain", "Move leadership off a node, and keep it from campaigning."),
+    "recover": Entry(summary="Recover a cluster that lost its majority."),
+    "recover plan": Entry("recover.plan"),
+    "recover finish": Entry("recover.finish"),
+    "runbook": Entry(summary="List, check and run runbooks written as TOML files."),
+    "runbook list": Entry("runbooks.list_runbooks"),
+    "runbook show": Entry("runbooks.show"),
+    "runbook validate": Entry("runbooks.validate"),
+    "runbook run": Entry("runbooks.run"),
+    "runs": Entry(summary="List, resume or undo runs of runbooks."),
+    "runs list": Entry("runs.list_runs"),
+    "runs show": Entry("runs.show"),
+    "runs resume": Entry("runs.resume"),
+    "runs abort": Entry("runs.abort"),
+    "runs export": Entry("runs.export"),
+}
+_DATA: Final = {
+    "kv": Entry(summary="Read and write the bundled key-value store."),
+    "kv get": Entry("kv.get"),
+    "kv put": Entry("kv.put"),
+    "kv delete": Entry("kv.delete"),
+    "kv list": Entry("kv.list_keys"),
+    "backup": Entry(summary="Save, verify, read and restore backups."),
+    "backup save": Entry("backup.save"),
+    "backup verify": Entry("backup.verify"),
+    "backup list": Entry("backup.list_keys"),
+    "backup get": Entry("backup.get"),
+    "backup status": Entry("backup.status"),
+    "backup restore-keys": Entry("backup.restore_keys"),
+    "backup restore": Entry("backup_restore.restore"),
+}
+_SET_UP: Final = {
+    "token": Entry("token.token", "Create a token, and print its line for the tokens file."),
+    "help": Entry(summary="Show help for a command, or the common options."),
+    "completion": Entry("completion.completion", "Print the completion script of a shell."),
+    "version": Entry("version.version", "Print the version of raftctl."),
+    "context": Entry(summary="Choose the cluster that raftctl works on."),
+    "context list": Entry("context.list_contexts"),
+    "context show": Entry("context.show"),
+    "context use": Entry("context.use"),
+    "context add": Entry("context.add"),
+    "context refresh": Entry("context_refresh.refresh"),
+    "context remove": Entry("context.remove"),
+    "cert": Entry(summary="Create and show the certificates of a cluster."),
+    "cert ca": Entry("cert.ca"),
+    "cert node": Entry("cert.node"),
+    "cert client": Entry("cert.client"),
+    "cert show": Entry("cert.show"),
+    "config": Entry(summary="Show the configuration file."),
+    "config path": Entry("context.show_path"),
+    "config view": Entry("context.view"),
+    "dev": Entry(summary="Run a local cluster to experiment with."),
+    "dev up": Entry("dev.up"),
+    "dev status": Entry("dev.status"),
+    "dev down": Entry("dev.down"),
+}
+
+PANELS: Final = {
+    "Observe": _OBSERVE,
+    "Trigger": _TRIGGER,
+    "Change": _CHANGE,
+    "Runbooks": _RUNBOOKS,
+    "Data": _DATA,
+    "Set-up": _SET_UP,
+}
+"""The headings of `raftctl --help`, and the commands under each."""
+COMMANDS: Final = {path: entry for panel in PANELS.values() for path, entry in panel.items()}
+"""Every command and group, by the words that follow `raftctl`."""
+
+
+def subcommands(path: str) -> list[str]:
+    """Return the paths of the commands in a group; those of the top level for an empty path."""
+    return [one for one in COMMANDS if one.rpartition(" ")[0] == path]
+
+
+def panel_of(path: str) -> str | None:
+    """Return the heading of a top-level command."""
+    return next((title for title, panel in PANELS.items() if path in panel and " " not in path), None)

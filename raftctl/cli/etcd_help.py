@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from raftctl.cli.command_table import COMMANDS
+from raftctl.cli.command_table import COMMANDS, subcommands
 from raftctl.client.etcd.verbs import SUPPORTED, instead_of
 from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.errors import CtlError
@@ -134,21 +134,15 @@ def page_of(path: str) -> Page | None:
 
 def works(path: str) -> bool:
     """Whether a command, or one of its group, works on etcd."""
-    if _function_of(path) in SUPPORTED or path.partition(" ")[0] in _WITHOUT_A_CLUSTER:
+    if not path or COMMANDS[path].function in SUPPORTED or path.partition(" ")[0] in _WITHOUT_A_CLUSTER:
         return True
-    return any(works(f"{path} {command}".strip()) for command in COMMANDS[path][2])
+    return any(map(works, subcommands(path)))
 
 
 def refusal_of(path: str) -> str:
     """Return the help of a command that does not work on etcd."""
-    first = next((f"{path} {command}" for command in COMMANDS[path][2]), path)
-    return f"{path} does not work on etcd. Instead: {instead_of(_function_of(first))}"
-
-
-def _function_of(path: str) -> str:
-    """Return module and function of a command, as `SUPPORTED` has them."""
-    module, _, function = COMMANDS[path][1].partition(":")
-    return f"{module.rpartition('.')[2]}.{function}"
+    first = next(iter(subcommands(path)), path)
+    return f"{path} does not work on etcd. Instead: {instead_of(COMMANDS[first].function)}"
 
 
 def is_for_etcd(engine: Sequence[str], context: Sequence[str], endpoint: Sequence[str]) -> bool:

@@ -12,18 +12,13 @@ from typing import Any, Final
 
 from typer.core import TyperCommand, TyperGroup, TyperOption
 
+from raftctl.cli.command_table import PANELS
 from raftctl.cli.etcd_help import Page, is_for_etcd, page_of, refusal_of, works
 from raftctl.cli.help_texts import EXAMPLES, EXIT_CODES
 from raftctl.commands.options import GLOBAL_PANEL, TIMEOUT_NAME
 from raftctl.deadline import TimeoutMeaning
 from raftctl.session import Invocation
 
-PANELS: Final = ("Observe", "Trigger", "Change", "Runbooks", "Data", "Set-up")
-_ORDER: Final = (
-    *("status", "nodes", "health", "watch", "top", "doctor", "explain", "verify"),
-    *("elect", "heartbeat", "snapshot", "purge-log", "transfer-leader", "allow-next-revert", "trigger"),
-)
-"""Typer puts groups behind commands; these are read together."""
 _RANGE: Final = re.compile(r"\s*\[x>=\d+\]|x>=\d+; ")
 """What Typer says of every id; it is no news that ids begin at 1."""
 _TYPE: Final = re.compile(r" <[^<>]+>$")
@@ -124,10 +119,6 @@ class Group(TyperGroup):
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
         _write_footer(ctx, formatter)
-
-    def list_commands(self, ctx: Any) -> list[str]:  # noqa: ARG002 (one order for all)
-        """Return the commands in `_ORDER`, then the others as they were added."""
-        return sorted(self.commands, key=lambda name: _ORDER.index(name) if name in _ORDER else len(_ORDER))
 
 
 def _path(ctx: Any) -> str:
@@ -246,12 +237,9 @@ def topic_page(topic: str, root: Any, ctx: Any) -> str:
     return str(formatter.getvalue()).strip()
 
 
-def command_help(words: Sequence[str], root: Any, ctx: Any) -> str | None:
-    """Return the help of a command, None if there is none of that name."""
-    command, context = root, ctx
+def command_help(words: Sequence[str], ctx: Any) -> str:
+    """Return the help of the command that `words` name below the root context `ctx`."""
     for word in words:
-        command = command.get_command(context, word) if hasattr(command, "get_command") else None
-        if command is None:
-            return None
-        context = command.make_context(word, [], parent=context, resilient_parsing=True)
-    return str(command.get_help(context))
+        _name, command, _rest = ctx.command.resolve_command(ctx, [word])
+        ctx = command.make_context(word, [], parent=ctx, resilient_parsing=True)
+    return str(ctx.get_help())

@@ -7,7 +7,7 @@ from typing import Any
 
 import typer
 
-from raftctl.cli.help import PANELS
+from raftctl.cli.command_table import PANELS
 from raftctl.cli.help_texts import EXAMPLES, EXIT_CODES
 from raftctl.commands.options import GLOBAL_PANEL, TIMEOUT_NAME
 from raftctl.deadline import TimeoutMeaning
@@ -15,7 +15,7 @@ from raftctl.output.document import FORMER_NAMES
 
 
 def reference(root: Any, context: Any) -> str:
-    """Return the text. `root`: the Typer application as a command."""
+    """Return the text. `root`: the program, with every command loaded."""
     return "\n".join(_lines(root, context)).rstrip() + "\n"
 
 

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import typer
+
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.config.environment import is_on
@@ -26,12 +28,8 @@ def complete_contexts(incomplete: str) -> list[str]:
         return []
 
 
-def complete_nodes(ctx: Any, incomplete: str) -> list[tuple[str, str]]:
-    """Return node ids with the present state of each node.
-
-    Args:
-        ctx: a Typer context, or an object with `params` and `find_root`. Typer requires this name.
-    """
+def complete_nodes(ctx: typer.Context, incomplete: str) -> list[tuple[str, str]]:
+    """Return node ids with the present state of each node."""
     if is_on("COMPLETE_OFFLINE"):
         return []
     try:
@@ -49,7 +47,7 @@ def complete_nodes(ctx: Any, incomplete: str) -> list[tuple[str, str]]:
     return [(str(node_id), state) for node_id, state in rows if node_id is not None and str(node_id).startswith(incomplete)]
 
 
-def _typed(ctx: Any, name: str) -> Any:
+def _typed(ctx: typer.Context, name: str) -> Any:
     """Return the value of an option that was typed before or after the command."""
     return ctx.params.get(name) or ctx.find_root().params.get(name)
 

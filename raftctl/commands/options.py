@@ -154,11 +154,12 @@ def _common(
 
 
 def _in_global_panel(parameter: inspect.Parameter) -> inspect.Parameter:
-    parameter.annotation.__metadata__[0].rich_help_panel = GLOBAL_PANEL
+    option = parameter.annotation.__metadata__[0]
+    option.rich_help_panel, option.readable = GLOBAL_PANEL, False
     return parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY)
 
 
-_COMMON: Final = [_in_global_panel(parameter) for parameter in inspect.signature(_common, eval_str=True).parameters.values()]
+_COMMON: Final = [_in_global_panel(one) for one in inspect.signature(_common, eval_str=True).parameters.values()]
 TIMEOUT_NAME: Final = "timeout"
 COMMON_NAMES: Final = frozenset(parameter.name for parameter in _COMMON)
 _CONTEXT: Final = inspect.Parameter("typer_context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
@@ -203,8 +204,8 @@ def with_session(function: Callable[..., None]) -> Callable[..., None]:
             )
 
     command.__dict__["raftctl_function"] = function
-    own = list(signature_of(function).parameters.values())[1:]
-    own = [_with_strict_number(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own]
+    own = list(inspect.signature(function, eval_str=True).parameters.values())[1:]
+    own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own]
     return _with_signature(command, [_CONTEXT, *own, *_common_of(function)], function)
 
 
@@ -219,18 +220,20 @@ def _with_timeout_help(parameter: inspect.Parameter, function: Callable[..., Non
     return parameter.replace(annotation=Annotated[kind, option])
 
 
-def _with_strict_number(parameter: inspect.Parameter) -> inspect.Parameter:
-    """Make a whole number of a parameter strict: Typer takes `1.000` for 1, where it may mean a
-    thousand.
+def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
+    """Replace Typer's checks of a value with those of raftctl.
+
+    Typer takes `1.000` for 1, where it may mean a thousand, and calls an unreadable file a usage
+    error, where the command has a better message and exit code.
     """
     kind, *metadata = typing.get_args(parameter.annotation)
-    if int not in {kind, *typing.get_args(kind)}:
-        return parameter
     option = copy.copy(metadata[0])
-    if option.autocompletion is complete_nodes:
-        option.parser, option.min = TypedNode, None
-        return parameter.replace(annotation=Annotated[kind, option])
-    option.parser = functools.partial(_number, least=option.min, most=option.max)
+    option.readable = False
+    if int in {kind, *typing.get_args(kind)}:
+        if option.autocompletion is complete_nodes:
+            option.parser, option.min = TypedNode, None
+        else:
+            option.parser = functools.partial(_number, least=option.min, most=option.max)
     return parameter.replace(annotation=Annotated[kind, option])
 
 
@@ -241,11 +244,6 @@ def _number(text: str | int, *, least: float | None, most: float | None) -> int:
         bounds = [f"at least {least}"] * (least is not None) + [f"at most {most}"] * (most is not None)
         raise ValueError(f"{text} is out of range: {' and '.join(bounds)}")
     return number
-
-
-def signature_of(function: Callable[..., None]) -> inspect.Signature:
-    """Return the signature of a command's function, its annotations evaluated."""
-    return inspect.signature(function, eval_str=True)
 
 
 def _with_signature(

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from raftctl import deadline, signals
-from raftctl.__main__ import run
+from raftctl.cli.program import run
 from raftctl.client import socket_transport
 from tests.raftctl.fake_cluster import FakeCluster, url
 from tests.raftctl.killing import Clock

@@ -10,6 +10,7 @@ import pytest
 from raftctl.cli.command_table import COMMANDS
 from raftctl.cli.etcd_help import PAGES, page_of, works
 from raftctl.client.etcd.verbs import SUPPORTED
+from tests.raftctl.declared import is_node, parameters
 
 PAGE = Path(__file__).parents[2] / "docs" / "etcd.md"
 
@@ -56,15 +57,22 @@ def test_arguments_and_examples_are_those_of_etcd(raftctl):
 
 @pytest.mark.parametrize("path", PAGES)
 def test_a_page_names_parameters_that_exist(path):
-    parameters = {parameter[1] for parameter in COMMANDS[path][3]}
-    assert {*PAGES[path].options} <= parameters
+    assert {*PAGES[path].options} <= {parameter.name for parameter in parameters(path)}
     assert works(path)
 
 
 def test_every_command_that_takes_a_node_names_it_as_etcd_does():
-    for path, (_short, reference, _commands, parameters) in COMMANDS.items():
-        module, _, function = reference.partition(":")
-        if f"{module.rpartition('.')[2]}.{function}" in SUPPORTED:
-            nodes = [parameter[1] for parameter in parameters if parameter[5] == "complete_nodes"]
+    for path, entry in COMMANDS.items():
+        if entry.function in SUPPORTED:
+            nodes = [parameter.name for parameter in parameters(path) if is_node(parameter)]
             page = page_of(path)
             assert not nodes or (page is not None and {*nodes} <= {*page.options}), path
+
+
+@pytest.mark.parametrize("columns", ["60", "80", "200"])
+def test_an_etcd_context_selects_the_help_at_every_width(raftctl, monkeypatch, columns):
+    monkeypatch.setenv("COLUMNS", columns)
+    raftctl.config.write_text('current-context = "e"\n[contexts.e]\nengine = "etcd"\nendpoints = ["http://127.0.0.1:1"]\n')
+    for line in ("", "--help", "help"):
+        assert "purge-log" not in raftctl(line).out
+    assert "NAME=PEER-URL" in raftctl("member add --help").out.splitlines()[0]

@@ -11,18 +11,17 @@ import pytest
 
 from raftctl import deadline
 from raftctl.cli.command_table import COMMANDS
+from tests.raftctl.declared import LEAVES, is_node, option_name, parameters
 from tests.raftctl.fake_cluster import log_id
 from tests.raftctl.killing import Clock
 from tests.raftctl.test_output_lost import Broken
 from tests.raftctl.test_wrong_values import line_of
 
-LEAVES = [path for path, row in COMMANDS.items() if row[1]]
 NAMES_A_NODE = [
     (path, parameter)
     for path in LEAVES
-    for parameter in COMMANDS[path][3]
-    if (parameter[5] == "complete_nodes" or parameter[1] == "only")
-    and not COMMANDS[path][1].startswith("raftctl.commands.etcd:")  # refused here: for other clusters
+    for parameter in parameters(path)
+    if (is_node(parameter) or parameter.name == "only") and not COMMANDS[path].function.startswith("etcd.")  # refused here
 ]
 
 
@@ -31,11 +30,10 @@ def _time_flies(monkeypatch):
     monkeypatch.setattr(deadline, "time", Clock())
 
 
-@pytest.mark.parametrize(("path", "parameter"), NAMES_A_NODE, ids=[f"{path} {p[1]}" for path, p in NAMES_A_NODE])
+@pytest.mark.parametrize(("path", "parameter"), NAMES_A_NODE, ids=[f"{path} {p.name}" for path, p in NAMES_A_NODE])
 def test_an_unknown_node_is_13(cluster, raftctl, path, parameter):
-    names, name, *_ = parameter
-    words = [word for other, given in line_of(path).items() if other != name for word in given]
-    ended = raftctl(path, *words, *names[:1], "99", "--yes", "--confirm", "demo", "--timeout", "1s", code=None)
+    words = [word for other, given in line_of(path).items() if other != parameter.name for word in given]
+    ended = raftctl(path, *words, *option_name(parameter), "99", "--yes", "--confirm", "demo", "--timeout", "1s", code=None)
     assert 13 == ended.code, ended.err
     assert [] == cluster.mutations
 

@@ -20,7 +20,7 @@ import msgspec
 import pytest
 
 from raftctl import signals
-from raftctl.cli import fast_parser
+from raftctl.cli import program
 from raftctl.client import replies
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.errors import CtlError
@@ -32,14 +32,15 @@ from tests.raftctl.rejoin_cluster import WELL, mocked
 
 LINE = "rejoin-node 3 --yes --confirm demo"
 LOADING = """
-import sys
+import signal, sys
 
 class Interrupts:
     def find_spec(self, name, *_more):
         if name == "raftctl.output":
             sys.meta_path.remove(self)
-            raise KeyboardInterrupt
+            signal.raise_signal(signal.SIGINT)
 
+signal.signal(signal.SIGINT, signal.default_int_handler)
 sys.meta_path.insert(0, Interrupts())
 from raftctl.__main__ import main
 main()
@@ -50,19 +51,20 @@ import signal, sys
 
 class Interrupts:
     def find_spec(self, name, *_more):
-        if name == "raftctl.client.cluster_client":
+        if name == "colorsys":
             signal.raise_signal(signal.SIGINT)
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
 sys.meta_path.insert(0, Interrupts())
 from raftctl.client import http
-from raftctl.__main__ import run
+from raftctl.cli.program import run
 
 def waits(*_arguments, **_options):
+    import colorsys
     signal.pause()
 
 http.Http.send = waits
-print(run(["-e", "http://127.0.0.1:1", "status"]), "raftctl.client.cluster_client" in sys.modules)
+print(run(["-e", "http://127.0.0.1:1", "status"]), "colorsys" in sys.modules)
 """
 
 
@@ -129,14 +131,14 @@ def test_an_interrupt_while_an_answer_is_read_waits_for_its_end():
 
 @pytest.mark.parametrize("line", ["status", "status --help=no", "kv put a b"])
 def test_an_interrupt_while_the_program_loads_waits_and_nothing_is_begun(cluster, raftctl, monkeypatch, line):
-    monkeypatch.setattr(fast_parser, "read", sends(signal.SIGINT, fast_parser.read))
+    monkeypatch.setattr(program, "root", sends(signal.SIGINT, program.root))
     ended = raftctl(line, code=None)
     assert ended.code == (2 if "help" in line else 130)
     assert ("Traceback" in ended.err, cluster.mutations) == (False, [])
 
 
 def test_an_interrupt_is_an_error_document_with_json(cluster, raftctl, monkeypatch):
-    monkeypatch.setattr(fast_parser, "read", sends(signal.SIGINT, fast_parser.read))
+    monkeypatch.setattr(program, "root", sends(signal.SIGINT, program.root))
     assert "interrupted" == raftctl("status -o json", code=130).error["code"]
 
 

@@ -12,11 +12,11 @@ import pytest
 
 from raft_engine.common.recovery_plan import encode_plan
 from raftctl import deadline
-from raftctl.cli.command_table import COMMANDS, COMMON
 from raftctl.config.environment import VARIABLES
 from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry
 from raftctl.errors import ExitCode
 from tests.common.test_recovery_plan import PLAN
+from tests.raftctl.declared import COMMON, LEAVES, is_flag, is_number, option_name, parameters
 from tests.raftctl.killing import Clock
 from tests.raftctl.test_backup import KEYS, backup_of
 from tests.raftctl.test_recover import entry, report
@@ -102,16 +102,12 @@ def tried(cluster, raftctl, monkeypatch):
 
 def line_of(path):
     """Return a command with what it cannot be without, and the name of each such parameter."""
-    needed = [one for one in COMMANDS[path][3] if one[2].endswith("!")]
-    words = {}
-    for names, name, kind, *_ in needed:
-        value = "1" if kind == "number!" else NEEDED.get(name, "word")
-        words[name] = [*names[:1], value]
-    return words
+    needed = [one for one in parameters(path) if one.required]
+    return {one.name: [*option_name(one), "1" if is_number(one) else NEEDED.get(one.name, "word")] for one in needed}
 
 
 @pytest.mark.sampled(4)
-@pytest.mark.parametrize("name", [parameter[0][0] for parameter in COMMON if parameter[2] != "flag"])
+@pytest.mark.parametrize("name", [parameter.opts[0] for parameter in COMMON if not is_flag(parameter)])
 def test_every_common_option(tried, name):
     for value in WRONG:
         tried(READS if name == "--endpoint" else WRITES, f"{name}={value}")
@@ -130,13 +126,14 @@ def file_of(path: str) -> bytes:
 
 
 @pytest.mark.sampled(4)
-@pytest.mark.parametrize("path", [path for path, row in COMMANDS.items() if row[1] and not path.startswith("explain")])
+@pytest.mark.parametrize("path", [path for path in LEAVES if not path.startswith("explain")])
 def test_every_option_and_argument_of_a_command(tried, monkeypatch, tmp_path, path):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "word").write_bytes(file_of(path))
     dice = random.Random(path)
-    for names, name, kind, *_ in COMMANDS[path][3]:
-        if kind in {"flag", "switch"} or (path in ENDLESS and kind != "number"):
+    for parameter in parameters(path):
+        names, name = option_name(parameter), parameter.name
+        if is_flag(parameter) or (path in ENDLESS and not is_number(parameter)):
             continue
         for value in dice.sample(WRONG, 3):
             words = [word for other, given in line_of(path).items() if other != name for word in given]

@@ -12,10 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import typer.main
 
 from raft_engine.node_config import load_node_config
-from raftctl.cli.app import app
+from raftctl.cli.app import whole_tree
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / name for name in ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")]
@@ -57,7 +56,7 @@ def anchors(page: Path) -> set[str]:
 
 def test_every_raftctl_command_that_is_shown_can_be_typed():
     lines = [(page, line) for page, line in typed() if line.startswith("raftctl ")]
-    program: Any = typer.main.get_command(app)
+    program: Any = whole_tree()
     assert lines
     assert [] == [f"{page}: {line}: {wrong}" for page, line in lines if (wrong := why_not(program, line))]
 

@@ -9,17 +9,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import typer.main
-
 from raft_engine.commands.program import make_parser
-from raftctl.cli.app import app
+from raftctl.cli.app import whole_tree
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMAND = re.compile(r"raftctl ([^;:,()\n\"'`|…]+)")
 """Up to what ends a command in a sentence."""
 ENGINE_COMMAND = re.compile(COMMAND.pattern.replace("raftctl", "raft-engine"))
-LAID_OUT = "help_pages.py"
-"""Made from the texts of the other files, with lines broken anywhere."""
 VERBS = {"management", "cannot", "ended", "has", "of", "works"}
 """Words behind the name of the program where it is the subject of a sentence."""
 
@@ -43,8 +39,6 @@ def hints(command: re.Pattern[str] = COMMAND) -> list[tuple[str, str]]:
     found = set()
     for package in ("raftctl", "raft_engine"):
         for path in sorted((ROOT / package).rglob("*.py")):
-            if path.name == LAID_OUT:
-                continue
             source = path.read_text("utf-8")
             if command.search(source):
                 for text in texts(ast.parse(source)):
@@ -53,7 +47,7 @@ def hints(command: re.Pattern[str] = COMMAND) -> list[tuple[str, str]]:
 
 
 def test_every_command_that_a_message_names_can_be_typed():
-    program: Any = typer.main.get_command(app)
+    program: Any = whole_tree()
     lines = hints()
     assert lines
     assert [] == [f"{file}: {line}: {wrong}" for file, line in lines if (wrong := why_not(program, line))]

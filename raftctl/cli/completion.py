@@ -1,0 +1,54 @@
+"""Answers the Tab key. The shell's script describes the command line in environment variables."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Sequence
+from typing import Final
+
+from typer.completion import completion_init, shell_complete  # type: ignore[attr-defined]
+
+from raftctl.cli.app import root
+
+VARIABLE: Final = "_RAFTCTL_COMPLETE"
+
+
+def complete(instruction: str) -> int:
+    """Print the answer to the instruction in `VARIABLE`; return the exit code."""
+    os.environ["COLUMNS"] = "10000"  # or Typer wraps descriptions, and the shell reads each line as a candidate
+    if instruction == "complete_bash":
+        _rejoin_bash_words()
+    completion_init()
+    try:
+        return shell_complete(root(), {}, "raftctl", VARIABLE, instruction)
+    except SystemExit as ended:  # fish asks whether there are candidates
+        return int(ended.code or 0)
+
+
+def _rejoin_bash_words() -> None:
+    """Undo bash's splitting at `:` and `=`, which turns a URL into five words."""
+    try:
+        words, at = shlex.split(os.environ["COMP_WORDS"]), int(os.environ["COMP_CWORD"])
+    except ValueError:  # a quote is open
+        return
+    joined = _joined([*words, ""][: at + 1])
+    os.environ.update(COMP_WORDS=shlex.join(joined), COMP_CWORD=str(len(joined) - 1))
+
+
+def _joined(words: Sequence[str]) -> list[str]:
+    """Return the words as they were typed. The value in `--option=value` stays a word of its own,
+    as bash replaces only that.
+    """
+    whole = [words[0]]
+    is_open = False
+    for word in words[1:]:
+        is_mark = bool(word) and not word.strip(":=")
+        if word == "=" and whole[-1].startswith("--"):
+            whole.append("")
+        elif is_open or is_mark:
+            whole[-1] += word
+        else:
+            whole.append(word)
+        is_open = is_mark
+    return whole

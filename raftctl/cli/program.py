@@ -1,0 +1,122 @@
+"""Runs one command line, prints its error, and returns its exit code."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Sequence
+from typing import Final, NoReturn
+
+import typer
+
+from raftctl import signals
+from raftctl.cli import completion
+from raftctl.cli.app import root
+from raftctl.errors import CtlError, ExitCode
+from raftctl.output import streams
+from raftctl.session import Invocation
+
+_NO_SUCH: Final = re.compile(r"No such (?:command '|option: )([^'\s]*)")
+_MEANT: Final = {
+    "get": "see: raftctl kv get",
+    "put": "see: raftctl kv put",
+    "del": "see: raftctl kv delete",
+    "kv get --prefix": "see: raftctl kv list PREFIX",
+    "endpoint": "see: raftctl status, raftctl health, raftctl verify digest",
+    "move-leader": "see: raftctl transfer-leader --to NODE",
+    "member list": "see: raftctl nodes",
+    "member show": "see: raftctl nodes",
+    "member update": "see: raftctl member set-address",
+    "snapshot show": "see: raftctl snapshot list",
+    "snapshot status": "see: raftctl backup verify FILE",
+    "snapshot restore": "see: raftctl backup restore FILE",
+}
+"""Commands and options of other tools, and what to type here instead."""
+
+
+def main(arguments: Sequence[str]) -> NoReturn:
+    """Run one command line, and end the process."""
+    streams.reopen_closed()
+    code = _run_line(arguments)
+    if code == ExitCode.INTERRUPTED:
+        signals.end_by_interrupt()
+    sys.exit(code)
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Return the exit code of one command line, in a process that continues afterwards."""
+    with signals.restored():
+        return _run_line(arguments)
+
+
+def _run_line(arguments: Sequence[str]) -> int:
+    """Run one command line. Once its outcome is known, signals are ignored."""
+    signals.block_interrupts()
+    if instruction := os.environ.get(completion.VARIABLE):
+        return completion.complete(instruction)
+    with streams.guarded():
+        current = Invocation()
+        try:
+            return _run_reporting_errors(current, arguments)
+        finally:
+            current.session.close()
+
+
+def _run_reporting_errors(current: Invocation, arguments: Sequence[str]) -> int:
+    try:
+        code = _dispatch(current, arguments)
+        signals.ignore_all()
+        sys.stdout.flush()
+    except CtlError as error:
+        signals.ignore_all()
+        current.session.output.error(error)
+        return error.exit_code
+    except KeyboardInterrupt:
+        signals.ignore_all()
+        current.session.output.error(current.session.changes.interrupted())
+        return ExitCode.INTERRUPTED
+    except streams.OutputLostError as lost:
+        signals.ignore_all()
+        if lost.is_broken_pipe:  # the reader has seen enough, as with `| head`
+            return current.session.exit_code
+        failure = CtlError("output_lost", str(lost))
+        current.session.output.error(failure)
+        return failure.exit_code
+    return code
+
+
+def _dispatch(current: Invocation, arguments: Sequence[str]) -> int:
+    """Parse the command line and call its command.
+
+    Typer's `main` is not used, as it swallows Ctrl-C, after which raftctl must say what may have
+    changed.
+    """
+    program = root()
+    try:
+        with program.make_context("raftctl", list(arguments), obj=current) as context:
+            program.invoke(context)
+    except typer.Exit as ended:
+        return ended.exit_code
+    except typer.TyperException as error:
+        return _usage_error(current, error, arguments)
+    return current.session.exit_code
+
+
+def _usage_error(current: Invocation, error: typer.TyperException, arguments: Sequence[str]) -> int:
+    """Print what is wrong with the command line, in the format that it asks for."""
+    context = getattr(error, "ctx", None)
+    message = error.format_message().replace("Value error, ", "")  # a prefix of the validator
+    wants_json = any(word in {"json", "jsonl", "-ojson", "-ojsonl", "--output=json", "--output=jsonl"} for word in arguments)
+    if wants_json:
+        current.begin_json()
+    if context is not None and message == context.get_help():
+        if not wants_json:
+            sys.stderr.write(message + "\n")
+            return ExitCode.USAGE
+        message = f"{context.command_path}: a command is missing"
+    hint = f"see: {context.command_path} --help" if context is not None else "see: raftctl --help"
+    if context is not None and (wanted := _NO_SUCH.search(message)) is not None:
+        hint = _MEANT.get(f"{context.command_path} {wanted[1]}".removeprefix("raftctl "), hint)
+    current.session.output.error(CtlError("usage", " ".join(message.split()), hint=hint))
+    return ExitCode.USAGE

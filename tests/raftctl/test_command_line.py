@@ -1,0 +1,57 @@
+"""The command table, and how command lines are parsed."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from raftctl.cli.command_table import COMMANDS, subcommands
+from tests.raftctl.declared import command
+
+
+def test_summaries_are_those_of_the_docstrings():
+    for path in subcommands(""):
+        assert COMMANDS[path].summary == command(path).get_short_help_str(), path
+
+
+def test_help_loads_no_command_and_no_slow_library(raftctl):
+    program = "import sys; from raftctl.cli.program import run; run(['--help']); print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
+    assert not {"raftctl.commands.status", "httpx", "rich", "grpc", "cryptography", "tomlkit"} & {*loaded}
+
+
+def test_help_fits_a_narrow_terminal(raftctl, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "60")
+    assert max(map(len, raftctl("--help").out.splitlines()[:-1])) <= 60
+
+
+def test_an_unreadable_file_is_no_usage_error(cluster, raftctl, monkeypatch, tmp_path):
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    raftctl(f"status --token-file {tmp_path}", code=3)
+
+
+def test_short_options_combine(cluster, raftctl):
+    assert raftctl("-qv status -ojson").document["kind"] == "status"
+
+
+@pytest.mark.parametrize(
+    ("typed", "expected"),
+    [
+        ("1.000", "'1.000' may mean two numbers; write 1000 if that is meant"),
+        ("10,000", "'10,000' may mean two numbers; write 10000 if that is meant"),
+        ("10.0", "'10.0' is not a whole number"),
+        ("0", "0 is out of range: at least 1"),
+    ],
+)
+@pytest.mark.parametrize("line", ["purge-log --yes --upto", "runtime-config get --node", "kv list --limit", "drain --yes"])
+def test_a_number_is_whole_or_refused(cluster, raftctl, line, typed, expected):
+    assert expected in raftctl(line, typed, code=2).err
+    assert [] == cluster.requests
+
+
+def test_digits_may_be_grouped_by_underscores(cluster, raftctl):
+    raftctl("purge-log --yes --upto 1_000")
+    assert 1000 == cluster.mutations[0][3]["upto"]
