@@ -136,7 +136,9 @@ def begin_with_backup(
     new = msgspec.structs.replace(
         new,
         cluster_id=cluster_id or secrets.token_hex(CLUSTER_ID_BYTES),
-        replaces=(ReplacedCluster(found.cluster_id, () if identity is None else _starts(identity)),) if replaces else (),
+        replaces=(ReplacedCluster(found.cluster_id, () if identity is None else _starts(identity), found.last_log_id),)
+        if replaces
+        else (),
     )
     retired = begin_cluster(
         site.directory, new, site.address, base, lambda _scratch: kind.as_of(base, reader.chunks()), _FILES
@@ -228,20 +230,21 @@ def follow_plan(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Ident
         KnownBoot(NodeId(start.node_id), Incarnation(start.incarnation), Boot(start.number, start.name))
         for start in plan.starts
     )
+    chosen = plan.survivor(plan.chosen)
+    assert chosen is not None, "the chosen node is a survivor"
+    last = _last_of(chosen)
     new = Identity(
         site.cluster,
         site.node_id,
         new_incarnation(_FILES),
         cluster_id=plan.new_cluster_id,
-        replaces=(*(() if identity is None else identity.replaces), ReplacedCluster(plan.old_cluster_id, boots)),
+        replaces=(*(() if identity is None else identity.replaces), ReplacedCluster(plan.old_cluster_id, boots, last)),
     )
     if site.node_id != plan.chosen:
         return join_cluster(site.directory, new, _FILES)
-    survivor = plan.survivor(site.node_id)
-    assert survivor is not None, "the chosen node is a survivor"
     finish_interrupted(site.directory, _FILES)
     base = LogId(Term(plan.base.term), site.node_id, LogIndex(plan.base.index))
-    source = replay(site.directory, _last_of(survivor), kind.open, _FILES)
+    source = replay(site.directory, last, kind.open, _FILES)
     return begin_cluster(site.directory, new, site.address, base, lambda scratch: kind.as_of(base, source(scratch)), _FILES)
 
 

@@ -35,6 +35,10 @@ class NodeControl(Protocol):
         """Drawn when the cluster is formed; empty while the node belongs to none."""
 
     @property
+    def continues(self) -> Mapping[str, LogId]:
+        """The last entry that this cluster continues of each one that it replaced, by cluster id."""
+
+    @property
     def node_id(self) -> NodeId: ...
 
     @property

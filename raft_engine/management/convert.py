@@ -91,6 +91,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
     return schema.Status(
         cluster=node.cluster,
         cluster_id=node.cluster_id,
+        continues={old: log_id_body(last) for old, last in node.continues.items()} or UNSET,
         node_id=node.node_id,
         incarnation=node.incarnation,
         boot_count=node.boot_count,

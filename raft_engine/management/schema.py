@@ -348,7 +348,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
 
     `bootstrap_state`: `blank`, `prepared` or `started`. `fatal_code`: the kind of failure in
     `fatal`: `directory_gone` or `engine_failed`; null without one. `birth`: the deprecated name of
-    `bootstrap_state`, the only one that nodes of version 0.1 send.
+    `bootstrap_state`, the only one that nodes of version 0.1 send. `continues`: after a recovery,
+    the last entry that was kept of each replaced cluster, by cluster id.
     """
 
     cluster: str
@@ -384,6 +385,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     free_bytes: int
     kv: KeyValueCounts
     tls: TlsBody | None = None
+    continues: dict[str, LogIdBody | None] | UnsetType = UNSET
     replication: dict[int, ReplicationBody] | UnsetType = UNSET
 
 

@@ -145,6 +145,10 @@ class OperatedNode(ABC):
         return self._data_dir.identity.incarnation
 
     @property
+    def continues(self) -> dict[str, LogId]:
+        return {old.cluster_id: old.last for old in self._data_dir.identity.replaces if old.last is not None}
+
+    @property
     def boot_count(self) -> int:
         return self._data_dir.identity.boot_count
 

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.types.ids import Boot, Incarnation, Lineage, NodeId, PeerId
+from raft_engine.types.log_id import LogId
 
 REPLACED_MAX: Final = 16
 """The number of clusters that are kept, newest first."""
@@ -39,11 +40,16 @@ class KnownBoot(msgspec.Struct, frozen=True, omit_defaults=True):
         return PeerId(self.node_id, self.incarnation)
 
 
-class ReplacedCluster(msgspec.Struct, frozen=True):
-    """`boots`: the last known start of each node."""
+class ReplacedCluster(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A cluster whose place another one has taken.
+
+    `boots`: the last known start of each node. `last`: its last entry that the successor continues;
+    None if version 0.2 made the successor.
+    """
 
     cluster_id: str
     boots: tuple[KnownBoot, ...] = ()
+    last: LogId | None = None
 
     def is_still_running(self, peer: PeerId, lineage: Lineage) -> bool:
         """Return whether this start of `peer` was already running when the cluster was replaced:
@@ -71,4 +77,6 @@ def _with_later_boots(mine: ReplacedCluster, theirs: ReplacedCluster) -> Replace
     for known in theirs.boots:
         if known.peer not in boots or boots[known.peer].boot.number < known.boot.number:
             boots[known.peer] = known
-    return ReplacedCluster(mine.cluster_id, tuple(boots[peer] for peer in sorted(boots))[:BOOTS_MAX])
+    return ReplacedCluster(
+        mine.cluster_id, tuple(boots[peer] for peer in sorted(boots))[:BOOTS_MAX], mine.last or theirs.last
+    )

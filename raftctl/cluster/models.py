@@ -200,6 +200,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     election_timeout_max_ms: float | None = None
     replication: dict[int, Replication] | None = None
     etcd: EtcdStatus | None = None
+    continues: dict[str, LogId | None] = {}
 
     @property
     def data_bytes(self) -> int | None:

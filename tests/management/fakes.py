@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 
 import msgspec
 
@@ -229,6 +229,7 @@ class FakeNode:
     node_id = NodeId(1)
     incarnation = INCARNATION
     boot_count = 3
+    continues = MappingProxyType({})
     engine_starts = 2
     election_timeout_max_ms = 300.0
     version = "0.1.0"
