@@ -41,23 +41,32 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
         nodes = node_list([status.node_id for status, tls in secure if one in tls.intermediates])
         fix = "renew it where it was made (not by raftctl); then replace it in the file in tls.cert"
         yield _ending(f"the intermediate certificate {one.subject} of {nodes}", one, fix)
+    own = [one for _status, tls in secure for one in _own_authorities(tls)]
     for authority in dict.fromkeys(_authority_in_use(tls) for _status, tls in secure):
         if authority is None or not _is_due(authority):
             continue
-        own = [one for _status, tls in secure for one in _own_authorities(tls)]
         if authority not in own:
             fix = (
                 "renew it where it was made (not by raftctl); then add the new one to the file in tls.ca of every node; "
                 "if its name or key is new, issue the nodes' certificates from it"
             )
-        elif all(_is_due(one) for one in own):
+            yield _ending(f"the authority {authority.subject}", authority, fix)
+        elif all(map(_is_due, own)):
             fix = f"{renewing('ca', facts.certificate_folder)}; then copy ca.crt to every machine"
-        else:  # it has a successor
-            user = next(status.node_id for status, tls in secure if _authority_in_use(tls) == authority)
-            fix = _renewed(facts, user)
-            if any(all(map(_is_due, _own_authorities(tls))) for _status, tls in secure):
-                fix = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to every machine"
-        yield _ending(f"the authority {authority.subject}", authority, fix)
+            yield _ending(f"the authority {authority.subject}", authority, fix)
+        else:
+            yield from _late_for_successor(facts, authority)
+
+
+def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[Diagnosis]:
+    """An authority of `raftctl cert` ends, and nodes have yet to move to its successor."""
+    secure = _with_tls(facts)
+    lacking = [status.node_id for status, tls in secure if all(map(_is_due, _own_authorities(tls)))]
+    for node in lacking:
+        fix = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to its machine"
+        yield _ending("the latest authority that it knows", authority, fix, node)
+    for node in [] if lacking else [status.node_id for status, tls in secure if _authority_in_use(tls) == authority]:
+        yield _ending(f"the authority of its certificate, {authority.subject},", authority, _renewed(facts, node), node)
 
 
 def lasting_authorities(observed: Observation) -> set[str]:
