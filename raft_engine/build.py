@@ -13,7 +13,7 @@ REASON = Path(__file__).with_name("plain_because.txt")
 
 
 def is_compiled() -> bool:
-    """Return whether the core runs as machine code."""
+    """Return whether the engine's core is compiled to machine code, or runs as plain Python."""
     core = find_spec("raft_engine.core.engine")
     return core is not None and core.origin is not None and not core.origin.endswith(".py")
 

@@ -25,8 +25,10 @@ BUSY_POLL_US_MAX: Final = 10_000
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The settings of one engine. Construct it with keywords or with `config_from_mapping`; both
-    validate.
+    """The settings of one engine, given as keywords and immutable afterwards.
+
+    Raises:
+        ConfigError: A value has the wrong type, is out of range or contradicts another.
     """
 
     election_timeout_min_ms: int = 150
@@ -137,17 +139,17 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     @property
     def leader_lease_ms(self) -> float:
-        """For this long after hearing from a leader, a node votes for no other candidate, and the
-        leader may serve reads by its lease.
+        """The duration of the leader's lease, 80 % of the shortest election timeout.
 
-        It is shorter than any election timeout, so that a leader known to be dead can be replaced
-        sooner than one that is only silent.
+        For this long after hearing from a leader, a node votes for no other candidate, and the
+        leader may serve lease reads. It is shorter than any election timeout, so that a leader
+        known to be dead can be replaced sooner than one that is only silent.
         """
         return self.election_timeout_min_ms * LEADER_LEASE
 
     @property
     def tick_interval_ms(self) -> float:
-        """About a fifth of a heartbeat: openraft `Config::tick_interval`."""
+        """The interval of the engine's timer, about a fifth of the heartbeat interval."""
         return max(1.0, self.heartbeat_interval_ms * 13 / 64)
 
 

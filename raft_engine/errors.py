@@ -61,7 +61,7 @@ from raft_engine.types.outcomes import Refusal, RefusalCode
 
 
 class RaftError(Exception):
-    """Base class of all exceptions that this package raises."""
+    """The base class of the engine's exceptions."""
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle without the constructor, whose parameters differ from `args`."""
@@ -73,7 +73,11 @@ def _unpickled(kind: type[RaftError], args: tuple[object, ...]) -> RaftError:
 
 
 class Refused(RaftError):
-    """A request was refused, or its result is unknown."""
+    """A request was refused or, in the case of `OutcomeUnknown`, its result is unknown.
+
+    Attributes:
+        refusal: The `Refusal` with the code, the explanation and a hint.
+    """
 
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(refusal.detail + (f" (hint: {refusal.hint})" if refusal.hint else ""))
@@ -81,15 +85,17 @@ class Refused(RaftError):
 
     @property
     def code(self) -> RefusalCode:
+        """The reason for the refusal, stable across versions."""
         return self.refusal.code
 
     @property
     def leader_id(self) -> NodeId | None:
+        """The id of the leader, or None if the node knows none."""
         return self.refusal.leader
 
 
 class ForwardToLeader(Refused):
-    """This node does not lead. `leader_id` is the leader, if known."""
+    """This node is not the leader and did nothing. Retry on `leader_id`, or later if that is None."""
 
 
 class NodeNotFound(Refused):
@@ -111,13 +117,14 @@ class QuorumNotEnough(ForwardToLeader):
 
 
 class NotAdmitted(ForwardToLeader):
-    """This node is empty, and its cluster runs without it until an operator admits it. Nothing was
-    done. `raft.wait_admitted()` waits for that.
+    """This node is empty, and the cluster runs without it until an operator admits it.
+
+    Nothing was done. `raft.wait_admitted()` waits for the admission.
     """
 
 
 class ChangeMembershipError(Refused):
-    """The membership is unchanged."""
+    """A membership change was refused; `code` gives the reason."""
 
 
 class InProgress(ChangeMembershipError):
@@ -145,7 +152,7 @@ class LearnerLagging(ChangeMembershipError):
 
 
 class TransferLeaderError(Refused):
-    """The leader is unchanged; `code` gives the reason."""
+    """Leadership was not transferred to the target; `code` gives the reason."""
 
 
 class TransferForwardToLeader(TransferLeaderError, ForwardToLeader):
@@ -165,7 +172,7 @@ class LogNotFlushed(TransferLeaderError):
 
 
 class AllowNextRevertError(Refused):
-    """The permission was not given."""
+    """The permission to revert was not given; `code` gives the reason."""
 
 
 class AllowNextRevertForwardToLeader(AllowNextRevertError, ForwardToLeader):
@@ -197,16 +204,17 @@ class MembershipLogIdMismatch(PreconditionFailed):
 
 
 class OutcomeUnknown(Refused):
-    """The request may or may not have taken effect."""
+    """The request may or may not have taken effect. Check the state before you retry."""
 
 
 class Overloaded(Refused):
-    """Too many requests are waiting; nothing was accepted."""
+    """Too many requests are waiting. This one was not accepted, so it is safe to retry later."""
 
 
 class Rejected(RaftError):
-    """The state machine's `check` refused the data of a write, which was not appended. `__cause__`:
-    the exception of `check`.
+    """The state machine's `check` refused a write, and nothing was written.
+
+    The exception that `check` raised is the `__cause__`.
     """
 
 
@@ -285,9 +293,13 @@ def revert_refused(refusal: Refusal) -> RaftError:
 
 
 class InitializeError(RaftError):
-    """Initialising the cluster was refused.
+    """The cluster was not initialised.
 
-    `code`: `already_initialized`, `not_in_members`, `prepared_for_another`, `member_unreachable`.
+    Attributes:
+        code: One of `already_initialized`, `not_in_members`, `prepared_for_another` and
+            `member_unreachable`.
+        detail: The explanation.
+        hint: What to do, or "".
     """
 
     def __init__(self, code: str, detail: str, hint: str = "") -> None:
@@ -316,8 +328,9 @@ class ConfigError(RaftError):
 
 
 class SnapshotDeferred(RaftError):
-    """Raised by a state machine in `snapshot` to postpone it. The policy tries again after as many
-    further entries.
+    """A state machine raises this in `snapshot` to postpone the snapshot.
+
+    The engine tries again after another `snapshot_logs_since_last` entries.
     """
 
 
@@ -354,9 +367,7 @@ class StorageFailed(Fatal):
 
 
 class Panicked(Fatal):
-    """A bug: an assertion of the engine or an exception of the state machine; the message names the
-    entry.
-    """
+    """The engine stopped on a failed assertion or on an exception from the state machine."""
 
 
 class RolledBack(Fatal):
@@ -370,9 +381,14 @@ class Stopped(Fatal):
 
 
 class StorageError(RaftError):
-    """A data directory cannot be used as it is.
+    """A data directory or a store cannot be used as it is.
 
-    `record`: the entry, or the chunk of a snapshot, that the error is about, if any.
+    Args:
+        message: What is wrong.
+        path: The file or directory concerned.
+        offset: The position in that file, if known.
+        hint: What to do about it.
+        record: The index of the entry, or the number of the snapshot chunk, if known.
     """
 
     def __init__(
@@ -416,7 +432,7 @@ class ExpectationFailed(StorageError):
 
 
 class Damaged(StorageError):
-    """Durable data is missing or altered."""
+    """Stored data is missing or corrupt."""
 
 
 class TransportError(RaftError):

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from raftctl.commands.completion_scripts import FILES, script
 from scripts import (
+    generate_api_reference,
     generate_cli_reference,
     generate_configuration,
     generate_console,
@@ -25,6 +26,7 @@ def generated() -> dict[Path, str]:
     """Return the text of every generated file, by its path below the top of the clone."""
     return {
         **{Path("completions") / name: script(shell) for shell, name in FILES.items()},
+        generate_api_reference.PAGE: generate_api_reference.page(),
         generate_cli_reference.PAGE: generate_cli_reference.page(),
         generate_configuration.PAGE: generate_configuration.page(),
         generate_console.PAGE: generate_console.page(),

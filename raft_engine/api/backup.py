@@ -44,12 +44,19 @@ class ClusterNames(NamedTuple):
 
 
 class Backup:
-    """One backup, readable from any offset and in any thread, until it is closed or its engine
-    ends.
+    """A backup file, returned by `Raft.backup`.
+
+    It can be read in any thread until it is closed or the engine stops. Reading and closing block.
 
         with await raft.backup() as backup:
             for piece in backup:
                 file.write(piece)
+
+    Attributes:
+        description: What the backup holds, and which cluster and node it comes from.
+        size_bytes: The size of the file.
+        sha256: The file's checksum, in hexadecimal.
+        is_closed: Whether `close` was called.
     """
 
     def __init__(
@@ -81,11 +88,16 @@ class Backup:
         self._end = checksum.end()
         self.size_bytes = checksum.size_bytes
         self.sha256 = checksum.sha256
-        """The checksum of the whole file, in hexadecimal."""
 
     def read(self, offset: int, count: int) -> bytes:
-        """Return `count` bytes from `offset`, fewer only at the end. Blocks. Raises: StorageError:
-        the backup was closed.
+        """Return a part of the file.
+
+        Args:
+            offset: The position of the first byte.
+            count: The number of bytes. Fewer are returned only at the end of the file.
+
+        Raises:
+            StorageError: The backup is closed.
         """
         pieces = [self._header[offset : offset + count]]
         begin, end = max(offset, len(self._header)), min(offset + count, self._end_at)
@@ -104,7 +116,7 @@ class Backup:
             yield self.read(offset, PIECE_BYTES)
 
     def close(self) -> None:
-        """Let the node remove the snapshot. Blocks. May be called repeatedly."""
+        """Release the snapshot behind the backup. Calling it again does no harm."""
         self.is_closed = True
         self._snapshot.close()
 

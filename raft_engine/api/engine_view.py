@@ -27,14 +27,12 @@ class EngineView:
 
     @property
     def term_and_leader(self) -> tuple[Term, NodeId | None]:
-        """The term and the known leader: what most callers of `metrics` need, at a hundredth of its
-        cost. Used on the engine's event loop.
-        """
+        """The term and the known leader, far cheaper than `metrics`. Read it on the engine's loop."""
         return self._loop.term_and_leader
 
     @property
     def counters(self) -> Counters:
-        """Batches, entries, messages and events since the start of the engine. Read-only."""
+        """The numbers of batches, entries, messages and events since the start. Do not modify them."""
         return self._loop.counters
 
     @property
@@ -43,25 +41,34 @@ class EngineView:
         return self._watch.version
 
     async def wait_change(self, version: int, timeout_s: float) -> RaftMetrics:
-        """Return the metrics once their version is not `version`, or when the time is up."""
+        """Return the metrics once they have changed, or when the time runs out.
+
+        Args:
+            version: The `version` that the caller has seen.
+            timeout_s: How long to wait.
+        """
         return await self._watch.wait_change(version, timeout_s)
 
     def wait(self, timeout_s: float = 10.0) -> Wait:
-        """Wait until the engine reaches a state: `await raft.wait(timeout_s=5).leader()`."""
+        """Return a `Wait` that gives up after `timeout_s`: `await raft.wait(timeout_s=5).leader()`."""
         return Wait(self._watch, timeout_s)
 
     def leader_changes(self) -> AsyncIterator[LeaderChange]:
-        """Yield the current leader and every change: `async for change in raft.leader_changes()`.
-        Ends with the engine.
-        """
+        """Yield the current leader and then every change of it, until the engine stops."""
         return leader_changes(self._watch)
 
     def on_leader_change(self, start: LeadershipCallback, stop: LeadershipCallback) -> LeadershipWatch:
-        """Call `start(term)` when this node leads and has applied every earlier acknowledged write,
-        and `stop(term)` when it no longer leads, until closed.
+        """Call one function when this node becomes the leader, and another when it ceases to be.
 
-        Both may be coroutine functions. If a `start` is still running when the term ends, it is
-        cancelled before `stop` is called.
+        Both receive the term and may be coroutine functions. Their exceptions are logged.
+
+        Args:
+            start: Called once this node leads and has applied every write acknowledged earlier. If
+                it is still running when leadership ends, it is cancelled.
+            stop: Called when that leadership has ended.
+
+        Returns:
+            The watch, which runs until it is closed or the engine stops.
         """
         return LeadershipWatch(self._watch, start, stop)
 
@@ -72,6 +79,7 @@ class EngineView:
 
     @property
     def current_leader(self) -> NodeId | None:
+        """The id of the leader as far as this node knows, or None."""
         return self.metrics().leader
 
     @property
@@ -86,10 +94,12 @@ class EngineView:
 
     @property
     def learner_ids(self) -> list[NodeId]:
+        """The learners of the effective configuration."""
         return sorted(self.metrics().membership.membership.learners)
 
     @property
     def node_id(self) -> NodeId:
+        """The id of this node."""
         return self._loop.watch.latest.me.node_id
 
     @property
@@ -99,4 +109,5 @@ class EngineView:
 
     @property
     def runtime_flags(self) -> RuntimeFlags:
+        """The current timer switches; see `enable`."""
         return self.metrics().runtime_flags

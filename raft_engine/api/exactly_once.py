@@ -57,15 +57,17 @@ class _Client(msgspec.Struct):
 
 
 class SessionTable:
-    """The sessions and their results: the part of the replicated state that recognises repeated
-    writes.
+    """The replicated table of sessions and results that detects repeated writes.
 
-    A state machine that keeps its state on disk uses this class directly, and stores it in the same
-    transaction as its effects.
+    A state machine that keeps its state on disk uses this class instead of `ExactlyOnce`, and
+    stores it in the same transaction as its effects. The limits must be the same on every node.
+
+    Args:
+        sessions_max: The number of sessions to keep. The least recently used is evicted first.
+        results_max: The number of writes that one session may have in progress.
     """
 
     def __init__(self, sessions_max: int = SESSIONS_MAX, results_max: int = RESULTS_MAX) -> None:
-        """The limits are part of the state machine and must be the same on every node."""
         self._sessions_max = sessions_max
         self._results_max = results_max
         self._clients: OrderedDict[int, _Client] = OrderedDict()
@@ -74,14 +76,22 @@ class SessionTable:
         return len(self._clients)
 
     def open(self, session: int) -> None:
-        """Add a new session."""
+        """Add a session with the id `session`."""
         self._clients[session] = _Client()
         while len(self._clients) > self._sessions_max:
             self._clients.popitem(last=False)
 
     def find(self, session: int, serial: int, floor: int) -> tuple[bool, object]:
-        """Return whether the write has a result already, and the result. If it has none, apply the
-        write and call `keep`.
+        """Look up the result of a write. If it has none, apply the write and call `keep`.
+
+        Args:
+            session: The session's id.
+            serial: The number of the write within its session.
+            floor: The number below which the client has received every result.
+
+        Returns:
+            Whether the write is answered already, and its result. The result is `Expired` if the
+            session or the write is no longer known.
         """
         client = self._clients.get(session)
         if client is None or serial < client.floor:
@@ -99,23 +109,30 @@ class SessionTable:
         return False, None
 
     def keep(self, session: int, serial: int, result: object) -> None:
-        """Store the result of a write that `find` accepted."""
+        """Store the result of a write for which `find` had none.
+
+        Args:
+            session: The session's id.
+            serial: The number of the write within its session.
+            result: What the state machine returned.
+        """
         client = self._clients.get(session)
         if client is not None and serial in client.results:
             client.results[serial] = result
 
     def to_bytes(self) -> bytes:
-        """Return all sessions, the one unused for longest first. Results must be encodable by
-        msgpack.
+        """Return the table as bytes.
 
-        Raises: TypeError: a result is not.
+        Raises:
+            TypeError: A result cannot be encoded as msgpack.
         """
         return msgspec.msgpack.encode([(session, client.floor, client.results) for session, client in self._clients.items()])
 
     def replace(self, data: bytes) -> None:
-        """Replace all sessions by those in the return value of `to_bytes`.
+        """Replace the table with `data` from `to_bytes`.
 
-        Raises: ValueError: the data is invalid.
+        Raises:
+            ValueError: The data is not a session table. The table is unchanged.
         """
         try:
             stored = msgspec.msgpack.decode(data, type=list[tuple[int, int, dict[int, object]]])
@@ -125,8 +142,16 @@ class SessionTable:
 
 
 class ExactlyOnce:
-    """A `StateMachine` around another one, which receives each write once, and a blank entry in
-    place of a repetition.
+    """A `StateMachine` wrapper that applies each write of a `Session` exactly once.
+
+    The wrapped machine receives a blank entry in place of a repeated write. Its results must be
+    encodable as msgpack, because snapshots include them.
+
+    Args:
+        inner: The state machine to wrap. It must keep its state in memory.
+        sessions_max: The number of sessions to keep; the same on every node.
+        results_max: The number of writes that one session may have in progress; the same on every
+            node.
     """
 
     def __init__(self, inner: StateMachine, sessions_max: int = SESSIONS_MAX, results_max: int = RESULTS_MAX) -> None:
@@ -143,10 +168,11 @@ class ExactlyOnce:
             self.inner.check(data if numbered is None else numbered[3])
 
     def applied(self) -> LogId:
-        """Return `BEFORE_LOG`.
+        """Return `BEFORE_LOG`, because the sessions do not survive a restart.
 
-        Raises: ValueError: the wrapped machine stores its state itself, so sessions kept here would
-        be older after a crash.
+        Raises:
+            ValueError: The wrapped machine stores its state itself. Give it a `SessionTable`
+                instead.
         """
         if self.inner.applied() != BEFORE_LOG:
             raise ValueError("a state machine on disk keeps its sessions with its state: give it a SessionTable of its own")
@@ -157,8 +183,10 @@ class ExactlyOnce:
         return isinstance(self.inner, MayTakeLong) and self.inner.may_take_long()
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
-        """Apply entries in order. The result of an entry that opens a session is the session's
-        id.
+        """Apply `entries` in order.
+
+        Returns:
+            One result for each entry. For an entry that opens a session, it is the session's id.
         """
         results: list[object] = []
         given: list[Entry] = []
@@ -221,9 +249,14 @@ class ExactlyOnce:
         return all_of_it()
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
-        """Replace sessions and state.
+        """Replace the sessions and the wrapped state with those of a snapshot.
 
-        Raises: Damaged: the chunks are not those of a snapshot.
+        Args:
+            chunks: The bytes that `snapshot` produced.
+            last_log_id: The last entry that the snapshot covers.
+
+        Raises:
+            Damaged: The snapshot does not begin with a session table.
         """
         rest = iter(chunks)
         head = _read(rest, b"", _LENGTH.size, last_log_id)

@@ -25,12 +25,23 @@ from raft_engine.types.membership import NodeAddress, encode_membership, uniform
 
 
 def initialize(log: LogStorage, me: PeerId, members: Mapping[PeerId, NodeAddress]) -> bool:
-    """Write the first configuration into a blank log, durably. Return whether the log was blank.
+    """Form a new cluster by writing its first membership into an empty log.
+
+    Every first member calls this before its first `Raft.start`. Calling it again does no harm.
 
     Args:
-        members: identical on all members, including the addresses.
+        log: This node's log store.
+        me: The id and incarnation of this node.
+        members: The first voters and their addresses. They must be identical on every node; nothing
+            checks this.
 
-    Raises: NotInMembers. NotAllowed: this node has voted, or holds other entries. StorageError.
+    Returns:
+        True if the log was empty and the entry is durable, False if it was initialised before.
+
+    Raises:
+        NotInMembers: This node is not in `members`.
+        NotAllowed: This node has voted already, or its log begins with other members.
+        StorageError: The log cannot be read or written.
     """
     if me not in members:
         raise NotInMembers(f"node {me} is not among the members {', '.join(map(str, sorted(members)))}")

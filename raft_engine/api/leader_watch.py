@@ -29,15 +29,14 @@ Seen = TypeVar("Seen")
 
 
 class Progress(Generic[Seen]):
-    """A rising value of an engine: `await raft.progress.applied.wait_until_ge(1200)`."""
+    """A value of the engine to read, await or iterate over with `async for`.
+
+    await raft.progress.applied.wait_until_ge(1200)
+    """
 
     def __init__(
         self, watch: Watch, name: str, read: Callable[[RaftMetrics], Seen], rank: Callable[[Seen], tuple[int, int]]
     ) -> None:
-        """
-        Args:
-            rank: returns the sort key of a value, the term first.
-        """
         self._watch = watch
         self._name = name
         self._read = read
@@ -48,10 +47,15 @@ class Progress(Generic[Seen]):
         return self._read(self._watch.current())
 
     async def wait_until_ge(self, value: Seen | int, *, timeout_s: float = 10.0) -> Seen:
-        """Return the value once it is at least `value` (a number means the index, or the term of a
-        vote).
+        """Return the value once it has reached a minimum.
 
-        Raises: WaitTimeout. Stopped: the engine ended first.
+        Args:
+            value: The minimum. A number means an index, or the term of a vote.
+            timeout_s: How long to wait.
+
+        Raises:
+            WaitTimeout: The time ran out.
+            Stopped: The engine stopped first.
         """
 
         def reached(metrics: RaftMetrics) -> bool:
@@ -69,11 +73,19 @@ class Progress(Generic[Seen]):
 
 
 class Progresses:
-    """All watchable values."""
+    """The values that can be watched, each a `Progress`, available as `raft.progress`.
+
+    Attributes:
+        log: The last entry of the log, whether durable or not.
+        vote: This node's vote.
+        committed: The last entry known to be committed.
+        applied: The last applied entry.
+        snapshot: The last entry in the newest snapshot.
+        purged: The last purged entry.
+    """
 
     def __init__(self, watch: Watch) -> None:
         self.log = _pointer(watch, "log", lambda seen: seen.last_log)
-        """The last entry, durable or not."""
         self.vote: Progress[Vote] = Progress(watch, "vote", lambda seen: seen.vote, lambda vote: (vote.term, vote.committed))
         self.committed = _pointer(watch, "committed", lambda seen: seen.committed)
         self.applied = _pointer(watch, "applied", lambda seen: seen.applied)
@@ -106,7 +118,12 @@ async def _changes(watch: Watch, key: Callable[[RaftMetrics], object]) -> AsyncI
 
 
 class LeaderChange(msgspec.Struct, frozen=True):
-    """The leader that this node knows; None: it knows none."""
+    """The leader as one node sees it, yielded by `Raft.leader_changes`.
+
+    Attributes:
+        term: The node's term.
+        leader: The leader's id, or None if the node knows no leader.
+    """
 
     term: Term
     leader: NodeId | None
@@ -136,11 +153,7 @@ def leads_since(metrics: RaftMetrics) -> Term | None:
 
 
 class LeadershipWatch:
-    """Calls `start` when this node leads a term and has caught up, and `stop` when it no longer
-    does. Calls are paired.
-
-    If a `start` is still running when the term ends, it is cancelled before `stop` is called.
-    """
+    """The task that calls the callbacks of `Raft.on_leader_change`, always in pairs."""
 
     def __init__(self, watch: Watch, start: LeadershipCallback, stop: LeadershipCallback) -> None:
         self._start = start

@@ -17,8 +17,9 @@ from raft_engine.types.outcomes import CommitOutcome, Outcome, Refusal, RefusalC
 
 
 class PendingWrite:
-    """Created by `Raft.write`. Both methods may be called repeatedly, in any order and by several
-    callers.
+    """A write in progress, returned by `Raft.write`.
+
+    Both methods may be called repeatedly, in any order and by several callers.
     """
 
     def __init__(
@@ -29,27 +30,42 @@ class PendingWrite:
         as_error: Callable[[Refusal], RaftError],
         cause: Callable[[], str] = lambda: "",
     ) -> None:
-        """
-        Args:
-            cause: returns why no answer may come, for error messages.
-        """
         self._committed = committed
         self._applied = applied
         self._as_error = as_error
         self._cause = cause
 
     async def committed(self, *, timeout_s: float | None = 10) -> LogId:
-        """Return the entry's log id once it is committed.
+        """Wait until the write is durable on a quorum, after which no failure can undo it.
 
-        Raises: as `Raft.client_write`. OutcomeUnknown: not within `timeout_s`. The write may still
-        be committed, and may be awaited again.
+        Args:
+            timeout_s: How long to wait; None waits without limit.
+
+        Returns:
+            The id of the entry.
+
+        Raises:
+            OutcomeUnknown: The write may still be committed. After a timeout it can be awaited
+                again.
+            Refused: Nothing was written, for one of the reasons of `Raft.client_write`.
+            Fatal: The engine has stopped. The write may still be committed.
         """
         outcome = await self._answer(self._committed, timeout_s)
         assert isinstance(outcome, CommitOutcome), outcome
         return outcome.log_id
 
     async def applied(self, *, timeout_s: float | None = 10) -> WriteOutcome:
-        """Return the result of the state machine. Raises: as `committed`."""
+        """Wait until the write is applied on this node.
+
+        Args:
+            timeout_s: How long to wait; None waits without limit.
+
+        Returns:
+            The entry's id and the state machine's result.
+
+        Raises:
+            RaftError: The same errors as from `committed`.
+        """
         outcome = await self._answer(self._applied, timeout_s)
         assert isinstance(outcome, WriteOutcome), outcome
         return outcome

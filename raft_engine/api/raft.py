@@ -56,8 +56,15 @@ MakeEngine = Callable[[Config, PeerId, Restored, Callable[[], float]], EngineLik
 
 
 class Raft(Writes, EngineView):
-    """A running engine, created by `Raft.start` and ended by `shutdown`. The stores passed to it
-    stay open.
+    """A running Raft engine, created by `Raft.start` or `open_raft` and stopped by `shutdown`.
+
+    Its coroutines may be awaited on any event loop. Call the `submit_…` methods only on the loop on
+    which the engine was started.
+
+    Attributes:
+        state_machine: The state machine that the engine applies entries to.
+        trigger: The `Trigger` that starts elections, snapshots and other actions on request.
+        progress: The `Progresses` of the log, to read, await or iterate over.
     """
 
     def __init__(
@@ -98,15 +105,30 @@ class Raft(Writes, EngineView):
         excluded: str = "",
         names: Callable[[], ClusterNames] = ClusterNames,
     ) -> Raft:
-        """Start an engine with the content of the stores.
+        """Start an engine on the given stores and transport.
+
+        The stores remain the caller's: `shutdown` does not close them.
 
         Args:
-            excluded: why this node must not take part; empty: it may.
-            names: returns the cluster's name and id for backups.
-            random: uniform in [0, 1), for election timeouts.
+            config: The engine's settings.
+            me: The id and incarnation of this node.
+            log: The store for entries and the vote. Call `initialize` on it to form a new cluster.
+            snapshots: The store for snapshots.
+            state_machine: The application's state, restored from the newest snapshot if it is
+                older.
+            transport: The connection to the other nodes. The engine starts and closes it.
+            random: A source of numbers in [0, 1) for election timeouts; set it for repeatable
+                tests.
+            make_engine: A factory for the consensus core, for tests.
+            excluded: If not empty, the reason why this node must not participate in the cluster.
+            names: A function that returns the cluster's name and id, which backups record.
 
-        Raises: Damaged: log, snapshot and state machine do not match. TransportError: it cannot
-        listen.
+        Returns:
+            The running engine. There may be no leader yet; see `Wait.leader`.
+
+        Raises:
+            Damaged: The log, the snapshot and the state machine do not belong together.
+            TransportError: The transport cannot listen on its address.
         """
         restored = msgspec.structs.replace(restore_node(log, snapshots, state_machine), excluded=excluded)
         over = asyncio.Event()
@@ -134,20 +156,41 @@ class Raft(Writes, EngineView):
     # -- reads and membership ----------------------------------------------------------------------
 
     def submit_read(self, lease: bool, wait_ms: float, done: Done) -> Ticket:
-        """Request a read index; `done` gets a `ReadOutcome` or a `Refusal`. Raises: Fatal: the
-        engine has ended.
+        """Begin a linearizable read and report its result to a callback.
+
+        Args:
+            lease: Rely on the leader's lease instead of asking a quorum.
+            wait_ms: How long to wait for the confirmation.
+            done: Called once with a `ReadOutcome` or a `Refusal`.
+
+        Returns:
+            A ticket for `forget`.
+
+        Raises:
+            Fatal: The engine has stopped.
         """
         if self._loop.is_over:
             raise self._stopped()
         return self._loop.read(lease, wait_ms, done)
 
     async def read_index(self, *, lease: bool = False, timeout_s: float = 5) -> LogIndex:
-        """Return the applied index once a read of the state machine is linearizable.
+        """Wait until a read of the local state machine is linearizable.
+
+        It works on followers and learners too, which ask the leader for its commit index.
 
         Args:
-            lease: rely on the leader's lease (clocks of limited drift) instead of asking a quorum.
+            lease: Rely on the leader's lease instead of asking a quorum. This saves a round trip,
+                but works only on the leader, and assumes that clocks drift by less than 10 %.
+            timeout_s: How long to wait.
 
-        Raises: Refused, Fatal.
+        Returns:
+            An applied index that covers every write acknowledged before the call.
+
+        Raises:
+            ForwardToLeader: No leader confirmed the read. Retry, or ask another node.
+            Refused: The node is recovering, overloaded or too far behind; `code` says which. A read
+                has no effect, so it is safe to retry.
+            Fatal: The engine has stopped.
         """
         outcome = await self._wait_for(lambda done: self._loop.read(lease, timeout_s * 1000, done), timeout_s, read_refused)
         assert isinstance(outcome, ReadOutcome), outcome
@@ -161,13 +204,24 @@ class Raft(Writes, EngineView):
         wait_s: float = WAIT_S,
         expect: Expectation = NOTHING_EXPECTED,
     ) -> BarrierOutcome:
-        """Append a no-op and return when enough voters outside `exclude` hold it durably. Leader
-        only.
+        """Append a blank entry and wait until enough voters outside `exclude` have it on disk.
+
+        Afterwards the excluded nodes can lose their logs without any earlier write being lost.
 
         Args:
-            marker: data of the entry, which the state machine receives.
+            exclude: The ids of the nodes that do not count.
+            marker: The data of the entry, which the state machine receives.
+            wait_s: How long to wait for the acknowledgements.
+            expect: The state that the node must be in; otherwise nothing is done.
 
-        Raises: Refused, Fatal.
+        Returns:
+            The entry's id and the nodes that acknowledged it.
+
+        Raises:
+            ForwardToLeader: This node is not the leader; `leader_id` names it, if known.
+            NodeNotFound: An excluded node is not a member.
+            Refused: Too few voters remain or answer in time; `code` gives the reason.
+            Fatal: The engine has stopped.
         """
         excluded = _ids(exclude)
         outcome = await self._ask(
@@ -177,14 +231,22 @@ class Raft(Writes, EngineView):
         return outcome
 
     def exclude(self, why: str) -> None:
-        """Exclude this node from now on, as it runs on an older copy of its data directory."""
+        """Stop this node from participating, because it runs on an old copy of its data.
+
+        Args:
+            why: The reason, which the node reports to operators.
+        """
         self._loop.post(Excluded(why))
 
     async def confirm_copy(self, hard_state: HardState) -> None:
-        """Let a node on a copied directory take part with this hard state; return when that is
-        durable.
+        """Let a node on a copied data directory participate again.
 
-        Raises: Refused, Fatal.
+        Args:
+            hard_state: The vote to continue with. It is durable when the call returns.
+
+        Raises:
+            Refused: The request was not completed; `code` gives the reason.
+            Fatal: The engine has stopped.
         """
         await self._ask(lambda ticket: CopyConfirmed(ticket, hard_state), WAIT_S, refused)
 
@@ -203,24 +265,36 @@ class Raft(Writes, EngineView):
         wait_s: float = WAIT_S,
         expect: Expectation = NOTHING_EXPECTED,
     ) -> TriggerOutcome:
-        """Change the members of the cluster in one joint change. Leader only.
+        """Add, remove, promote or demote members, by joint consensus.
 
-        New nodes that become voters at once are added in two changes: first as learners, then, when
-        they have caught up, the rest. The second change requires that the membership was not
-        changed meanwhile. Without `blocking` such a request is refused, as the nodes have no
-        entries yet.
+        New nodes that are to become voters take two changes: they are added as learners, and
+        promoted when they have caught up, provided that the membership has not changed meanwhile.
+        Such a request is refused without `blocking`.
 
         Args:
-            voters: the wanted set, each a member or in `add_learners`; None: the current voters,
-                changed by the next two.
-            add_voters, remove_voters: relative to the current voters, so that two callers do not
-                undo each other's change.
-            remove_members: voters or learners.
-            set_addresses: new addresses of members.
-            retain: removed voters become learners.
-            blocking: return when added learners have caught up.
+            voters: The complete new set of voters, each a member or in `add_learners`. None keeps
+                the current set.
+            retain: Keep removed voters as learners.
+            add_learners: The nodes to add, with their addresses.
+            remove_learners: The learners to remove.
+            add_voters: The nodes to promote. Unlike `voters`, this cannot undo a concurrent change.
+            remove_voters: The voters to remove.
+            remove_members: The nodes to remove, whether voters or learners.
+            set_addresses: New addresses of existing members.
+            blocking: Wait until added learners have caught up.
+            wait_s: How long to wait for the change.
+            expect: The state that the node must be in; otherwise nothing is done.
 
-        Raises: ChangeMembershipError, Refused, Fatal.
+        Returns:
+            The outcome. If its `observed` is false, the change was begun and is still in progress.
+
+        Raises:
+            ForwardToLeader: This node is not the leader; `leader_id` names it, if known.
+            ChangeMembershipError: Another change is in progress, no voter would remain, or a new
+                voter is not a learner that has caught up. That change was not made.
+            OutcomeUnknown: Leadership was lost meanwhile. Read the membership before you retry.
+            Refused: The request was refused for another reason, which `code` gives.
+            Fatal: The engine has stopped.
         """
         if blocking and any(peer.node_id in {*(voters or ()), *add_voters} for peer in add_learners or ()):
             deadline = asyncio.get_running_loop().time() + wait_s
@@ -253,41 +327,47 @@ class Raft(Writes, EngineView):
         return outcome
 
     def forget(self, ticket: Ticket) -> None:
-        """Drop a ticket: its callback will not be called. A write continues."""
+        """Cancel the callback of the request with this `ticket`. A write still continues."""
         self._loop.tickets.drop(ticket)
 
     def withdraw(self, ticket: Ticket) -> bool:
-        """Drop a ticket like `forget`. Return whether it belongs to a write that was not appended
-        yet: it never will be.
+        """Cancel the callback of the request with this `ticket`, and the write if possible.
+
+        Returns:
+            True if it is a write that had not been appended; it never will be.
         """
         return self._loop.withdraw(ticket)
 
     # -- snapshots and timers ---------------------------------------------------------------------
 
     def get_snapshot(self) -> tuple[SnapshotMeta, Iterator[bytes]] | None:
-        """Return the description and the chunks of the newest complete snapshot; None: there is
-        none.
+        """Return the description and the chunks of the newest snapshot, or None if there is none.
 
-        The chunks are read and verified during the iteration. Iterate in a thread, and before a
-        newer snapshot replaces this one (StorageError reports it). To store a copy elsewhere use
-        `backup`.
+        The chunks are read and verified during iteration, so iterate in a thread. The iterator
+        raises `StorageError` if a newer snapshot replaces this one. To keep a copy, use `backup`.
         """
         meta = self._snapshots.newest()
         return None if meta is None else (meta, self._snapshots.open(meta))
 
     async def backup(self, *, stale: bool = False, timeout_s: float | None = None, backup_id: str = "") -> Backup:
-        """Return a verified file with every write acknowledged before this call. Iterate over it,
-        then close it.
+        """Create a verified backup with every write that was acknowledged before the call.
 
-        Any node can make one. It takes as long as a snapshot, and a few seconds more for a large
+        Any node can create one. It takes as long as a snapshot, and a few seconds more for a large
         state.
 
         Args:
-            stale: return what this node has applied, without asking a quorum.
-            backup_id: part of its description.
+            stale: Back up what this node has applied, without asking a quorum.
+            timeout_s: How long to wait; None waits without limit.
+            backup_id: An id to record in the backup's description.
 
-        Raises: Refused: no quorum, nothing applied yet, the state machine deferred the snapshot, or
-        the time was up. Fatal, StorageError.
+        Returns:
+            The backup. Iterate over it for the bytes of the file, then close it.
+
+        Raises:
+            Refused: There is no quorum, nothing is applied yet, the state machine deferred its
+                snapshot, or the time ran out. It is safe to retry.
+            StorageError: The snapshot cannot be read, or is corrupt.
+            Fatal: The engine has stopped.
         """
 
         if not self._home.is_current:
@@ -308,7 +388,11 @@ class Raft(Writes, EngineView):
             raise Refused(Refusal(RefusalCode.TIMED_OUT, detail, hint="allow more time; nothing was changed")) from None
 
     def set_runtime_flags(self, flags: RuntimeFlags) -> None:
-        """Switch timers on or off. Raises: Fatal: the engine has ended."""
+        """Replace all timer switches with `flags`, until the engine restarts.
+
+        Raises:
+            Fatal: The engine has stopped.
+        """
         self._check_running()
         self._flags = flags
         if self._home.is_here:
@@ -324,9 +408,16 @@ class Raft(Writes, EngineView):
         elect: bool | None = None,
         pre_vote: bool | None = None,
     ) -> None:
-        """Switch some of the timers; the others stay as they are (openraft `runtime_config`).
+        """Switch timers on or off until the engine restarts. None leaves a switch as it is.
 
-        Raises: Fatal: the engine has ended.
+        Args:
+            tick: All timers of elections and heartbeats.
+            heartbeat: The leader's periodic heartbeats.
+            elect: Elections after an election timeout.
+            pre_vote: The pre-vote before such an election.
+
+        Raises:
+            Fatal: The engine has stopped.
         """
         wanted = {"enable_tick": tick, "enable_heartbeat": heartbeat, "enable_elect": elect, "enable_pre_vote": pre_vote}
         change = {name: value for name, value in wanted.items() if value is not None}
@@ -339,18 +430,22 @@ class Raft(Writes, EngineView):
 
     @property
     def fatal(self) -> str | None:
-        """Why the engine ended by itself, if it did."""
+        """The error that stopped the engine, or None if it runs or was shut down."""
         return None if self._loop.fatal is None else str(self._loop.fatal)
 
     async def wait_over(self) -> None:
-        """Return when the engine has ended, for any reason."""
+        """Wait until the engine has stopped, for any reason."""
         if not self._home.is_current:
             await self._home.run(self.wait_over)
             return
         await self._over.wait()
 
     async def wait_closed(self) -> None:
-        """Return when the engine was shut down. Raises: Fatal: it ended by itself."""
+        """Wait until the engine is shut down.
+
+        Raises:
+            Fatal: The engine stopped because of an error instead.
+        """
         await self.wait_over()
         if self._loop.fatal is not None:
             raise self._stopped()
@@ -358,7 +453,11 @@ class Raft(Writes, EngineView):
     # -- the end of the engine ---------------------------------------------------------------------
 
     async def shutdown(self, reason: str = "the engine was shut down") -> None:
-        """End the engine: answer every waiting caller, and finish pending writes to the disk."""
+        """Stop the engine, answer every waiting caller and finish pending disk writes.
+
+        Args:
+            reason: The message that waiting callers receive.
+        """
         if not self._home.is_current:
             await self._home.run(lambda: self.shutdown(reason))
             return
@@ -366,13 +465,11 @@ class Raft(Writes, EngineView):
         await asyncio.shield(self._closing)
 
     def fail(self, error: RaftError) -> None:
-        """End the engine because its storage failed: answer every waiting caller, and acknowledge
-        nothing more.
-        """
+        """Stop the engine because of a storage `error`. It acknowledges nothing more."""
         self._loop.fail(error)
 
     def owns(self, close: Callable[[], None]) -> None:
-        """Call `close` in a thread when the engine has ended, to release its resources."""
+        """Register `close` to be called in a thread when the engine has stopped."""
         self._owned.append(close)
 
     async def _close_when_over(self) -> None:

@@ -29,7 +29,7 @@ class Requests:
         self._home = loop.home
 
     def why_not_committed(self) -> str:
-        """Return why no write can be committed at present; empty: no reason is known."""
+        """Return why no write can be committed at present, or "" if no reason is known."""
         return missing_quorum(self._loop.watch.current())
 
     async def _ask(

@@ -29,7 +29,14 @@ SendWithin = Callable[[bytes, float], Awaitable[WriteOutcome]]
 
 
 class Session:
-    """Created by `open`. Writes may run concurrently; they are applied in any order, each once."""
+    """A client whose writes are applied exactly once, created by `Session.open`.
+
+    The state machine must be wrapped in `ExactlyOnce`. Writes may run concurrently, and are then
+    applied in any order.
+
+    Attributes:
+        id: The session's id, which is the index of the entry that opened it.
+    """
 
     def __init__(self, session: int, send: SendWithin, cause: Callable[[], str]) -> None:
         self.id = session
@@ -40,9 +47,19 @@ class Session:
 
     @classmethod
     async def open(cls, send: Send, *, timeout_s: float = 10) -> Session:
-        """Open a session. If the answer is lost, an unused session remains until it is dropped.
+        """Open a session. If the answer is lost, an unused session remains until it is evicted.
 
-        Raises: OutcomeUnknown, ForwardToLeader, Overloaded: not within `timeout_s`. Fatal.
+        Args:
+            send: A function that takes data to the leader, such as `raft.client_write`. If it can
+                reach several nodes, it should turn `Fatal` of one of them into `OutcomeUnknown`.
+            timeout_s: How long to keep retrying.
+
+        Returns:
+            The open session.
+
+        Raises:
+            Refused: No leader answered in time. It is safe to retry.
+            Fatal: The engine has stopped.
         """
 
         async def send_within(data: bytes, limit_s: float) -> WriteOutcome:
@@ -53,21 +70,36 @@ class Session:
 
     @classmethod
     async def open_within(cls, send: SendWithin, timeout_s: float, cause: Callable[[], str]) -> Session:
-        """As `open`.
+        """Open a session like `open`, with a `send` function that keeps its own time limit.
 
         Args:
-            cause: returns why no answer may come, as far as it is known, for error messages.
+            send: A function that takes data to the leader within the given number of seconds.
+            timeout_s: How long to keep retrying.
+            cause: A function that returns why no answer may come, for error messages.
+
+        Returns:
+            The open session.
         """
         outcome, _ = await _until_answered(send, OPEN, timeout_s, cause)
         assert isinstance(outcome.result, int), f"the state machine is not an ExactlyOnce: {outcome.result!r}"
         return cls(outcome.result, send, cause)
 
     async def write(self, data: bytes, *, timeout_s: float = 10) -> WriteOutcome:
-        """Apply `data` once. The write is repeated if its answer is lost or there is no leader.
+        """Apply a command exactly once, retrying while there is no leader or no answer.
 
-        Raises: SessionExpired: it was not applied; open a new session. ForwardToLeader, Overloaded:
-        not within `timeout_s`, and it was not applied. OutcomeUnknown: it may have been applied.
-        Fatal.
+        Args:
+            data: The command for the wrapped state machine.
+            timeout_s: How long to keep retrying.
+
+        Returns:
+            The entry's id and the state machine's result.
+
+        Raises:
+            SessionExpired: The session was evicted. The write was not applied; open a new session.
+            ForwardToLeader: No leader was reached in time. The write was not applied.
+            Overloaded: The leader stayed overloaded. The write was not applied.
+            OutcomeUnknown: The write may have been applied. Read the state before you retry.
+            Fatal: The engine has stopped.
         """
         self._last += 1
         serial = self._last

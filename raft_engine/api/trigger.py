@@ -29,10 +29,11 @@ Ask = Callable[[Callable[[Ticket], Event], float, Callable[[Refusal], RaftError]
 
 
 class Trigger:
-    """The triggers of one engine.
+    """Actions that the engine otherwise takes by itself, available as `raft.trigger`.
 
-    For all of them: `wait_s` limits the wait for the effect; `expect` refuses the request if the
-    state is not as the caller expects. Raises: `Refused`, or a subclass of it, and `Fatal`.
+    Every method waits for the effect and reports what happened in a `TriggerOutcome`. Besides the
+    errors that it lists, each raises `PreconditionFailed` if `expect` does not hold, `Overloaded`
+    if too many requests are waiting, and `Fatal` if the engine has stopped.
     """
 
     def __init__(self, ask: Ask) -> None:
@@ -41,31 +42,73 @@ class Trigger:
     async def elect(
         self, pre_vote: bool = True, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED
     ) -> TriggerOutcome:
-        """Campaign now. A leader changes nothing.
+        """Start an election on this node and wait for its result.
+
+        On the leader this does nothing, and `changed` is false. To move leadership away from a
+        healthy leader, use `transfer_leader`.
 
         Args:
-            pre_vote: first ask whether the election can be won. False disrupts an active leader.
+            pre_vote: First ask whether the election can be won. Without it the term rises even if
+                the election is lost, which disrupts a healthy leader.
+            wait_s: How long to wait for the result.
+            expect: The state that the node must be in; otherwise nothing is done.
+
+        Returns:
+            The outcome. If its `observed` is false, the election is still in progress.
+
+        Raises:
+            Refused: The node lost the pre-vote or the election, is not a voter, or is recovering;
+                `code` says which.
         """
         return await self._trigger(lambda ticket: ElectRequested(ticket, pre_vote, wait_s * 1000, expect), wait_s)
 
     async def heartbeat(self, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED) -> TriggerOutcome:
-        """Send a heartbeat to every member now; `effective["acked_by"]` lists the nodes that
-        answered. Leader only.
+        """Send a heartbeat to every member now, and wait for the answers.
+
+        Args:
+            wait_s: How long to wait for the answers.
+            expect: The state that the node must be in; otherwise nothing is done.
+
+        Returns:
+            The outcome, with the node ids in `effective["acked_by"]` and
+            `effective["not_acked_by"]`.
+
+        Raises:
+            ForwardToLeader: This node is not the leader; `leader_id` names it, if known.
         """
         return await self._trigger(lambda ticket: HeartbeatRequested(ticket, wait_s * 1000, expect), wait_s)
 
     async def snapshot(self, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED) -> TriggerOutcome:
-        """Build a snapshot that covers everything applied now, unless there is one."""
+        """Build a snapshot of everything that this node has applied, unless it has one already.
+
+        Args:
+            wait_s: How long to wait. The build continues afterwards, and `observed` is false.
+            expect: The state that the node must be in; otherwise nothing is done.
+
+        Returns:
+            The outcome, with the last index of a finished snapshot in `effective["upto"]`.
+
+        Raises:
+            Refused: Nothing is applied yet, or the state machine deferred the snapshot.
+        """
         return await self._trigger(lambda ticket: SnapshotRequested(ticket, wait_s * 1000, expect), wait_s)
 
     async def purge_log(
         self, upto: int, strict: bool = False, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED
     ) -> TriggerOutcome:
-        """Purge log entries up to `upto`, inclusive, as far as the snapshot covers them;
-        `effective["upto"]` is the result.
+        """Delete this node's log entries up to an index, as far as its snapshot covers them.
 
         Args:
-            strict: refuse instead of purging less than requested.
+            upto: The last index to delete.
+            strict: Refuse instead of deleting less than requested.
+            wait_s: How long to wait. The purge continues afterwards, and `observed` is false.
+            expect: The state that the node must be in; otherwise nothing is done.
+
+        Returns:
+            The outcome, with the last purged index in `effective["upto"]`.
+
+        Raises:
+            Refused: There is no snapshot, or `strict` is set and the snapshot ends before `upto`.
         """
         return await self._trigger(
             lambda ticket: PurgeLogRequested(ticket, LogIndex(upto), strict, wait_s * 1000, expect), wait_s
@@ -74,36 +117,66 @@ class Trigger:
     async def transfer_leader(
         self, to: int, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED
     ) -> TriggerOutcome:
-        """Transfer leadership to voter `to`. Leader only; it continues to lead unless `to` takes
-        over within an election timeout.
+        """Transfer leadership to another voter and wait until it leads.
 
-        Raises: TransferLeaderError (forward to leader, node not found, vote changed, log not
-        flushed; `code` for the rest).
+        This node continues to lead unless the target takes over within an election timeout.
+
+        Args:
+            to: The id of the target.
+            wait_s: How long to wait for the new leader.
+            expect: The state that the node must be in; otherwise nothing is done.
+
+        Returns:
+            The outcome. If its `observed` is false, the target was asked but not yet seen to lead.
+
+        Raises:
+            TransferLeaderError: This node is not the leader, or the target is unknown, not a voter,
+                unreachable, lagging or not elected; `code` says which.
         """
         return await self._trigger(
             lambda ticket: TransferLeaderRequested(ticket, NodeId(to), wait_s * 1000, expect), wait_s, transfer_refused
         )
 
     async def step_down(self, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED) -> TriggerOutcome:
-        """Make a leader step down that a committed configuration no longer names as a voter.
+        """Make a leader step down after it was removed from the voters.
 
-        This is only useful with `removed_leader_step_down_ms` -1; a voter uses `transfer_leader`. A
-        node that does not lead reports that there is nothing to do. (openraft
-        `refresh_server_state`; `expect` is its fence.)
+        This is needed only if `removed_leader_step_down_ms` is -1. It corresponds to openraft's
+        `refresh_server_state`.
+
+        Args:
+            wait_s: How long to wait for the answer.
+            expect: The state that the node must be in; otherwise nothing is done.
+
+        Returns:
+            The outcome. Its `changed` is false if this node does not lead.
+
+        Raises:
+            Refused: The leader is still a voter (use `transfer_leader`), or its removal is not
+                committed yet.
         """
         return await self._trigger(lambda ticket: StepDownRequested(ticket, expect), wait_s)
 
     async def allow_next_revert(
         self, to: int, allow: bool = True, ttl_s: float = 0.0, *, expect: Expectation = NOTHING_EXPECTED
     ) -> TriggerOutcome:
-        """Allow member `to` to return once with less than it acknowledged, or withdraw the
-        permission. Leader only.
+        """Allow a member to return once with a shorter log than it has acknowledged.
+
+        Without this permission the leader excludes such a node from every quorum. Run
+        `Raft.barrier` before the node is wiped, so that no acknowledged write depends on it.
 
         Args:
-            ttl_s: how long the permission is valid; 0: until used, withdrawn, or leadership is
-                lost.
+            to: The id of the member.
+            allow: False withdraws the permission.
+            ttl_s: How long the permission lasts. With 0 it lasts until it is used or withdrawn, or
+                until leadership changes.
+            expect: The state that the node must be in; otherwise nothing is done.
 
-        Raises: AllowNextRevertError (forward to leader, node not found).
+        Returns:
+            The outcome. A member that has reverted already is re-admitted at once.
+
+        Raises:
+            AllowNextRevertError: This node is not the leader, or `to` is not a member.
+            Refused: The member is the leader itself.
         """
         return await self._trigger(
             lambda ticket: AllowNextRevertRequested(ticket, NodeId(to), allow, ttl_s * 1000, expect), WAIT_S, revert_refused

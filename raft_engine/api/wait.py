@@ -23,7 +23,11 @@ MetricName = Literal["term", "last_log", "committed", "applied", "snapshot", "pu
 
 
 class Wait:
-    """`await raft.wait(timeout_s=5).leader()`."""
+    """Conditions to wait for, returned by `Raft.wait`: `await raft.wait(timeout_s=5).leader()`.
+
+    Every method returns the metrics in which its condition holds, and raises the errors of
+    `metrics`.
+    """
 
     def __init__(self, watch: Watch, timeout_s: float) -> None:
         self._watch = watch
@@ -32,13 +36,16 @@ class Wait:
     async def metrics(
         self, predicate: Callable[[RaftMetrics], bool], what: str, *, look_every_s: float = float("inf")
     ) -> RaftMetrics:
-        """Wait until `predicate` holds.
+        """Return the metrics once they satisfy a condition.
 
         Args:
-            what: the condition in words, for the error message.
-            look_every_s: also check at this interval, for conditions that depend on time alone.
+            predicate: The condition, checked whenever the metrics change.
+            what: The condition in words, for the error message.
+            look_every_s: An interval at which to check as well, for conditions that depend on time.
 
-        Raises: WaitTimeout. Stopped: the engine ended first, so the condition can never hold.
+        Raises:
+            WaitTimeout: The time ran out. The message includes the last metrics.
+            Stopped: The engine stopped first, so the condition can never hold.
         """
         deadline = asyncio.get_running_loop().time() + self._timeout_s
         while True:
@@ -56,16 +63,15 @@ class Wait:
     # -- leadership --------------------------------------------------------------------------------
 
     async def leader(self) -> RaftMetrics:
-        """Wait until a leader is known."""
+        """Return once a leader is known."""
         return await self.metrics(lambda seen: seen.leader is not None, "a known leader")
 
     async def current_leader(self, node_id: int) -> RaftMetrics:
+        """Return once `node_id` is the known leader."""
         return await self.metrics(lambda seen: seen.leader == node_id, f"node {node_id} leading")
 
     async def leader_with_quorum_acked(self, within_ms: Millis = 1000.0) -> RaftMetrics:
-        """Wait until this node leads and a quorum has answered it within this time, so that new
-        writes can be committed.
-        """
+        """Return once this node leads and a quorum has answered it in the last `within_ms`."""
 
         def holds(seen: RaftMetrics) -> bool:
             age = seen.last_quorum_acked_ms_ago
@@ -74,18 +80,19 @@ class Wait:
         return await self.metrics(holds, f"leading, a quorum's answer at most {within_ms:g} ms old", look_every_s=LOOK_S)
 
     async def state(self, *states: ServerState) -> RaftMetrics:
+        """Return once this node is in one of `states`."""
         return await self.metrics(lambda seen: seen.state in states, f"state {' or '.join(states)}")
 
     async def vote(self, vote: Vote) -> RaftMetrics:
+        """Return once this node's vote equals `vote`."""
         return await self.metrics(lambda seen: seen.vote == vote, f"vote {vote}")
 
     async def term_at_least(self, term: int) -> RaftMetrics:
+        """Return once the term is at least `term`."""
         return await self.metrics(lambda seen: seen.term >= term, f"term >= {term}")
 
     async def recovered(self) -> RaftMetrics:
-        """Wait until a leader has confirmed the commit index and everything up to it is applied
-        here, after a restart or a wipe.
-        """
+        """Return once this node has applied all that a leader committed, after a restart or a wipe."""
         need: int | None = None
 
         def holds(seen: RaftMetrics) -> bool:
@@ -99,59 +106,79 @@ class Wait:
     # -- progress ----------------------------------------------------------------------------------
 
     async def log(self, index: int) -> RaftMetrics:
-        """Wait until the log ends at `index` and all of it is applied."""
+        """Return once the log ends at `index` and all of it is applied."""
         return await self.metrics(
             lambda seen: seen.last_log.index == seen.applied.index == index, f"last log index = applied index = {index}"
         )
 
     async def log_at_least(self, index: int) -> RaftMetrics:
-        """Wait until the log reaches `index` and the entry is applied."""
+        """Return once the log reaches `index` and that entry is applied."""
         return await self.metrics(
             lambda seen: min(seen.last_log.index, seen.applied.index) >= index, f"last log and applied index >= {index}"
         )
 
     async def log_index(self, index: int) -> RaftMetrics:
+        """Return once the log ends at `index`."""
         return await self.metrics(lambda seen: seen.last_log.index == index, f"last log index = {index}")
 
     async def log_index_at_least(self, index: int) -> RaftMetrics:
+        """Return once the log reaches `index`."""
         return await self.metrics(lambda seen: seen.last_log.index >= index, f"last log index >= {index}")
 
     async def committed_index(self, index: int) -> RaftMetrics:
+        """Return once the commit index equals `index`."""
         return await self.metrics(lambda seen: seen.committed.index == index, f"committed index = {index}")
 
     async def committed_index_at_least(self, index: int) -> RaftMetrics:
+        """Return once the commit index is at least `index`."""
         return await self.metrics(lambda seen: seen.committed.index >= index, f"committed index >= {index}")
 
     async def applied_index(self, index: int) -> RaftMetrics:
+        """Return once the applied index equals `index`."""
         return await self.metrics(lambda seen: seen.applied.index == index, f"applied index = {index}")
 
     async def applied_index_at_least(self, index: int) -> RaftMetrics:
+        """Return once the applied index is at least `index`."""
         return await self.metrics(lambda seen: seen.applied.index >= index, f"applied index >= {index}")
 
     async def snapshot(self, log_id: LogId) -> RaftMetrics:
+        """Return once the newest snapshot ends at `log_id`."""
         return await self.metrics(lambda seen: seen.snapshot == log_id, f"snapshot {log_id}")
 
     async def snapshot_at_least(self, index: int) -> RaftMetrics:
+        """Return once a snapshot covers `index`."""
         return await self.metrics(lambda seen: seen.snapshot.index >= index, f"snapshot index >= {index}")
 
     async def purged(self, log_id: LogId) -> RaftMetrics:
+        """Return once the last purged entry is `log_id`."""
         return await self.metrics(lambda seen: seen.purged == log_id, f"purged {log_id}")
 
     async def purged_at_least(self, index: int) -> RaftMetrics:
+        """Return once the log is purged at least up to `index`."""
         return await self.metrics(lambda seen: seen.purged.index >= index, f"purged index >= {index}")
 
     async def eq(self, name: MetricName, value: object) -> RaftMetrics:
-        """Wait until the metric of that name is `value`."""
+        """Return once a metric equals a value.
+
+        Args:
+            name: The field of `RaftMetrics`.
+            value: A number for `term`, otherwise a `LogId`.
+        """
         return await self.metrics(lambda seen: getattr(seen, name) == value, f"{name} = {value}")
 
     async def ge(self, name: MetricName, value: Any) -> RaftMetrics:
-        """Wait until the metric of that name is at least `value`."""
+        """Return once a metric has reached a value.
+
+        Args:
+            name: The field of `RaftMetrics`.
+            value: A number for `term`, otherwise a `LogId`.
+        """
         return await self.metrics(lambda seen: getattr(seen, name) >= value, f"{name} >= {value}")
 
     # -- members -----------------------------------------------------------------------------------
 
     async def members(self, ids: Iterable[int]) -> RaftMetrics:
-        """Wait until the effective configuration is uniform and its voters are exactly these."""
+        """Return once the configuration is not joint and its voters are exactly `ids`."""
         wanted = sorted(ids)
 
         def holds(seen: RaftMetrics) -> bool:
@@ -161,11 +188,12 @@ class Wait:
         return await self.metrics(holds, f"voters {wanted}")
 
     async def voter_ids(self, ids: Iterable[int]) -> RaftMetrics:
-        """Wait until exactly these nodes vote, in either set of a joint configuration."""
+        """Return once the voters are exactly `ids`, counting both sets of a joint configuration."""
         wanted = sorted(ids)
         return await self.metrics(lambda seen: seen.membership.membership.voter_ids() == wanted, f"voting: {wanted}")
 
     async def learner_ids(self, ids: Iterable[int]) -> RaftMetrics:
+        """Return once the learners are exactly `ids`."""
         wanted = sorted(ids)
         return await self.metrics(lambda seen: sorted(seen.membership.membership.learners) == wanted, f"learners {wanted}")
 

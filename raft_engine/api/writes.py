@@ -29,10 +29,21 @@ class Writes(Requests):
         """For the endpoint of the key-value store, which has checked the data itself."""
 
     def submit_write(self, data: bytes, done: WriteDone) -> Ticket:
-        """Commit and apply `data`. `done` is called once with the result, after this returns.
+        """Begin a write and report its result to a callback, without a future or a task.
 
-        Creates no future and no task. Raises: Fatal: the engine has ended. TypeError, ValueError,
-        Rejected: nothing was written.
+        Args:
+            data: The command for the state machine.
+            done: Called once, after this method has returned, with a `WriteOutcome` or a `Refusal`.
+
+        Returns:
+            A ticket for `forget` and `withdraw`.
+
+        Raises:
+            Rejected: The state machine's `check` refused the data. Nothing was written.
+            TypeError: The data is not `bytes`.
+            ValueError: The data is longer than 64 MiB.
+            RuntimeError: The caller is not in the engine's thread.
+            Fatal: The engine has stopped.
         """
         if self._loop.is_over:
             raise self._stopped()
@@ -43,8 +54,16 @@ class Writes(Requests):
         return self._loop.write(data, done)
 
     def submit_forwarded(self, data: bytes, done: WriteDone) -> Ticket:
-        """As `submit_write`, for a caller that waits until a follower has applied the entry: the
-        followers learn of its commit at once, instead of with the next message.
+        """Begin a write like `submit_write`, and notify followers of its commit at once.
+
+        This suits a caller that waits until a follower has applied the entry.
+
+        Args:
+            data: The command for the state machine.
+            done: Called once with a `WriteOutcome` or a `Refusal`.
+
+        Returns:
+            A ticket for `forget` and `withdraw`.
         """
         loop = self._loop
 
@@ -55,8 +74,17 @@ class Writes(Requests):
         return self.submit_write(data, announce)
 
     def submit_marker(self, marker: bytes, done: WriteDone) -> Ticket:
-        """As `submit_write`, with a blank entry whose data is `marker`. No application mistakes it
-        for one of its commands.
+        """Begin to write a blank entry with a marker, which applications do not take for a command.
+
+        Args:
+            marker: The data of the entry.
+            done: Called once with a `WriteOutcome` or a `Refusal`.
+
+        Returns:
+            A ticket for `forget` and `withdraw`.
+
+        Raises:
+            Fatal: The engine has stopped.
         """
         if self._loop.is_over:
             raise self._stopped()
@@ -80,13 +108,30 @@ class Writes(Requests):
     async def client_write(
         self, data: bytes, *, timeout_s: float | None = 10, expect: Expectation = NOTHING_EXPECTED
     ) -> WriteOutcome:
-        """Return once `data` is durable on a quorum and applied here.
+        """Write a command and wait until it is durable on a quorum and applied on this node.
+
+        This is the usual way to write on the leader. `write` and `client_write_many` pipeline
+        writes; `Session.write` retries safely.
 
         Args:
-            expect: write only if term, leader, membership or the end of the log have these values.
+            data: The command for the state machine.
+            timeout_s: How long to wait; None waits without limit.
+            expect: The state that the node must be in; otherwise nothing is done.
 
-        Raises: ForwardToLeader, Overloaded, PreconditionFailed, Rejected: nothing was written.
-        OutcomeUnknown: the write may still be committed. Fatal.
+        Returns:
+            The entry's id and the state machine's result.
+
+        Raises:
+            ForwardToLeader: This node is not the leader, or has no quorum. Nothing was written;
+                retry on `leader_id`.
+            Overloaded: Too many requests are waiting. Nothing was written; retry later.
+            PreconditionFailed: The node's state differs from `expect`. Nothing was written.
+            OutcomeUnknown: The time ran out or leadership was lost. The write may still be
+                committed, so retry only if applying it twice does no harm.
+            Rejected: The state machine's `check` refused the data. Nothing was written.
+            TypeError: The data is not `bytes`.
+            ValueError: The data is longer than 64 MiB.
+            Fatal: The engine has stopped. A write in progress may still be committed.
         """
         loop = asyncio.get_running_loop()
         if loop is not self._home.loop:
@@ -110,17 +155,37 @@ class Writes(Requests):
         raise self._error(outcome, refused)
 
     def write(self, data: bytes, *, expect: Expectation = NOTHING_EXPECTED) -> PendingWrite:
-        """Begin a write and return at once. Writes keep the order in which they are submitted.
+        """Begin a write and return at once. Writes are applied in the order of the calls.
 
-        Its `committed` and `applied` may be awaited. Raises: Fatal: the engine has ended.
-        TypeError, ValueError, Rejected.
+        Args:
+            data: The command for the state machine.
+            expect: The state that the node must be in; otherwise nothing is done.
+
+        Returns:
+            The write in progress. Its `committed` and `applied` report the result or the refusal.
+
+        Raises:
+            Rejected: The state machine's `check` refused the data. Nothing was written.
+            TypeError: The data is not `bytes`.
+            ValueError: The data is longer than 64 MiB.
+            Fatal: The engine has stopped.
         """
         self._check_data(data)
         return self._begin(data, expect)
 
     def write_blank(self, *, expect: Expectation = NOTHING_EXPECTED) -> PendingWrite:
-        """Begin to write an entry without data. Its commit proves that this node leads, and commits
-        all entries before it.
+        """Begin to write an entry without data.
+
+        Its commit proves that this node is the leader, and commits all earlier entries.
+
+        Args:
+            expect: The state that the node must be in; otherwise nothing is done.
+
+        Returns:
+            The write in progress.
+
+        Raises:
+            Fatal: The engine has stopped.
         """
         return self._begin(None, expect)
 
@@ -143,10 +208,18 @@ class Writes(Requests):
         )
 
     def client_write_ff(self, data: bytes) -> None:
-        """Write `data` without waiting for the result. It is committed if this node leads and
-        remains the leader.
+        """Write a command and never learn the result ("fire and forget").
 
-        Raises: Overloaded: too many requests are waiting, nothing was written. Fatal.
+        It is committed if this node is the leader and remains so; otherwise it may be lost
+        silently.
+
+        Args:
+            data: The command for the state machine.
+
+        Raises:
+            Overloaded: Too many requests are waiting. Nothing was written.
+            Rejected: The state machine's `check` refused the data. Nothing was written.
+            Fatal: The engine has stopped.
         """
         if not self._home.is_here:
             self._check_data(data)
@@ -161,10 +234,21 @@ class Writes(Requests):
     async def client_write_many(
         self, datas: Sequence[bytes], *, timeout_s: float | None = 10
     ) -> list[WriteOutcome | Refusal]:
-        """Submit all of `datas` at once, in order; return the outcome of each.
+        """Write several commands in order and wait for all of them. The batch is not atomic.
 
-        Raises: Fatal: the engine has ended. TypeError, ValueError, Rejected: one of them is
-        invalid; nothing was written.
+        Args:
+            datas: The commands for the state machine.
+            timeout_s: How long to wait for the whole batch; None waits without limit.
+
+        Returns:
+            A `WriteOutcome` or a `Refusal` for each command. One with the code `outcome_unknown` or
+            `timed_out` may still be committed.
+
+        Raises:
+            Rejected: The state machine's `check` refused one of the commands. None was written.
+            TypeError: One of them is not `bytes`. None was written.
+            ValueError: One of them is longer than 64 MiB. None was written.
+            Fatal: The engine has stopped.
         """
         if not self._home.is_current:
             return await self._home.run(lambda: self.client_write_many(datas, timeout_s=timeout_s))

@@ -38,27 +38,50 @@ ABSENT: Final = -1
 
 
 class Condition(msgspec.Struct, frozen=True):
-    """The condition for a write: the key has this `revision`, or is `absent`."""
+    """A condition on a key. Set exactly one of the two fields.
+
+    Attributes:
+        revision: The revision that the key must have.
+        absent: Whether the key must not exist.
+    """
 
     revision: int | None = None
     absent: bool = False
 
 
 class Put(msgspec.Struct, frozen=True):
+    """An operation that writes a value.
+
+    Attributes:
+        key: The key, of 1 to 1,024 bytes.
+        value: The value, of at most 1 MiB.
+        condition: What must hold for the whole command to be executed.
+    """
+
     key: bytes
     value: bytes
     condition: Condition | None = None
 
 
 class Delete(msgspec.Struct, frozen=True):
-    """Deleting an absent key is not an error."""
+    """An operation that deletes a key. Deleting an absent key is not an error.
+
+    Attributes:
+        key: The key.
+        condition: What must hold for the whole command to be executed.
+    """
 
     key: bytes
     condition: Condition | None = None
 
 
 class Check(msgspec.Struct, frozen=True):
-    """The whole command is skipped unless the key has this revision; None: unless it is absent."""
+    """An operation that changes nothing, but makes the whole command depend on a key.
+
+    Attributes:
+        key: The key.
+        revision: The revision that it must have, or None if it must not exist.
+    """
 
     key: bytes
     revision: int | None
@@ -70,10 +93,13 @@ Operation = Put | Delete | Check
 
 
 class Applied(msgspec.Struct, frozen=True, tag="applied", array_like=True, gc=False):
-    """The command was executed by the entry with this term, leader and index; the index is the
-    revision of the written keys.
+    """The result of a command that was executed.
 
-    `duplicate`: by an earlier entry with the same idempotency key.
+    Attributes:
+        term: The term of its entry.
+        node_id: The leader that proposed it.
+        revision: The index of its entry, which is the new revision of the written keys.
+        duplicate: Whether this is the result of an earlier command with the same idempotency key.
     """
 
     term: Term
@@ -83,12 +109,17 @@ class Applied(msgspec.Struct, frozen=True, tag="applied", array_like=True, gc=Fa
 
     @property
     def log_id(self) -> LogId:
+        """The id of the entry that executed the command."""
         return LogId(self.term, self.node_id, self.revision)
 
 
 class ConditionFailed(msgspec.Struct, frozen=True, tag="condition_failed", array_like=True, gc=False):
-    """Nothing was changed: `key` is at `revision` (None: absent), which does not match the
-    condition.
+    """The result of a command whose condition did not hold. Nothing was changed.
+
+    Attributes:
+        key: The key of that condition.
+        revision: The revision that the key has, or None if it does not exist.
+        duplicate: Whether this is the result of an earlier command with the same idempotency key.
     """
 
     key: bytes
@@ -97,8 +128,10 @@ class ConditionFailed(msgspec.Struct, frozen=True, tag="condition_failed", array
 
 
 class BadCommand(msgspec.Struct, frozen=True, gc=False):
-    """Nothing was changed: the entry's data is not a command. `detail` is for people and may differ
-    between versions.
+    """The result of an entry whose data is not a command. Nothing was changed.
+
+    Attributes:
+        detail: An explanation for people, which may differ between versions.
     """
 
     detail: str
@@ -145,9 +178,17 @@ def decode_command(data: bytes) -> Command | BadCommand:
 
 
 def encode_put(key: bytes, value: bytes, condition: Condition | None = None, idempotency_key: bytes | None = None) -> bytes:
-    """Return the data of an entry that writes one value.
+    """Return the command that writes one value, for `Raft.client_write`.
 
-    Raises: ValueError: key, value, condition or idempotency key are out of bounds.
+    Args:
+        key: The key, of 1 to 1,024 bytes.
+        value: The value, of at most 1 MiB.
+        condition: What must hold for the value to be written.
+        idempotency_key: An id of 1 to 255 bytes. A command that repeats a recent id is not executed
+            again, and gets the first result.
+
+    Raises:
+        ValueError: An argument is out of bounds; the message names it.
     """
     if not 1 <= len(key) <= KEY_BYTES_MAX:
         _check_key(key)
@@ -159,18 +200,30 @@ def encode_put(key: bytes, value: bytes, condition: Condition | None = None, ide
 
 
 def encode_delete(key: bytes, condition: Condition | None = None, idempotency_key: bytes | None = None) -> bytes:
-    """Return the data of an entry that deletes one key.
+    """Return the command that deletes one key, for `Raft.client_write`.
 
-    Raises: ValueError: key, condition or idempotency key are out of bounds.
+    Args:
+        key: The key.
+        condition: What must hold for the key to be deleted.
+        idempotency_key: An id that makes retries safe, as in `encode_put`.
+
+    Raises:
+        ValueError: An argument is out of bounds; the message names it.
     """
     return encode_operations([Delete(key, condition)], idempotency_key)
 
 
 def encode_operations(operations: Sequence[Operation], idempotency_key: bytes | None = None) -> bytes:
-    """Return the data of an entry that executes all of `operations` or none.
+    """Return the command that executes several operations atomically, for `Raft.client_write`.
 
-    Raises: ValueError: no operation, too many, too much data, or one is out of bounds (the message
-    names it).
+    Args:
+        operations: From 1 to 4,096 operations. All conditions are checked before anything is
+            written.
+        idempotency_key: An id that makes retries safe, as in `encode_put`.
+
+    Raises:
+        ValueError: There are too few or too many operations, they exceed 64 MiB together, or one is
+            out of bounds; the message names it.
     """
     if not 1 <= len(operations) <= OPERATIONS_MAX:
         raise ValueError(f"there are {len(operations)} operations; 1 to {OPERATIONS_MAX} are allowed")

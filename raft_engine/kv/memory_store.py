@@ -18,7 +18,11 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 
 
 class MemoryStore(KeyValueStore):
-    """A dictionary of items and the sorted list of its keys."""
+    """A key-value `StateMachine` in memory, for the commands of `raft_engine.kv.commands`.
+
+    It is rebuilt from the newest snapshot and the log at every start. Call `Raft.read_index` before
+    a read that must be linearizable.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -52,14 +56,27 @@ class MemoryStore(KeyValueStore):
             self._data_bytes = sum(map(len, state.keys)) + sum(len(item[0]) for item in state.items.values() if item)
 
     def close(self) -> None:
+        """Stop the threads that compute digests."""
         self._digests.close()
 
     # --- reading ----------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Item | None:
+        """Return the value and the revision of `key`, or None if it does not exist."""
         return self._items.get(key)
 
     def scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
+        """List keys in ascending order.
+
+        Args:
+            prefix: What the keys must begin with.
+            after: The key after which to begin; empty begins with the first.
+            limit: The greatest number of keys to return, at least 1.
+
+        Returns:
+            Tuples of key, value and revision, and the `after` of the next page, or None on the
+            last.
+        """
         assert limit >= 1
         from_prefix = after < prefix
         with self._gate:
@@ -70,10 +87,12 @@ class MemoryStore(KeyValueStore):
 
     @property
     def key_count(self) -> int:
+        """The number of keys."""
         return len(self._items)
 
     @property
     def data_bytes(self) -> int:
+        """The size of all keys and values."""
         return self._data_bytes
 
     @property

@@ -45,24 +45,43 @@ _ADVICE: Final = {
 
 
 class Files:
-    """The disk. Errors are those of the operating system (`OSError`); the stores translate them."""
+    """The file system, with one method for each system call, so that tests can replace it.
+
+    Files are private to their owner and never opened through a symbolic link. Every method raises
+    the `OSError` of the operating system.
+    """
 
     def reserve_descriptors(self) -> None:
-        """Keep some descriptors for the stores from now on, also if the process has no others."""
+        """Reserve some file descriptors, so that stores work even when the process has run out."""
         SPARES.keep()
 
     def open(self, path: Path, *, create: bool = False, write: bool = True) -> int:
+        """Return a descriptor for a file.
+
+        Args:
+            path: The file.
+            create: Create it if it does not exist.
+            write: Open it for writing as well as reading.
+        """
         flags = os.O_CLOEXEC | os.O_NOFOLLOW | (os.O_RDWR if write else os.O_RDONLY) | (os.O_CREAT if create else 0)
         return SPARES.open(path, flags, FILE_MODE)
 
     def close(self, descriptor: int) -> None:
+        """Close `descriptor`."""
         SPARES.close(descriptor)
 
     def size(self, descriptor: int) -> int:
+        """Return the size of the file open as `descriptor`."""
         return os.fstat(descriptor).st_size
 
     def pread(self, descriptor: int, count: int, offset: int) -> bytes:
-        """Return `count` bytes from `offset`, fewer only at the end of the file."""
+        """Return a part of a file.
+
+        Args:
+            descriptor: The open file.
+            count: The number of bytes. Fewer are returned only at the end of the file.
+            offset: The position of the first byte.
+        """
         data = os.pread(descriptor, count, offset)
         while len(data) < count:
             more = os.pread(descriptor, count - len(data), offset + len(data))
@@ -72,6 +91,7 @@ class Files:
         return data
 
     def read_whole(self, path: Path) -> bytes:
+        """Return the content of the file at `path`."""
         descriptor = self.open(path, write=False)
         try:
             return self.pread(descriptor, self.size(descriptor), 0)
@@ -79,18 +99,32 @@ class Files:
             self.close(descriptor)
 
     def pwrite(self, descriptor: int, data: bytes, offset: int) -> None:
-        """Write all of `data`, also if the system writes it in parts."""
+        """Write bytes completely, even if the system takes them in parts.
+
+        Args:
+            descriptor: The open file.
+            data: The bytes.
+            offset: The position of the first byte.
+        """
         written = os.pwrite(descriptor, data, offset)
         while written < len(data):
             written += os.pwrite(descriptor, memoryview(data)[written:], offset + written)
 
     def cut(self, descriptor: int, size: int) -> None:
+        """Truncate a file.
+
+        Args:
+            descriptor: The open file.
+            size: Its new size.
+        """
         os.ftruncate(descriptor, size)
 
     def fdatasync(self, descriptor: int) -> None:
+        """Make the content of the file open as `descriptor` durable."""
         os.fdatasync(descriptor)
 
     def fsync(self, descriptor: int) -> None:
+        """Make the content and the metadata of the file open as `descriptor` durable."""
         os.fsync(descriptor)
 
     def fsync_dir(self, path: Path) -> None:
@@ -102,12 +136,20 @@ class Files:
             SPARES.close(descriptor)
 
     def rename(self, source: Path, target: Path) -> None:
+        """Rename a file or directory atomically. `fsync_dir` makes the change durable.
+
+        Args:
+            source: The present path.
+            target: The new path. A file there is replaced.
+        """
         os.rename(source, target)  # noqa: PTH104 (one call per method)
 
     def unlink(self, path: Path) -> None:
+        """Remove the file at `path`."""
         os.unlink(path)  # noqa: PTH108
 
     def mkdir(self, path: Path) -> None:
+        """Create the directory `path`."""
         os.mkdir(path, DIRECTORY_MODE)  # noqa: PTH102
 
     def make_parents(self, path: Path) -> None:
@@ -115,6 +157,7 @@ class Files:
         path.parent.mkdir(parents=True, exist_ok=True)
 
     def rmdir(self, path: Path) -> None:
+        """Remove the empty directory `path`."""
         os.rmdir(path)  # noqa: PTH106
 
     def exists(self, path: Path) -> bool:
@@ -126,7 +169,7 @@ class Files:
         return path.is_dir() and not path.is_symlink()
 
     def names(self, path: Path) -> list[str]:
-        """Return the sorted names in a directory; none if it does not exist."""
+        """Return the sorted names in the directory `path`; none if it does not exist."""
         try:
             with SPARES.lent(1):
                 return sorted(os.listdir(path))  # noqa: PTH208
@@ -134,14 +177,21 @@ class Files:
             return []
 
     def owner_and_mode(self, path: Path) -> tuple[int, int]:
+        """Return the user id and the mode of `path`."""
         status = os.stat(path)  # noqa: PTH116
         return status.st_uid, status.st_mode
 
     def set_mode(self, path: Path, mode: int) -> None:
+        """Change permissions.
+
+        Args:
+            path: The file or directory.
+            mode: The permission bits.
+        """
         os.chmod(path, mode)  # noqa: PTH101
 
     def created_at(self, path: Path) -> str:
-        """Return the creation time of the file, which differs in a copy; empty: unknown."""
+        """Return the creation time of `path`, which differs in a copy, or "" if it is unknown."""
         return created_at(path)
 
     def free_bytes(self, path: Path) -> int:
@@ -150,7 +200,12 @@ class Files:
         return status.f_bavail * status.f_frsize
 
     def is_still_at(self, descriptor: int, path: Path) -> bool:
-        """Return whether the open file is still the one at `path`."""
+        """Return whether an open file has been neither moved nor replaced.
+
+        Args:
+            descriptor: The open file.
+            path: Where it should be.
+        """
         try:
             there = os.lstat(path)
         except (FileNotFoundError, NotADirectoryError):
@@ -158,18 +213,20 @@ class Files:
         return os.path.samestat(os.fstat(descriptor), there)
 
     def has_name(self, descriptor: int) -> bool:
-        """Return whether the open file still has a name: of a removed one, that is another hard
-        link.
-        """
+        """Return whether any hard link still leads to the file open as `descriptor`."""
         return os.fstat(descriptor).st_nlink > 0
 
     def lock(self, descriptor: int) -> None:
-        """Lock the file for this process. Raises: BlockingIOError: another one has it."""
+        """Lock the file open as `descriptor` exclusively, without waiting.
+
+        Raises:
+            BlockingIOError: The file is locked already.
+        """
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         close_in_children(descriptor)
 
     def random_bits(self, count: int) -> int:
-        """Return a random number for incarnations, salts and names."""
+        """Return a random number of `count` bits, for incarnations, salts and names."""
         return secrets.randbits(count)
 
     def utc_now(self) -> datetime:
@@ -177,13 +234,24 @@ class Files:
         return datetime.now(UTC)
 
     def zero(self, descriptor: int, since: int, until: int) -> None:
-        """Overwrite bytes `since` … `until - 1` with zeros."""
+        """Overwrite a range of a file with zeros.
+
+        Args:
+            descriptor: The open file.
+            since: The position of the first byte.
+            until: The position after the last byte.
+        """
         zeros = bytes(min(ZERO_CHUNK_BYTES, max(0, until - since)))
         for offset in range(since, until, ZERO_CHUNK_BYTES):
             self.pwrite(descriptor, zeros[: until - offset], offset)
 
     def replace(self, path: Path, data: bytes) -> None:
-        """Replace the content of `path` atomically and durably."""
+        """Replace the content of a file atomically and durably.
+
+        Args:
+            path: The file, which need not exist.
+            data: Its new content.
+        """
         building = path.with_name(path.name + ".tmp")
         descriptor = self.open(building, create=True)
         try:

@@ -26,8 +26,12 @@ from raft_engine.types.snapshot import SnapshotMeta
 
 
 class LogRun(msgspec.Struct, frozen=True):
-    """Consecutive entries of one leader, from `first_index` to the next run or to the end of the
-    log.
+    """A sequence of entries from one leader, which lasts until the next run or the end of the log.
+
+    Attributes:
+        first_index: The index of its first entry that is not purged.
+        term: The term of its entries.
+        node_id: The leader that proposed them.
     """
 
     first_index: LogIndex
@@ -36,10 +40,13 @@ class LogRun(msgspec.Struct, frozen=True):
 
 
 class LogState(msgspec.Struct, frozen=True):
-    """The content of a log: entries `purged.index + 1` … `last.index`; `last` is `purged` if there
-    are none.
+    """A summary of the entries in a log.
 
-    `runs` and `memberships` are in log order and cover the live entries only.
+    Attributes:
+        purged: The last purged entry. The log begins after it.
+        last: The last entry, or `purged` if the log is empty.
+        runs: The runs of the entries after `purged`, in log order.
+        memberships: The membership entries after `purged`, in log order.
     """
 
     purged: LogId = BEFORE_LOG
@@ -50,20 +57,22 @@ class LogState(msgspec.Struct, frozen=True):
 
 @runtime_checkable
 class WorksBeside(Protocol):
-    """A log, snapshot store or state machine with threads of its own. An error in them ends the
-    engine at once, instead of at the next call. Optional.
+    """An optional interface for a store or state machine with background threads.
+
+    With it, an error in those threads stops the engine at once, instead of at the next call.
     """
 
     def watch_failure(self, on_failure: Callable[[RaftError], None]) -> None:
-        """Call `on_failure` in any thread when an error has occurred, or now if one already has. A
-        later call replaces the callback.
+        """Register `on_failure`, replacing any earlier callback.
+
+        Call it, from any thread, when an error occurs, or at once if one has occurred already.
         """
 
 
 @runtime_checkable
 class KnowsSizes(Protocol):
-    """A log that reports the size of its entries after a start, so that they count towards its
-    limits. Optional.
+    """An optional interface for a log, so that entries from before a start count towards size
+    limits.
     """
 
     def sizes(self) -> tuple[tuple[int, int], ...]:
@@ -74,22 +83,23 @@ class KnowsSizes(Protocol):
 
 @runtime_checkable
 class SealsLater(Protocol):
-    """A log whose `sync` also writes what only a later start reads. Optional; with it, no caller
-    waits for that.
+    """An optional interface for a log whose `sync` also writes data that only the next start reads.
+
+    With it, no client waits for that data.
     """
 
     def sync_unsealed(self) -> None:
-        """Do what `sync` does, without that part."""
+        """Make everything durable like `sync`, but leave out the data for the next start."""
 
     def seal(self) -> None:
-        """Do the rest, unless a later write has replaced it."""
+        """Write the data that `sync_unsealed` left out, unless a later write has made it obsolete."""
 
 
 @runtime_checkable
 class MayTakeLong(Protocol):
-    """A state machine that sometimes takes longer than a few milliseconds. Optional.
+    """An optional interface for a state machine that sometimes needs more than a few milliseconds.
 
-    `apply` and `snapshot` are called on the event loop of the engine, which meanwhile sends no
+    Without it, `apply` and `snapshot` run on the engine's event loop, which meanwhile sends no
     heartbeats and no answers.
     """
 
@@ -100,14 +110,15 @@ class MayTakeLong(Protocol):
 
 
 class NeedsThread(Exception):
-    """Raised by a state machine in `apply` or `snapshot` on the event loop, before it has changed
-    anything: this call would take long. It is repeated in a thread.
+    """A state machine raises this in `apply` or `snapshot` to have the call repeated in a thread.
+
+    It must do so on the event loop only, and before it has changed anything.
     """
 
 
 @runtime_checkable
 class ChecksWrites(Protocol):
-    """A state machine that refuses data which `apply` could not process. Optional.
+    """An optional interface for a state machine that refuses data which `apply` could not process.
 
     Every node has to apply each entry in the log, also after a restart, so data can only be refused
     before it is written.
@@ -125,7 +136,15 @@ class HeldSnapshot(Protocol):
     """
 
     def read(self, offset: int, count: int) -> bytes:
-        """Return `count` bytes from `offset`, fewer only at the end. Raises: StorageError."""
+        """Return a part of the encoded snapshot.
+
+        Args:
+            offset: The position of the first byte.
+            count: The number of bytes. Fewer are returned only at the end.
+
+        Raises:
+            StorageError: The snapshot cannot be read.
+        """
 
     def close(self) -> None:
         """Release the snapshot. May be called repeatedly."""
@@ -133,16 +152,26 @@ class HeldSnapshot(Protocol):
 
 @runtime_checkable
 class HoldsSnapshots(Protocol):
-    """A snapshot store that can keep a replaced snapshot readable. Optional; without it a backup
-    fails if its snapshot is replaced.
+    """An optional interface for a snapshot store that can keep a replaced snapshot readable.
+
+    Without it, a backup fails if its snapshot is replaced meanwhile.
     """
 
     def hold(self, meta: SnapshotMeta) -> HeldSnapshot:
-        """Raises: StorageError: the snapshot no longer exists."""
+        """Return the snapshot that `meta` describes, and keep it until it is closed.
+
+        Raises:
+            StorageError: The snapshot no longer exists.
+        """
 
 
 class LogStorage(Protocol):
-    """Stores entries and the hard state."""
+    """The interface of the store for log entries and the hard state.
+
+    One thread calls the writing methods, in order, and then `sync`; writes need not be durable
+    before that. Any thread may call `read`, also for entries that are not synced. An exception
+    stops the engine for good, because after a failed fsync the content of the disk is unknown.
+    """
 
     def state(self) -> LogState:
         """Return the content of the log. Called at the start, before the engine writes anything."""
@@ -151,13 +180,20 @@ class LogStorage(Protocol):
         """Return the saved hard state, or the default one."""
 
     def read(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry]:
-        """Return entries `after + 1` … `upto`, fewer if they exceed `bytes_max`, but at least one.
+        """Return consecutive entries.
 
-        Raises: StorageError: an entry is purged, absent or damaged.
+        Args:
+            after: The index before the first entry.
+            upto: The index of the last entry.
+            bytes_max: A limit on the size of their records. The first entry is returned in any
+                case.
+
+        Raises:
+            StorageError: An entry is purged, absent or corrupt.
         """
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add entries that directly follow the last one."""
+        """Add `entries`, which directly follow the last entry."""
 
     def truncate(self, after: LogIndex) -> None:
         """Drop every entry after `after`, if there are any."""
@@ -169,7 +205,7 @@ class LogStorage(Protocol):
         """Drop every entry and continue after `upto`."""
 
     def save_hard_state(self, hard_state: HardState) -> None:
-        """Replace the hard state atomically."""
+        """Replace the saved state with `hard_state`, atomically."""
 
     def sync(self) -> None:
         """Return when everything written so far is durable."""
@@ -179,70 +215,102 @@ class LogStorage(Protocol):
 
 
 class SnapshotStorage(Protocol):
-    """Stores complete snapshots and one partly received one. A snapshot has the same bytes on every
-    node.
+    """The interface of the store for complete snapshots and one that is partly received.
+
+    A snapshot has the same bytes on every node; `raft_engine.storage.snapshot_format` encodes them.
     """
 
     def newest(self) -> SnapshotMeta | None:
-        """Return the newest complete snapshot. Partial ones are removed at the start."""
+        """Return the newest complete snapshot, or None. Partial ones are removed at the start."""
 
     def build(self, last_log_id: LogId, membership: StoredMembership, chunks: Iterable[bytes]) -> SnapshotMeta:
-        """Write a snapshot from the chunks of a state machine. It is durable on return, and older
-        ones are removed. Runs in a thread.
+        """Write a snapshot durably and remove the older ones. This is called in a thread.
+
+        Args:
+            last_log_id: The last entry that the snapshot covers.
+            membership: The membership at that entry.
+            chunks: The state machine's data.
+
+        Returns:
+            The description of the new snapshot.
         """
 
     def open(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        """Yield the state machine's chunks of a complete snapshot, each verified.
+        """Yield the state machine's chunks of the snapshot that `meta` describes, each verified.
 
-        Raises: Damaged: a checksum does not match.
+        Raises:
+            Damaged: A checksum does not match.
         """
 
     def read_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> bytes:
-        """Return raw bytes of a complete snapshot for sending, also while a newer one replaces it.
+        """Return encoded bytes of a snapshot for sending, also while a newer one replaces it.
 
-        Raises: StorageError: the snapshot no longer exists.
+        Args:
+            meta: The snapshot.
+            offset: The position of the first byte.
+            bytes_max: The greatest number of bytes to return.
+
+        Raises:
+            StorageError: The snapshot no longer exists.
         """
 
     def receive(self, meta: SnapshotMeta, offset: int, data: bytes, *, done: bool) -> tuple[int, bool]:
-        """Store received bytes. Return the number of stored bytes, and whether the snapshot is
-        complete and verified.
+        """Store a part of a snapshot from the leader. It need not survive the process.
 
-        Another snapshot id starts over. Bytes that are stored already are skipped; after a gap the
-        old offset is returned. The data need not survive the process.
+        Args:
+            meta: The snapshot. Another id than in the previous call starts over.
+            offset: The position of `data`. Bytes that are stored already are skipped, and data
+                after a gap is ignored.
+            data: The encoded bytes.
+            done: Whether this is the last part.
+
+        Returns:
+            The number of bytes stored so far, and whether the snapshot is complete and verified.
         """
 
     def adopt(self, meta: SnapshotMeta) -> None:
-        """Make the completely received snapshot durable and the newest one. Older ones are
-        removed.
-        """
+        """Make the received snapshot `meta` durable and the newest, and remove the older ones."""
 
     def close(self) -> None:
         """Release files."""
 
 
 class StateMachine(Protocol):
-    """The application's state. Called by one thread at a time: the event loop's, or another one if
-    it may take long (`MayTakeLong`).
+    """The interface of the application's replicated state.
 
-    `restore` may always be called in another thread. The iterator of `snapshot` is consumed in
-    another thread while `apply` continues.
+    One thread at a time calls it: the event loop's, or another one (see `MayTakeLong`). `restore`
+    may always be called in another thread.
     """
 
     def applied(self) -> LogId:
-        """Return the last log id whose effect survives a restart. A state machine in memory returns
-        `BEFORE_LOG`, and is then restored from the newest snapshot and the log.
+        """Return the last entry whose effect survives a restart.
+
+        A state machine in memory returns `BEFORE_LOG`, and is then rebuilt from the newest snapshot
+        and the log.
         """
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
-        """Apply entries in order, each exactly once. Return one result each (None for blank and
-        membership entries).
+        """Apply committed `entries` in order, with the same effect on every node.
+
+        An exception stops the node, so return errors as results.
+
+        Returns:
+            One result for each entry; None for blank and membership entries.
         """
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the current state in chunks. Later `apply` calls must not affect them.
+        """Return the current state in chunks.
 
-        Raises: SnapshotDeferred: not possible now, try again later.
+        Another thread consumes the iterator while `apply` continues, which must not affect it.
+
+        Raises:
+            SnapshotDeferred: No snapshot is possible now; the engine tries again later.
         """
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
-        """Replace the whole state by that of a snapshot."""
+        """Replace the whole state with that of a snapshot.
+
+        Args:
+            chunks: The bytes that `snapshot` produced, possibly split differently.
+            last_log_id: The last entry that the snapshot covers.
+        """

@@ -44,15 +44,21 @@ ReadAt = Callable[[int, int], bytes]
 
 
 def new_snapshot_id(last_log_id: LogId, random: int) -> str:
-    """Return a unique id for a build, readable by people: T5-N1.1180-8a3f01c2. `random`: 32
-    bits.
+    """Return a unique, readable id for a new snapshot, such as `T5-N1.1180-8a3f01c2`.
+
+    Args:
+        last_log_id: The last entry that the snapshot covers.
+        random: A random number of 32 bits.
     """
     return f"T{last_log_id.term}-N{last_log_id.node_id}.{last_log_id.index}-{random:08x}"
 
 
 def encode_snapshot(meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the snapshot's bytes in pieces. A chunk may have any size; a reader gets a long one in
-    parts.
+    """Yield the encoded snapshot in pieces.
+
+    Args:
+        meta: Its description; `size_bytes` is ignored.
+        chunks: The state machine's data. A reader gets a long chunk in several parts.
     """
     encoded_meta = _meta_encoder.encode(msgspec.structs.replace(meta, size_bytes=0))
     covered = _HEADER.pack(_MAGIC, VERSION, 0, len(encoded_meta), 0)[:-4]
@@ -94,10 +100,16 @@ def read_meta(read_at: ReadAt, size: int, path: str) -> SnapshotMeta:
 
 
 def read_chunks(read_at: ReadAt, size: int, path: str) -> Iterator[bytes]:
-    """Yield the state machine's chunks, each verified. The end is reached only if the whole
-    snapshot is undamaged.
+    """Yield the state machine's chunks of an encoded snapshot, each verified.
 
-    Raises: Damaged, NewerFormat.
+    Args:
+        read_at: A function of offset and count that returns encoded bytes.
+        size: The size of the encoded snapshot.
+        path: Its name, for error messages.
+
+    Raises:
+        Damaged: The snapshot is corrupt. Earlier chunks may have been yielded already.
+        StorageError: A later version wrote the snapshot.
     """
     _meta, header = _read_header(read_at, size, path)
     yield from _chunks(read_at, header, size, path)
@@ -144,9 +156,16 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
 
 
 def check_snapshot(read_at: ReadAt, meta: SnapshotMeta, path: str) -> None:
-    """Verify every byte of a snapshot, and that it is the one `meta` describes.
+    """Verify every byte of an encoded snapshot.
 
-    Raises: Damaged, NewerFormat.
+    Args:
+        read_at: A function of offset and count that returns encoded bytes.
+        meta: The description that the snapshot must match.
+        path: Its name, for error messages.
+
+    Raises:
+        Damaged: The snapshot is corrupt, or is another one.
+        StorageError: A later version wrote the snapshot.
     """
     found = read_meta(read_at, meta.size_bytes, path)
     if found != meta:

@@ -108,12 +108,21 @@ class Report:
 def explore(
     subject: Subject[S, V], script: Script[S, V], effort: Effort = THOROUGH, starts: Starts[V] | None = None
 ) -> Report:
-    """Check every crash point of `script`. Return how many there were.
+    """Run a script against a store and check its recovery from every possible crash.
 
     Args:
-        starts: shared between the scripts of one subject, it saves the starts they have in common.
+        subject: The store, from `log_subject` or `snapshot_subject`.
+        script: The calls to make, such as one of `LOG_SCRIPTS` or `SNAPSHOT_SCRIPTS`.
+        effort: The share of the crash points to check; by default all.
+        starts: A cache to share between the scripts of one subject, which saves repeated
+            recoveries.
 
-    Raises: CrashPointFailure: the first one after which the store is wrong.
+    Returns:
+        A report whose `total` is the number of crash points checked.
+
+    Raises:
+        CrashPointFailure: The store recovered to a wrong state. The message names the crash point,
+            and the expected and the actual state.
     """
     exploration = _Exploration(subject, script, effort, starts or Starts())
     exploration.power_losses()

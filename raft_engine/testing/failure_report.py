@@ -101,15 +101,19 @@ def explain(
     rows: int = ROWS,
     command: Callable[[Schedule, SimulationFailed], str] | None = None,
 ) -> FailureReport | None:
-    """Explain a schedule that fails. Return None if it passes.
+    """Shrink a failing simulation to few faults and describe it.
 
     Args:
-        run: runs a schedule, as in the example of the module.
-        failure: how it failed, if that is known already; saves one run.
-        budget_s: real time for finding a shorter schedule; 0: explain this schedule as it is.
-        rows: the greatest number of rows in the chart.
-        command: returns the command line that repeats a schedule, given the schedule and its
-            failure.
+        run: A function that runs a `Simulation` for a schedule and a `watch` callback.
+        schedule: The run to explain.
+        failure: How it failed, if that is known already; this saves one run.
+        budget_s: The real time to spend on shrinking; 0 explains the schedule as it is.
+        rows: The greatest number of rows in the sequence chart.
+        command: A function of a schedule and its failure that returns the command line to repeat
+            it.
+
+    Returns:
+        A report to print, or None if the schedule passes.
     """
     failure = failure or failure_of(run, schedule)
     if failure is None:

@@ -130,7 +130,11 @@ class OpenedLog:
 
 
 def log_subject(open_log: OpenLog) -> Subject[OpenedLog, LogView]:
-    """Return the `Subject` for a log. `open_log` opens the log in a directory on the given disk."""
+    """Return a log store as a subject for `explore`.
+
+    Args:
+        open_log: A function of a directory and a `Files` that opens the log there.
+    """
     return Subject(
         open=lambda files: OpenedLog(partial(open_log, DATA, files)),
         look=lambda opened: look(opened.log),
@@ -141,7 +145,12 @@ def log_subject(open_log: OpenLog) -> Subject[OpenedLog, LogView]:
 
 
 def script(name: str, *ops: Op) -> Script[OpenedLog, LogView]:
-    """Return the script of these calls."""
+    """Return a script of your own for `explore`.
+
+    Args:
+        name: Its name in reports.
+        *ops: The calls to make on the log.
+    """
     return Script(name, [Call(str(op), partial(_perform, op), partial(stages, op), op in {SYNC, REOPEN}) for op in ops])
 
 

@@ -29,8 +29,13 @@ SHORTEST_CUT_S = 0.05
 
 @dataclass(frozen=True)
 class Schedule:
-    """One exact run: `seconds` with all faults of the seed except `without`. With `heal`, the
-    healing follows.
+    """One exactly repeatable run of the simulator.
+
+    Attributes:
+        seed: The seed of every random choice.
+        seconds: The virtual time during which faults occur.
+        heal: Whether all faults are then repaired and progress is required.
+        without: The serial numbers of faults to leave out.
     """
 
     seed: int

@@ -48,8 +48,18 @@ failure."""
 
 
 class Simulation(SimCluster):
-    """Drives a cluster. `run` raises SimulationFailed, with the end of the trace, when a guarantee
-    is broken.
+    """A cluster on virtual time, with a simulated network, simulated disks and random faults.
+
+    Args:
+        seed: The seed of every random choice. The same seed gives the same run.
+        nodes: The number of voters.
+        config: The engines' settings; by default ones with frequent snapshots.
+        faults: How often each fault occurs.
+        spares: The number of empty machines that may be added to the cluster.
+        workload: The state machine and its clients; by default the key-value store, with a check of
+            every answer.
+        watch: A function called after each event of a node, with the event and the node's commands.
+        without: The serial numbers of faults to leave out.
     """
 
     def __init__(
@@ -64,15 +74,6 @@ class Simulation(SimCluster):
         watch: Watch | None = None,
         without: Container[int] = frozenset(),
     ) -> None:
-        """Prepare a cluster of `nodes` voters and `spares` blank machines.
-
-        Args:
-            workload: the state machine and its clients; None: the bundled key-value store, with a
-                check of every answer.
-            watch: called after each event of a node, with the event and the commands that the node
-                answered.
-            without: serials of faults that are left out.
-        """
         config = config or Config(snapshot_logs_since_last=60, max_in_snapshot_log_to_keep=10, max_payload_entries=7)
         super().__init__(seed, config, faults or Faults(), without, workload)
         self.clients: Users = Clients(self) if workload is None else WorkloadUsers(self, workload)
@@ -107,10 +108,14 @@ class Simulation(SimCluster):
     # -- time --------------------------------------------------------------------------------------
 
     def run(self, virtual_s: float, *, heal: bool = True) -> None:
-        """Run `virtual_s` seconds with faults. Then repair all faults and demand progress.
+        """Run the cluster under faults, checking its guarantees at every step.
 
-        Raises: SimulationFailed: a guarantee is broken; the message has the seed and the last
-        steps.
+        Args:
+            virtual_s: The virtual time to run for.
+            heal: Afterwards repair all faults and require progress.
+
+        Raises:
+            SimulationFailed: A guarantee is broken. The message has the seed and the last steps.
         """
         phase = FAULTS
         try:

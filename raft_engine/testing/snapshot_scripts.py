@@ -72,8 +72,10 @@ def look(store: SnapshotStorage) -> SnapshotView:
 
 
 def snapshot_subject(open_store: OpenSnapshots) -> Subject[OpenedSnapshots, SnapshotView]:
-    """Return the `Subject` for a snapshot store. `open_store` opens the store in a directory on the
-    given disk.
+    """Return a snapshot store as a subject for `explore`.
+
+    Args:
+        open_store: A function of a directory and a `Files` that opens the store there.
     """
     return Subject(
         open=lambda files: OpenedSnapshots(partial(open_store, DATA, files)),

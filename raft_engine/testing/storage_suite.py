@@ -85,10 +85,20 @@ def run_suite(
     make_snapshots: Callable[[], OpenSnapshots] | None = None,
     machine: MachineMaker | None = None,
 ) -> int:
-    """Run every case for the given stores, each with a new store. Return how many cases there were.
+    """Check that stores or a state machine keep their contracts, with a fresh one for each case.
 
-    Raises: AssertionError: the store breaks the contract. The message names the case and the failed
-    condition. An error of the store itself has a note with the case.
+    Args:
+        make_log: A function that creates a place for a `LogStorage`, and returns a function that
+            opens the log there. Some cases open it again and expect the same data.
+        make_snapshots: The same for a `SnapshotStorage`.
+        machine: The state machine. With all three arguments, the start of a node is checked too.
+
+    Returns:
+        The number of cases that were run.
+
+    Raises:
+        AssertionError: A contract is broken. The message names the case and the failed condition.
+            An exception of the store itself is passed on, with a note that names the case.
     """
     count = 0
     for log_case in LOG_CASES if make_log is not None else ():

@@ -18,50 +18,79 @@ from raft_engine.types.messages import AppendRequest, Message
 
 
 class TransportEvents(Protocol):
-    """The receiver of a transport's reports; called on the event loop."""
+    """The callbacks through which a `Transport` reports to the engine, on its event loop."""
 
     def message_received(self, sender: PeerId, message: Message) -> None:
-        """A message arrived for this incarnation of this node."""
+        """Deliver a message that is addressed to this incarnation of this node.
+
+        Args:
+            sender: The peer that sent it.
+            message: The message.
+        """
 
     def peer_connected(self, peer: PeerId) -> None:
-        """The outgoing connection to `peer` is established."""
+        """Report that the outgoing connection to `peer` is established."""
 
     def peer_lost(self, peer: PeerId, reason: str) -> None:
-        """The outgoing connection broke or failed, or its queue overflowed."""
+        """Report that an outgoing connection failed, or that its queue overflowed.
+
+        Args:
+            peer: The peer at its other end.
+            reason: What happened, for people.
+        """
 
     def peer_replaced(self, peer: PeerId, seen: Incarnation) -> None:
-        """Another incarnation answers at the address of `peer`."""
+        """Report that another incarnation answers at a peer's address.
+
+        Args:
+            peer: The expected peer.
+            seen: The incarnation that answered.
+        """
 
     def peer_rolled_back(self, peer: PeerId, why: str) -> None:
-        """`peer` runs on an older copy of its data directory and stays disconnected. May come
-        repeatedly.
+        """Report that a peer runs on an old copy of its data and stays disconnected.
+
+        Args:
+            peer: The peer. It may be reported repeatedly.
+            why: The evidence, for people.
         """
 
 
 class Transport(Protocol):
-    """Sends and receives messages.
+    """The interface of the network between nodes.
 
-    One that reports messages only from callbacks of the event loop, never from within a call of an
-    engine, may say so with the attribute `delivers_from_loop = True`. This saves a turn of the
-    loop.
+    A transport delivers a message only to the incarnation that it is addressed to. It may lose,
+    delay, reorder and duplicate messages, but must never block. If it reports messages only from
+    callbacks of the event loop, never from within a call by the engine, it may set the attribute
+    `delivers_from_loop = True`, which saves a turn of the loop.
     """
 
     async def start(self, events: TransportEvents) -> None:
-        """Begin to listen and to report.
+        """Start listening, and report to `events` from now on.
 
-        Raises: TransportError: it is not possible to listen on the address.
+        Raises:
+            TransportError: The transport cannot listen on its address.
         """
 
     def set_peers(self, peers: Mapping[PeerId, NodeAddress]) -> None:
-        """Keep connections to exactly these peers, and reconnect when they break."""
+        """Keep connections to exactly these `peers`, and reconnect when they break."""
 
     def send(self, target: PeerId, message: Message) -> None:
-        """Send a request over the connection to `target`, or an answer over the one on which its
-        request came.
+        """Send a message. An answer uses the connection on which its request arrived.
+
+        Args:
+            target: The receiver.
+            message: The request or the answer.
         """
 
     def send_append(self, target: PeerId, request: AppendRequest, entries: Sequence[Entry]) -> None:
-        """Send `request` with `entries`, whose records are sent unchanged."""
+        """Send log entries.
+
+        Args:
+            target: The receiver.
+            request: The append request, without its entries.
+            entries: The entries, whose records must be sent unchanged.
+        """
 
     def flush(self) -> None:
         """Send queued messages now; otherwise they are sent in the next turn of the event loop."""

@@ -22,25 +22,39 @@ from raft_engine.types.messages import RESPONSES, AppendRequest, Message
 
 
 class LocalNetwork:
-    """Connects local transports by their raft addresses."""
+    """A network inside one process, with links that tests can cut.
+
+    Attributes:
+        drop: An optional function of sender, receiver and message. If it returns true, the message
+            is lost.
+    """
 
     def __init__(self) -> None:
         self.drop: Callable[[PeerId, PeerId, Message], bool] | None = None
-        """Called with sender, receiver and message; returns whether the message is lost."""
         self._listening: dict[str, LocalTransport] = {}
         self._cuts: set[tuple[NodeId, NodeId]] = set()
 
     def cut(self, sender: NodeId, receiver: NodeId) -> None:
-        """Lose every message from `sender` to `receiver`; the other direction stays open."""
+        """Lose every message on one link. The opposite direction stays open.
+
+        Args:
+            sender: The node whose messages are lost.
+            receiver: The node that does not get them.
+        """
         self._cuts.add((sender, receiver))
 
     def partition(self, *groups: Iterable[NodeId]) -> None:
-        """Cut both directions between the groups."""
+        """Cut both directions between all `groups` of nodes."""
         sides = [set(group) for group in groups]
         self._cuts |= {(a, b) for side in sides for other in sides if side is not other for a in side for b in other}
 
     def heal(self, sender: NodeId | None = None, receiver: NodeId | None = None) -> None:
-        """Remove the cuts from `sender` and to `receiver`; without arguments all of them."""
+        """Restore cut links; without arguments, all of them.
+
+        Args:
+            sender: Restore only links from this node.
+            receiver: Restore only links to this node.
+        """
         self._cuts = {
             (a, b) for a, b in self._cuts if (sender is not None and a != sender) or (receiver is not None and b != receiver)
         }
@@ -73,7 +87,13 @@ class LocalNetwork:
 
 
 class LocalTransport:
-    """`Transport` on a `LocalNetwork`."""
+    """A `Transport` on a `LocalNetwork`.
+
+    Args:
+        network: The network to join.
+        me: The id and incarnation of this node.
+        listen: This node's address, as in `NodeAddress.raft`; any unique string.
+    """
 
     def __init__(self, network: LocalNetwork, me: PeerId, listen: str) -> None:
         self.me = me

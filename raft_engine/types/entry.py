@@ -49,15 +49,19 @@ class EntryKind(enum.IntEnum):
     NORMAL = 1
     """Application data."""
     MEMBERSHIP = 2
-    """A `Membership`, encoded."""
+    """A change of the members; `decode_membership` reads its data."""
 
 
 KIND_MAX: Final = int(EntryKind.MEMBERSHIP)
 
 
 class RecordError(ValueError):
-    """The bytes are not a complete, undamaged record. `offset`: where the record begins in the
-    given bytes.
+    """The bytes are not a complete, intact log record.
+
+    Attributes:
+        reason: What is wrong.
+        offset: Where the record begins in the given bytes.
+        torn: Whether the record is cut short or zeroed, as after an interrupted write.
     """
 
     def __init__(self, reason: str, offset: int, *, torn: bool) -> None:
@@ -68,7 +72,15 @@ class RecordError(ValueError):
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """One log entry, created by `make_entry` or `decode_record`."""
+    """One entry of the log.
+
+    Attributes:
+        term: The term in which it was proposed.
+        node_id: The leader that proposed it.
+        index: Its position in the log, from 1.
+        kind: An `EntryKind`. Only `NORMAL` entries carry the application's commands.
+        record: The encoded entry with header and checksum, as stored and sent.
+    """
 
     term: Term
     node_id: NodeId
@@ -78,10 +90,12 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def log_id(self) -> LogId:
+        """The id of the entry."""
         return LogId(self.term, self.node_id, self.index)
 
     @property
     def data(self) -> bytes:
+        """The payload, which for a `NORMAL` entry is the command that was written."""
         return self.record[HEADER_BYTES:]
 
     def __str__(self) -> str:
@@ -99,9 +113,14 @@ def make_entry(term: Term, node_id: NodeId, index: LogIndex, kind: int, data: by
 
 
 def decode_record(buffer: bytes | memoryview, offset: int = 0) -> Entry:
-    """Return the entry whose record begins at `offset`.
+    """Return the entry that a stored `Entry.record` encodes, after verifying its checksum.
 
-    Raises: RecordError: incomplete (`torn`), zeros, a wrong checksum, or an unknown version.
+    Args:
+        buffer: Bytes that contain the record.
+        offset: Where the record begins.
+
+    Raises:
+        RecordError: The record is incomplete, corrupt or of an unknown version.
     """
     available = len(buffer) - offset
     if available < HEADER_BYTES:

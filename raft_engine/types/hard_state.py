@@ -21,7 +21,14 @@ class Recovery(msgspec.Struct, frozen=True):
 
 
 class HardState(msgspec.Struct, frozen=True):
-    """Saved atomically, before any message that depends on it."""
+    """The state that a node must never lose, saved atomically before any message that depends on
+    it.
+
+    Attributes:
+        vote: The node's term and vote.
+        recovery: Set while a wiped node catches up. Until then it neither campaigns nor serves
+            reads.
+    """
 
     vote: Vote = NO_VOTE
     recovery: Recovery | None = None

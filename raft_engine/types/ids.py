@@ -8,14 +8,15 @@ from __future__ import annotations
 from typing import Final, NamedTuple, NewType
 
 NodeId = NewType("NodeId", int)
-"""Chosen by the operator, positive, unique in the cluster. 0 means no node."""
+"""The id of a node: a positive number, chosen by the operator and unique in the cluster."""
 
 Incarnation = NewType("Incarnation", str)
 """32 hex digits (128 random bits), drawn once when a data directory is created."""
 
 Term = NewType("Term", int)
+"""The number of an election period, which has at most one leader."""
 LogIndex = NewType("LogIndex", int)
-"""1-based; 0 means "before the log"."""
+"""A position in the log, from 1. The index 0 means "before the log"."""
 
 Ticket = NewType("Ticket", int)
 """Number of a waiting caller. The core answers tickets; the runtime maps them to callers."""
@@ -60,7 +61,12 @@ def why_not_descended(lineage: Lineage, known: Boot, node_id: NodeId) -> str:
 
 
 class PeerId(NamedTuple):
-    """One incarnation of a node. A wiped node returns as another peer with the same id."""
+    """One incarnation of a node. A wiped node returns as another peer with the same id.
+
+    Attributes:
+        node_id: The id of the node.
+        incarnation: A random id of 32 hexadecimal digits, generated with the node's data directory.
+    """
 
     node_id: NodeId
     incarnation: Incarnation

@@ -13,10 +13,12 @@ from raft_engine.types.ids import NOBODY, LogIndex, NodeId, Term
 
 
 class LogId(msgspec.Struct, frozen=True, order=True, gc=False):
-    """Term, proposing leader and index of an entry.
+    """The id of a log entry, printed as `T5-N1.9` and ordered by term, then by index.
 
-    A term has at most one leader, so `node_id` never decides a comparison between real entries; it
-    informs readers.
+    Attributes:
+        term: The term in which the entry was proposed.
+        node_id: The leader that proposed it. A term has one leader, so this never decides an order.
+        index: The entry's position in the log.
     """
 
     term: Term
@@ -31,4 +33,4 @@ class LogId(msgspec.Struct, frozen=True, order=True, gc=False):
 
 
 BEFORE_LOG = LogId(Term(0), NOBODY, LogIndex(0))
-"""The id "before the first entry"; clients see null."""
+"""The `LogId` before the first entry, with index 0. In JSON it is null."""

@@ -16,8 +16,11 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 
 
 class NodeAddress(msgspec.Struct, frozen=True):
-    """The addresses of a node: `raft` is host:port, `management` an http(s) URL, or empty if
-    raftctl cannot reach the node.
+    """The addresses of a node.
+
+    Attributes:
+        raft: The `host:port` on which it listens for other nodes.
+        management: The URL of its HTTP API, or "" if raftctl cannot reach it.
     """
 
     raft: str
@@ -25,11 +28,17 @@ class NodeAddress(msgspec.Struct, frozen=True):
 
 
 Member = NodeAddress
-"""Its name in `open_raft`."""
+"""Another name for `NodeAddress`, used with `open_raft`."""
 
 
 class Membership(msgspec.Struct, frozen=True):
-    """One (uniform) or two (joint) voter sets, the learners, and the addresses of all of them."""
+    """The voters and learners of a cluster.
+
+    Attributes:
+        configs: One set of voters, or two during a change; each maps node ids to incarnations.
+        learners: The incarnation of each member that receives the log but does not vote.
+        nodes: The addresses of all members.
+    """
 
     configs: tuple[dict[NodeId, Incarnation], ...] = ()
     learners: dict[NodeId, Incarnation] = msgspec.field(default_factory=dict)
@@ -37,31 +46,39 @@ class Membership(msgspec.Struct, frozen=True):
 
     @property
     def is_empty(self) -> bool:
+        """Whether there are no members, as before the cluster is initialised."""
         return not self.configs and not self.learners
 
     @property
     def is_joint(self) -> bool:
+        """Whether a change is in progress, so that decisions need a quorum of both sets."""
         return len(self.configs) > 1
 
     def voters(self) -> set[PeerId]:
+        """Return the voters of all sets."""
         return {PeerId(*item) for config in self.configs for item in config.items()}
 
     def members(self) -> set[PeerId]:
+        """Return the voters and the learners."""
         return self.voters() | {PeerId(*item) for item in self.learners.items()}
 
     def voter_ids(self) -> list[NodeId]:
+        """Return the sorted ids of the voters of all sets."""
         return sorted({node_id for config in self.configs for node_id in config})
 
     def is_voter(self, peer: PeerId) -> bool:
+        """Return whether `peer` is a voter in this incarnation."""
         for config in self.configs:  # noqa: SIM110 (asked for every batch, and a generator costs several times the question)
             if config.get(peer.node_id) == peer.incarnation:
                 return True
         return False
 
     def is_member(self, peer: PeerId) -> bool:
+        """Return whether `peer` is a voter or a learner in this incarnation."""
         return self.is_voter(peer) or self.learners.get(peer.node_id) == peer.incarnation
 
     def names(self, node_id: NodeId) -> bool:
+        """Return whether `node_id` is a member in any incarnation."""
         return any(node_id in config for config in self.configs) or node_id in self.learners
 
     def __str__(self) -> str:
@@ -77,7 +94,12 @@ EMPTY_MEMBERSHIP = Membership()
 
 
 class StoredMembership(msgspec.Struct, frozen=True):
-    """A membership and the log id of its entry."""
+    """A membership and the entry that established it.
+
+    Attributes:
+        log_id: The id of the entry.
+        membership: The members from that entry on.
+    """
 
     log_id: LogId = BEFORE_LOG
     membership: Membership = EMPTY_MEMBERSHIP
@@ -98,9 +120,10 @@ def encode_membership(membership: Membership) -> bytes:
 
 
 def decode_membership(data: bytes) -> Membership:
-    """Return the membership in an entry's data.
+    """Return the membership in the `data` of a `MEMBERSHIP` entry.
 
-    Raises: msgspec.MsgspecError: not a membership.
+    Raises:
+        msgspec.MsgspecError: The data is not a membership.
     """
     try:
         return _decoder.decode(data)

@@ -37,8 +37,17 @@ class ReplicationState(enum.StrEnum):
 
 
 class ReplicationMetrics(msgspec.Struct, frozen=True):
-    """One target as its leader sees it. `revert_armed_ms`: how long the permission to revert
-    remains valid; None: not given.
+    """The progress of one member, as the leader sees it.
+
+    Attributes:
+        peer: The member.
+        matching: The last entry that it is known to hold.
+        lag: The number of entries that it lacks.
+        state: One of `probe`, `replicate`, `snapshot`, `unreachable` and `reverted`.
+        last_ack_ms_ago: The age of its last answer, or None.
+        revert_armed_ms: How long its permission to revert still lasts, or None if it has none.
+        snapshot_sent_bytes: How much of a snapshot in transfer it has received.
+        snapshot_size_bytes: The size of that snapshot.
     """
 
     peer: PeerId
@@ -52,8 +61,13 @@ class ReplicationMetrics(msgspec.Struct, frozen=True):
 
 
 class Alarm(msgspec.Struct, frozen=True):
-    """A problem that an operator must know about. `code` is stable snake_case, `hint` a command
-    that fixes it.
+    """A problem that an operator must know about.
+
+    Attributes:
+        code: A stable name in snake case, such as `no_quorum`.
+        detail: The explanation.
+        hint: A command that fixes the problem, or "".
+        node: The node concerned, if the alarm names one.
     """
 
     code: str
@@ -63,8 +77,13 @@ class Alarm(msgspec.Struct, frozen=True):
 
 
 class RuntimeFlags(msgspec.Struct, frozen=True):
-    """Switches that can be changed while the node runs. They affect timers, never an operator's
-    request.
+    """The timer switches that can change at run time. They never affect a trigger.
+
+    Attributes:
+        enable_tick: All timers of elections and heartbeats.
+        enable_heartbeat: The leader's periodic heartbeats.
+        enable_elect: Elections after an election timeout.
+        enable_pre_vote: The pre-vote before such an election.
     """
 
     enable_tick: bool = True
@@ -82,11 +101,31 @@ class RestoringMetrics(msgspec.Struct, frozen=True):
 
 
 class RaftMetrics(msgspec.Struct, frozen=True):
-    """The consistent state of one engine at one moment.
+    """A consistent view of one engine at one moment.
 
-    `committed` is both `local_committed` and `cluster_committed` of openraft: a leader reports
-    commits to a follower only up to the entries that the follower is known to hold, and neither
-    value is restored from disk.
+    Attributes:
+        me: The id and incarnation of this node.
+        state: Its role.
+        term: Its current term.
+        vote: Its vote in that term.
+        leader: The leader that it knows, or None.
+        last_log: The last entry of its log.
+        committed: The last entry that it holds and knows to be committed. This is not restored from
+            disk, and stands for both `local_committed` and `cluster_committed` of openraft.
+        applied: The last entry applied to the state machine.
+        snapshot: The last entry in the newest snapshot.
+        purged: The last entry deleted from the log.
+        membership: The effective membership, which may not be committed yet.
+        committed_membership: The last committed membership.
+        recovery: Set while the node catches up after a wipe.
+        building_snapshot: Whether a snapshot is being built.
+        restoring: The progress of installing a snapshot from the leader, or None.
+        transfer_to: The target of a leadership transfer in progress, or None.
+        last_quorum_acked_ms_ago: On the leader, the age of the last answer from a quorum.
+        replication: On the leader, the progress of each member; otherwise None.
+        alarms: The problems that need an operator.
+        runtime_flags: The timer switches.
+        fatal: The error that stopped the engine, or None.
     """
 
     me: PeerId

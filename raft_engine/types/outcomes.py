@@ -14,7 +14,7 @@ from raft_engine.types.log_id import LogId
 
 
 class RefusalCode(enum.StrEnum):
-    """Why a request was refused. The codes are stable, as scripts match on them."""
+    """The reason why a request was refused. The values are stable, so scripts may match on them."""
 
     NOT_LEADER = "not_leader"
     NO_LEADER = "no_leader"
@@ -49,8 +49,14 @@ class RefusalCode(enum.StrEnum):
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """The request was refused or its result is not known. `detail` gives the reason, `hint` says
-    what to do.
+    """The answer to a request that was refused, or whose result is unknown.
+
+    Attributes:
+        code: The reason.
+        detail: An explanation for people.
+        leader: The leader's id, if known.
+        hint: What to do, or "".
+        extra: Further facts, which depend on the code.
     """
 
     code: RefusalCode
@@ -61,8 +67,11 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
-    """The entry is durable on a quorum and applied here; `result` is what the state machine
-    returned.
+    """The result of a write that is durable on a quorum and applied on this node.
+
+    Attributes:
+        log_id: The id of its entry.
+        result: What the state machine returned for it.
     """
 
     log_id: LogId
@@ -82,11 +91,13 @@ class ReadOutcome(msgspec.Struct, frozen=True):
 
 
 class TriggerOutcome(msgspec.Struct, frozen=True):
-    """The result of an operator's request.
+    """The result of a trigger or a membership change.
 
-    `changed` False: the wanted state already existed. `observed` False: the request was accepted,
-    but its effect was not seen before the wait ended. `effective`: what was really done (a purge is
-    clamped, a heartbeat lists the nodes that answered).
+    Attributes:
+        changed: False if the requested state existed already.
+        observed: False if the request was accepted, but its effect was not seen in time.
+        detail: A description for people.
+        effective: What was actually done, such as the index up to which the log was purged.
     """
 
     changed: bool
@@ -96,8 +107,11 @@ class TriggerOutcome(msgspec.Struct, frozen=True):
 
 
 class BarrierOutcome(msgspec.Struct, frozen=True):
-    """The nodes in `acked_by`, none of them excluded, durably hold a no-op of this leader's
-    term.
+    """The result of `Raft.barrier`.
+
+    Attributes:
+        log_id: The id of the blank entry.
+        acked_by: The nodes that have it on disk, none of them excluded.
     """
 
     log_id: LogId
@@ -105,8 +119,15 @@ class BarrierOutcome(msgspec.Struct, frozen=True):
 
 
 class Expectation(msgspec.Struct, frozen=True):
-    """The state that the caller expects. If it differs, the request is refused without any
-    effect.
+    """The state that a request requires. If it differs, the request is refused without any effect.
+
+    A field that is None is not compared.
+
+    Attributes:
+        term: The node's current term.
+        leader: The id of the leader.
+        membership_log_id: The entry of the effective membership.
+        last_log_id: The last entry of the log.
     """
 
     term: int | None = None

@@ -12,9 +12,14 @@ from raft_engine.types.membership import StoredMembership
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):
-    """The state after applying `last_log_id`, and the last membership at or before it.
+    """The description of a snapshot.
 
-    `snapshot_id` identifies one build: two snapshots of the same log id may differ in bytes.
+    Attributes:
+        last_log_id: The last entry that the snapshot covers.
+        membership: The last membership at or before that entry.
+        snapshot_id: The id of this build. Two snapshots of the same entry may differ in their
+            bytes.
+        size_bytes: The size of the encoded snapshot.
     """
 
     last_log_id: LogId = BEFORE_LOG

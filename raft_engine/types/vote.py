@@ -13,7 +13,13 @@ from raft_engine.types.ids import NOBODY, NodeId, Term
 
 
 class Vote(msgspec.Struct, frozen=True):
-    """Term, the node voted for (0: none yet), and whether a quorum is known to have granted it."""
+    """The vote of a node.
+
+    Attributes:
+        term: The node's current term.
+        node_id: The candidate that it voted for, or 0 if it has not voted in this term.
+        committed: Whether that candidate is known to have won.
+    """
 
     term: Term
     node_id: NodeId

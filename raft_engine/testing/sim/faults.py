@@ -75,11 +75,15 @@ class Faults:
     """
 
     drop: float = 0.02
+    """Messages that are lost."""
     double: float = 0.02
+    """Messages that arrive twice."""
     late: float = 0.0
     """Messages that arrive up to two seconds late, after those sent after them."""
     delay_ms_max: float = 20.0
+    """The longest ordinary delay of a message."""
     fsync_ms_max: float = 8.0
+    """The longest ordinary duration of a sync."""
     crashes_per_s: float = 0.15
     """Killed processes. What they wrote is in the kernel's memory and survives."""
     power_losses_per_s: float = 0.05
@@ -89,16 +93,20 @@ class Faults:
     disk_errors_per_s: float = 0.0
     """EIO, ENOSPC or a failed sync. The operator repairs the disk when the node has stopped."""
     slow_disks_per_s: float = 0.0
+    """A disk becomes slow for a while."""
     rot_per_s: float = 0.0
-    """Bits of durable data flip. An operator then restores the node."""
+    """Corruption: bits of durable data flip. An operator then restores the node."""
     rollbacks_per_s: float = 0.0
     """A machine gets back an older image of its disk."""
     partitions_per_s: float = 0.2
+    """Links between nodes are cut for a while."""
     resets_per_s: float = 0.0
     """Connections end while both processes run and the link works, for example because of a
     firewall. They are made again at once."""
     slow_links_per_s: float = 0.0
+    """A link becomes slow for a while."""
     pauses_per_s: float = 0.05
+    """A process is paused for a while."""
     skews_per_s: float = 0.0
     """A node's clock runs up to 4 % faster or slower from then on. Leases allow for 10 % between
     two clocks."""
@@ -106,6 +114,7 @@ class Faults:
     """A node's clock jumps ahead by up to a second, and its time of day by up to an hour in either
     direction. Lease reads are not checked while the jump matters."""
     triggers_per_s: float = 1.0
+    """An operator calls a trigger."""
     contests_per_s: float = 0.0
     """Two nodes that cannot reach each other start real elections, and some node crashes
     meanwhile."""
@@ -115,6 +124,7 @@ class Faults:
     """How often a node crashes while its vote is being written, and returns before any other node
     has noticed."""
     rejoins_per_s: float = 0.05
+    """An operator wipes a node and lets it rejoin."""
     losses_per_s: float = 0.0
     """Data directories are removed by hand. The permission to return comes before or later."""
     changes_per_s: float = 0.0
@@ -127,6 +137,7 @@ class Faults:
     clones_per_s: float = 0.0
     """A second process runs on a copy of a node's directory, at another address."""
     undone_wipes_per_s: float = 0.0
+    """An operator undoes the wipe of a node."""
     suspensions_per_s: float = 0.0
     """A machine is suspended for longer than an election takes. Its clock goes on."""
     resumes_per_s: float = 0.0
@@ -134,7 +145,9 @@ class Faults:
     starvations_per_s: float = 0.0
     """The rest of a process takes all file descriptors for a while."""
     writes_per_s: float = 60.0
+    """Writes by clients."""
     reads_per_s: float = 30.0
+    """Reads by clients."""
 
     @property
     def tells_starts(self) -> bool:

@@ -26,11 +26,13 @@ OpenSnapshots = Callable[[], SnapshotStorage]
 
 
 class MachineMaker(msgspec.Struct, frozen=True):
-    """Creates the state machine that is tested.
-    `make` returns a new one. `data(i)` returns the data of entry `i`; each entry must change the
-    state.
-    `reopen` ends a machine as the end of its process would, starts it again, and returns the new
-    one. None: nothing survives, so a new one begins empty.
+    """The description of a state machine for `run_suite`.
+
+    Attributes:
+        make: A function that returns a new, empty machine.
+        data: A function that returns the command of entry `i`. Every command must change the state.
+        reopen: A function that ends a machine as the end of its process would, and returns it
+            started again. None means that nothing survives a restart.
     """
 
     make: Callable[[], StateMachine]
@@ -38,6 +40,7 @@ class MachineMaker(msgspec.Struct, frozen=True):
     reopen: Callable[[StateMachine], StateMachine] | None = None
 
     def restarted(self, machine: StateMachine) -> StateMachine:
+        """Return `machine` as it is after a restart."""
         return self.make() if self.reopen is None else self.reopen(machine)
 
 

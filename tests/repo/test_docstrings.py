@@ -1,0 +1,34 @@
+"""The form of docstrings, as CONTRIBUTING.md describes it."""
+
+import ast
+
+import pytest
+
+from scripts.generate_api_reference import Item, faults, interface
+
+
+def test_public_docstrings():
+    items = [item for _, items in interface() for item in items]
+    named = [(item.name, item) for item in items]
+    named += [(f"{item.name}.{member.name}", member) for item in items for member in item.members]
+    assert "Raft.client_write" in dict(named)
+    assert [f"{name}: {fault}" for name, item in named for fault in faults(item)] == []
+
+
+@pytest.mark.parametrize(
+    ("source", "fault"),
+    [
+        ("def f(): pass", "it must begin with a sentence"),
+        ('def f(): "`timeout_s`: for the catch-up."', "it must begin with a sentence"),
+        ('def f(): "Do it. Raises: Fatal."', "a section needs a line of its own"),
+        (r'def f(): "Do it.\n\nRaises:\n    Fatal"', "every line of a section"),
+        (r'def f(a, b): "Do it.\n\nArgs:\n    a: One."', "Args must list a, b"),
+        ('def f(**options): "Pass on `options`."', "spell out **options"),
+        ('def f() -> int: "Do it."', "it needs a Returns section"),
+        ('def f(): "Do it."; raise Fatal', "it needs a Raises section"),
+    ],
+)
+def test_faulty_docstring(source, fault):
+    (node,) = ast.parse(source).body
+    (found,) = faults(Item("f", node, ast.get_docstring(node) or ""))
+    assert found.startswith(fault)
