@@ -1,4 +1,4 @@
-"""Limits the number of client connections, and the memory of their requests.
+"""Limits the number of client connections, and the memory of their requests and replies.
 
 The log, snapshots, the state machine and other nodes need file descriptors at any time, and an
 engine that gets none ends. So the number of connections depends on the limit of the process, and a
@@ -36,6 +36,10 @@ HOST_PART_MAX: Final = 0.25
 """The part of all connections that one address may have before those count."""
 BODIES_BYTES_MAX: Final = 128 * 1024 * 1024
 """Twice the limit of uncommitted writes (`max_uncommitted_bytes`)."""
+UNSENT_BYTES_MAX: Final = 512 * 1024 * 1024
+"""The replies that clients have not read, together."""
+_STALLED_BYTES: Final = 256 * 1024
+"""Counted for each such client besides its buffer: its further requests."""
 _CANDIDATES: Final = 256
 _LOOK_EVERY_S: Final = 0.1
 """Checking thousands of connections takes milliseconds."""
@@ -66,6 +70,9 @@ class Client(Protocol):
 
     def close_idle(self) -> None: ...
 
+    def abort(self) -> None:
+        """Close the connection, and discard what was not sent."""
+
 
 class Admission:
     """Decides which clients may connect. `clients` are the open connections, which the server
@@ -79,6 +86,26 @@ class Admission:
         """The connections that were idle longest at the last check; some may have been used
         since."""
         self._looked_at = self._warned_at = -math.inf
+        self._stalled: dict[Client, int] = {}
+        """The memory of each client that does not keep up with its replies, the oldest first."""
+        self._unsent_bytes = 0
+
+    def on_stalled(self, client: Client, buffered: int) -> None:
+        """Count the unsent bytes of a client. Beyond the limit, the clients that have been stalled
+        longest are disconnected.
+        """
+        self.on_drained(client)
+        self._stalled[client] = buffered + _STALLED_BYTES
+        self._unsent_bytes += self._stalled[client]
+        while self._unsent_bytes > UNSENT_BYTES_MAX:
+            oldest = next(iter(self._stalled))
+            self.on_drained(oldest)
+            _log.warning("a client at %s is disconnected: too many replies wait to be read", oldest.host)
+            oldest.abort()
+
+    def on_drained(self, client: Client) -> None:
+        """Stop counting the unsent bytes of a client."""
+        self._unsent_bytes -= self._stalled.pop(client, 0)
 
     def admit(self, client: Client, now: float) -> None:
         """Accept `client`, which is among the open connections. If there are too many, close an

@@ -13,6 +13,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any, Final, cast
 
+from uvicorn.protocols.http.flow_control import FlowControl
+
 from raft_engine.management.admission import Admission
 from raft_engine.management.http.fast_path import MORE, FastPath, Slot
 from raft_engine.management.http.parser import NEVER, ParsingConnection
@@ -30,8 +32,20 @@ HALF_CLOSED_S: Final = 5.0
 """How long a half-closed connection stays open: the client may be gone, or be reading the reply."""
 
 
+class _Flow(FlowControl):
+    """Keeps reading paused while data is held. uvicorn resumes it for each request and reply."""
+
+    is_held = False
+
+    def resume_reading(self) -> None:
+        if not self.is_held:
+            super().resume_reading()
+
+
 class Connection(ParsingConnection):
     """One client connection."""
+
+    flow: _Flow
 
     # What a plain request touches lies side by side, not scattered over uvicorn's large dictionary.
     __slots__ = (
@@ -40,6 +54,7 @@ class Connection(ParsingConnection):
         "_is_last",
         "_partial",
         "_slots",
+        "_slots_max",
         "begun",
         "certificate",
         "cycle",
@@ -58,6 +73,8 @@ class Connection(ParsingConnection):
         self._bodies = admission.bodies
         self._fast_path = fast_path
         self._slots: deque[Slot] = deque()
+        self._slots_max = SLOTS_MAX
+        """0 while the client does not read its replies."""
         self._partial = b""
         """The beginning of an incomplete plain request."""
         self._held: bytearray | None = None
@@ -69,6 +86,7 @@ class Connection(ParsingConnection):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        self.flow = _Flow(self.transport)
         self.begun = self.idle_from = self.loop.time()
         self.host = self.client[0] if self.client else ""
         try:
@@ -96,15 +114,19 @@ class Connection(ParsingConnection):
     def close_idle(self) -> None:
         self.transport.close()
 
+    def abort(self) -> None:
+        self.socket.abort()
+
     # -- fast path or parser -----------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
         if self.is_refused:
             return
         if self._held is not None:
-            self._held += data
+            if not self.transport.is_closing():
+                self._held += data
         elif self._fast_path is None or self.is_parsing or (self.cycle is not None and not self.cycle.response_complete):
-            self.parse(data)  # the parser's last request is not answered yet
+            self._hold(self.parse(data))  # the parser's last request is not answered yet
         else:
             if self._partial:
                 data = self._take_partial() + data
@@ -119,28 +141,36 @@ class Connection(ParsingConnection):
         """
         at, end = 0, len(data)
         while at < end:
-            request = fast_path.find(data, at, self.host, self.certificate) if len(self._slots) < SLOTS_MAX else None
+            request = fast_path.find(data, at, self.host, self.certificate) if len(self._slots) < self._slots_max else None
             if request is MORE and self._bodies.takes(end - at):
                 self._partial = data[at:]
                 if not self._slots and self.begun == NEVER:
                     self.begun = self.loop.time()
                 return
             if request is None or request is MORE or (self._slots and self._slots[-1].is_read != (request.value is None)):
-                if self._slots:
-                    self._held = bytearray(data[at:])
-                    self.flow.pause_reading()
+                if self._slots or not self._slots_max:
+                    self._hold(data[at:])
                 else:
                     self.idle_from = NEVER
-                    self.parse(data[at:])
+                    self._hold(self.parse(data[at:]))
                 return
-            if not self._slots:
+            is_next = not self._slots
+            if is_next:
                 self.begun, self.idle_from = NEVER, NEVER
                 if self.timeout_keep_alive_task is not None:
                     self._unset_keepalive_if_required()
             at = request.end
-            slot = Slot(fast_path, self._send_replies, request)
+            slot = Slot(fast_path, self._send_replies, request, is_next)
             self._slots.append(slot)
             slot.begin(request)
+
+    def _hold(self, data: bytes) -> None:
+        """Keep data until earlier replies are sent, and read no more."""
+        if data:
+            self._held = bytearray(data)
+            self.begun = NEVER  # it is not the client who is late
+            self.flow.is_held = True
+            self.flow.pause_reading()
 
     def _take_partial(self) -> bytes:
         partial, self._partial = self._partial, b""
@@ -151,8 +181,13 @@ class Connection(ParsingConnection):
         """Send finished replies in the order of the requests."""
         slots = self._slots
         while slots and (reply := slots[0].reply) is not None:
-            slots.popleft()
-            self.socket.write(reply)
+            if reply:
+                slots.popleft()
+                self.socket.write(reply)
+            elif self._slots_max:
+                slots[0].resume()
+            else:
+                return
         if slots:
             return
         self.idle_from = self.loop.time()
@@ -167,12 +202,17 @@ class Connection(ParsingConnection):
         """Process the data that waited for earlier replies."""
         held, self._held = self._held, None
         if held is not None and not self.transport.is_closing():
+            self.flow.is_held = False
             self.flow.resume_reading()
+            if self.is_parsing:
+                self.begun = self.loop.time()
             self.data_received(bytes(held))
             self._close_if_over()
 
     def on_response_complete(self) -> None:
         super().on_response_complete()
+        if self._held is not None and not self.pipeline:
+            self.loop.call_soon(self._go_on)
         self._close_if_over()
 
     def _close_if_over(self) -> None:
@@ -219,6 +259,7 @@ class Connection(ParsingConnection):
         self._slots.clear()
         self._held = None
         self._take_partial()
+        self._admission.on_drained(self)
         super().connection_lost(exc)
         self.lingering.release()
 
@@ -229,22 +270,34 @@ class Connection(ParsingConnection):
         self.has_ended = True
         if self.transport.is_closing():
             return False
-        if not self._slots and (self._partial or self.is_parsing):
+        if not (self._slots or self._held) and (self._partial or self.is_parsing):
             self._refuse_partial(malformed("the connection was closed before the request was complete"))
         self._is_last = True
         self._half_closed_since = self.loop.time()
         is_streaming = self.is_answering and self.cycle.response_started
-        return bool(self._slots or self.is_answering or self.pipeline) and not is_streaming
+        return bool(self._slots or self._held or self.is_answering or self.pipeline) and not is_streaming
 
     def pause_writing(self) -> None:
         """Read no further requests while the client does not read its replies."""
         super().pause_writing()
         self.flow.pause_reading()
+        self._slots_max = 0
+        self._admission.on_stalled(self, self.socket.get_write_buffer_size())
 
     def resume_writing(self) -> None:
         super().resume_writing()
-        if self._held is None:
-            self.flow.resume_reading()
+        self._slots_max = SLOTS_MAX
+        self._admission.on_drained(self)
+        self.flow.resume_reading()
+        self.loop.call_soon(self._continue_writing)  # not from within the transport's own write
+
+    def _continue_writing(self) -> None:
+        if self.socket.is_closing():
+            return
+        if self._slots:
+            self._send_replies()
+        else:
+            self._go_on()
 
 
 async def sweep(connections: Iterable[object], loop: asyncio.AbstractEventLoop) -> None:

@@ -56,6 +56,9 @@ HEAD_BYTES_MAX: Final = 8 * 1024
 BODY_BYTES_MAX: Final = 64 * 1024
 """Larger values go to the parser, which collects them in pieces; the time of parsing does not
 matter for them."""
+QUEUED_VALUE_BYTES_MAX: Final = 4 * 1024
+"""A larger value is copied into a reply only when that can be sent. So the replies of 256 requests
+take no more memory than the one reply that the parser holds."""
 HEADS_MAX = 512
 """The number of header blocks that are kept; a client uses one or two."""
 _HEAD_AGE_S: Final = 0.01
@@ -139,7 +142,7 @@ class FastPath:
         self.context = context
         self.now = now
         self._default_headers = default_headers
-        self._security: Security | None = None
+        self.security: Security | None = None
         self._heads: dict[bytes, Head] = {}
         self._ok = b""
         self._ok_headers: HeaderList = []
@@ -168,7 +171,7 @@ class FastPath:
         if line_end < 0:
             return None
         block = data[line_end + _VERSION_BYTES : head_end + 2]
-        head = self._heads.get(block) if self.context.node.security is self._security else None
+        head = self._heads.get(block) if self.context.node.security is self.security else None
         if head is None or head.needs_check:
             head = self._checked(head or self._new_head(block), client)
             if head is None:
@@ -208,8 +211,8 @@ class FastPath:
     def _new_head(self, block: bytes) -> Head | None:
         """Parse an unknown header block, and store it if it is a plain one."""
         security = self.context.node.security
-        if security is not self._security:
-            self._security = security
+        if security is not self.security:
+            self.security = security
             self._heads.clear()
         head = _read_head(block, security)
         if head is not None:
@@ -242,14 +245,18 @@ class FastPath:
             self._written_at, self._written_term, self._written_digits = applied, result.term, digits
         return self._written
 
-    def read(self, key: bytes) -> bytes:
-        """Return the reply to a read that may be served now."""
+    def read(self, key: bytes, is_next: bool) -> bytes:
+        """Return the reply to a read that may be served now; empty: it is large, and not the next
+        one to be sent.
+        """
         store = self.context.node.store
         try:
             found = store.get(key)
             if found is None:
                 return self.whole("GET", found_reply(None, None))
             value, revision = found
+            if not is_next and len(value) > QUEUED_VALUE_BYTES_MAX:
+                return b""
             self._requests[_GET_DONE] += 1
             head = self._ok if self.now() < self._ok_until else self._head_of_ok()
             return _FOUND % (head, store.last_applied.index, revision, len(value), value)
@@ -301,14 +308,16 @@ class FastPath:
 
 class Slot:
     """One request in progress, with its place in the order of replies. `reply` None: not answered
-    yet; `answered` is called afterwards. No struct of msgspec, as mypyc could not call its methods
-    directly.
+    yet; `answered` is called afterwards. `reply` empty: a large value, which `resume` reads. No
+    struct of msgspec, as mypyc could not call its methods directly.
     """
 
-    __slots__ = ("answered", "begun", "fast_path", "is_read", "key", "raft", "reply", "ticket")
+    __slots__ = ("answered", "begun", "fast_path", "is_next", "is_read", "key", "raft", "reply", "security", "ticket")
 
-    def __init__(self, fast_path: FastPath, answered: Callable[[], None], request: Request) -> None:
+    def __init__(self, fast_path: FastPath, answered: Callable[[], None], request: Request, is_next: bool) -> None:
         self.fast_path = fast_path
+        self.is_next = is_next
+        self.security = fast_path.security
         self.answered = answered
         self.begun = fast_path.now()
         self.key = request.key
@@ -337,7 +346,7 @@ class Slot:
                 if context.node.store.is_slow and not context.node.store.is_cached(self.key):
                     self._fetch_and_read()
                 else:
-                    self._reply(self.fast_path.read(self.key))
+                    self._reply(self.fast_path.read(self.key, self.is_next))
             else:
                 lease = request.consistency == _LEASE
                 self.ticket = raft.submit_read(lease, DEFAULT_WAIT_S * 1000, self.readable)
@@ -359,12 +368,27 @@ class Slot:
         elif (store := self.fast_path.context.node.store).is_slow and not store.is_cached(self.key):
             self._fetch_and_read()
         else:
-            self.reply = self.fast_path.read(self.key)
+            self.reply = self.fast_path.read(self.key, self.is_next)
             self.answered()
+
+    def resume(self) -> None:
+        """Read a large value, as its reply is the next one. If `reply` is None afterwards, the
+        value is being fetched and `answered` follows.
+        """
+        node = self.fast_path.context.node
+        self.is_next, self.begun, self.reply = True, self.fast_path.now(), None
+        if node.raft is not self.raft or node.security is not self.security:
+            detail = "the engine or the tokens have changed while earlier replies were not read"
+            problem = ProblemError(RefusalCode.OVERLOADED.value, detail, hint="send the request again")
+            self.reply = self.fast_path.problem("GET", problem)
+        elif node.store.is_slow and not node.store.is_cached(self.key):
+            self._fetch_and_read()
+        else:
+            self.reply = self.fast_path.read(self.key, True)
 
     def _fetch_and_read(self) -> None:
         fetching = asyncio.ensure_future(fetch(self.fast_path.context.node.store, self.key))
-        fetching.add_done_callback(lambda _: self._reply(self.fast_path.read(self.key)))
+        fetching.add_done_callback(lambda _: self._reply(self.fast_path.read(self.key, self.is_next)))
 
     def time_out(self) -> None:
         """End the wait. The outcome is unknown, unless it is a write that was not appended."""
@@ -403,9 +427,8 @@ def _get(target: bytes, head: Head, body_at: int) -> Request | None:
         return Request(target, None, b"", body_at)
     consistency = b""
     if b"?" in target:
-        for known in (_LEASE, _STALE):
-            if target.endswith(known):
-                consistency, target = known, target[: -len(known)]
+        consistency = _LEASE if target.endswith(_LEASE) else _STALE
+        target = target.removesuffix(consistency)  # `_key` refuses any other query
     key = _key(target)
     return None if key is None else Request(key, None, consistency, body_at)
 

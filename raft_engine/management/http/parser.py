@@ -2,7 +2,8 @@
 
 - An Upgrade is ignored, and the request handled as an ordinary one; trailers do not count as
   headers.
-- Headers have a size limit. Invalid requests get a reply, after the replies to earlier requests.
+- Headers have a size limit, and pipelined requests are parsed only as earlier ones are answered.
+- Invalid requests get a reply, after the replies to earlier requests.
 - A complete URL in the request line determines the host; HTTP/1.0 has neither chunks nor interim
   replies.
 - The connection is closed in a way that lets a client which is still sending read the reply.
@@ -27,6 +28,10 @@ HEADER_BYTES_MAX: Final = 32 * 1024
 """Twice what nginx and Apache accept for a request line and a field; a key of 1,024 bytes fits
 escaped."""
 HEADER_COUNT_MAX: Final = 100
+_UNFINISHED_BYTES_MAX: Final = HEADER_BYTES_MAX + 1024
+"""The same with separators, for input that httptools collects or skips without reporting it."""
+PIECE_BYTES: Final = 4096
+"""Limits are checked after each piece. One piece has at most 230 requests."""
 BODY_PROGRESS_BYTES: Final = 1024 * 1024
 """Each further piece of a body of this size may take as long as a whole request."""
 NEVER: Final = float("inf")
@@ -58,7 +63,9 @@ class ParsingConnection(HttpToolsProtocol):
         """The client has closed its half of the connection."""
         self._is_in_headers = False
         self._header_bytes = 0
-        self._body_bytes = 0
+        self._unfinished_bytes = 0
+        """Parsed since the last end of a head, of a piece of a body, or of a request."""
+        self._body_bytes = self._body_step = 0
         self._fault: ProblemError | None = None
         """Why a callback stopped the parser."""
         self._last_reply = b""
@@ -82,14 +89,36 @@ class ParsingConnection(HttpToolsProtocol):
 
     # -- parsing requests --------------------------------------------------------------------------
 
-    def parse(self, data: bytes) -> None:
+    def parse(self, data: bytes) -> bytes:
+        """Parse data until requests have to wait for earlier replies, and return the rest."""
+        self._unset_keepalive_if_required()
+        at = 0
+        while at < len(data) and not self.is_refused:
+            if self.pipeline:
+                return data[at:]
+            size = PIECE_BYTES if len(data) - at <= PIECE_BYTES else PIECE_BYTES + self._body_left()
+            piece = data[at : at + size]
+            at += size
+            self._unfinished_bytes += len(piece)
+            self._feed(piece)
+            if self._unfinished_bytes > _UNFINISHED_BYTES_MAX and not self.is_refused:
+                self.refuse(_headers_too_large())
+        return b""
+
+    def _body_left(self) -> int:
+        """Return how many bytes of the current body are known to follow."""
+        if not self.is_parsing or self._is_in_headers:
+            return 0
+        declared = next((value for name, value in self.headers if name == b"content-length"), b"")
+        return int(declared) - self._body_bytes if 0 < len(declared) < 20 else 0  # httptools has checked the digits
+
+    def _feed(self, data: bytes) -> None:
         """Pass data to the parser. It stops after the headers of a request with an Upgrade, and
         ignores the body.
 
         The endpoint ignores every Upgrade (RFC 9110 7.8). Such a request is parsed again without
         it, including the body.
         """
-        self._unset_keepalive_if_required()
         while True:
             try:
                 self.parser.feed_data(data)
@@ -125,7 +154,7 @@ class ParsingConnection(HttpToolsProtocol):
         self.begun = self.loop.time()
         self.idle_from = NEVER
         self.is_parsing = self._is_in_headers = True
-        self._header_bytes = self._body_bytes = 0
+        self._header_bytes = self._body_bytes = self._body_step = 0
         super().on_message_begin()
 
     def on_url(self, url: bytes) -> None:
@@ -143,10 +172,10 @@ class ParsingConnection(HttpToolsProtocol):
     def _take_header_bytes(self, count: int) -> None:
         self._header_bytes += count
         if self._header_bytes > HEADER_BYTES_MAX:
-            self._stop(ProblemError("headers_too_large", f"more than {HEADER_BYTES_MAX} bytes of headers"))
+            self._stop(_headers_too_large())
 
     def _stop(self, fault: ProblemError) -> None:
-        """Stop the parser. `parse` receives an exception of the parser instead of this one."""
+        """Stop the parser. `_feed` receives an exception of the parser instead of this one."""
         self._fault = fault
         raise fault
 
@@ -154,13 +183,14 @@ class ParsingConnection(HttpToolsProtocol):
         if self.parser.should_upgrade():
             if self.parser.get_method() == b"CONNECT":
                 self._stop(malformed("this server is not a proxy"))
-            return  # `parse` starts over
+            return  # `_feed` starts over
         self._read_target()
         if self.parser.get_http_version() == "1.0" and any(name == b"transfer-encoding" for name, _ in self.headers):
             self._stop(malformed("HTTP/1.0 has no Transfer-Encoding"))  # RFC 9112 6.1
         self.scope["certificate"] = self.certificate  # type: ignore[typeddict-unknown-key]
         super().on_headers_complete()
         self._is_in_headers = False
+        self._unfinished_bytes = 0
         self.cycle.__class__ = Cycle  # its task has not started yet
 
     def _read_target(self) -> None:
@@ -179,9 +209,10 @@ class ParsingConnection(HttpToolsProtocol):
         self.headers.append((b"host", authority.rpartition(b"@")[2]))
 
     def on_body(self, body: bytes) -> None:
+        self._unfinished_bytes = 0
         self._body_bytes += len(body)
-        if self._body_bytes >= BODY_PROGRESS_BYTES:
-            self._body_bytes = 0
+        if self._body_bytes >= self._body_step + BODY_PROGRESS_BYTES:
+            self._body_step = self._body_bytes
             self.begun = self.loop.time()
         super().on_body(body)
 
@@ -190,6 +221,7 @@ class ParsingConnection(HttpToolsProtocol):
             return
         self.begun = NEVER
         self.is_parsing = False
+        self._unfinished_bytes = 0
         if self.cycle.response_complete:  # it was refused before its body arrived
             self.idle_from = self.loop.time()
         super().on_message_complete()
@@ -252,3 +284,7 @@ class ParsingConnection(HttpToolsProtocol):
     def _send_last(self, reply: bytes) -> None:
         self.transport.write(reply)
         self.transport.close()
+
+
+def _headers_too_large() -> ProblemError:
+    return ProblemError("headers_too_large", f"more than {HEADER_BYTES_MAX} bytes of headers")
