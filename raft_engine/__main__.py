@@ -31,6 +31,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the program and return its exit code."""
     if arguments is None:
         signals.end_while_loading()
+        if sys.argv[1:2] == ["serve"]:
+            signals.defer_hangup()
     from raft_engine.commands import program
 
     if arguments is None:

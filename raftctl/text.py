@@ -13,16 +13,11 @@ import time
 from collections.abc import Iterable
 from typing import Final
 
-_DANGEROUS: Final = r"[\x00-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069\ufeff\ud800-\udfff]"
-"""Patterns are compiled on first use: this one alone costs 1 % of a start."""
+from raft_engine.common.text import printable as printable  # noqa: PLC0414 (exported)
+
 _TIED: Final = "\xa0"
 """A space at which a line must not break."""
 _COMMAND: Final = r"raftctl [a-z][a-z-]*(?: [a-z][a-z-]*(?= --| [0-9]))?(?: --?[a-z-]+| [0-9]+)*"
-
-
-def printable(text: str) -> str:
-    """Return `text` on one line, every control character visible."""
-    return text if text.isprintable() else re.sub(_DANGEROUS, lambda match: _escaped(match[0]), text)
 
 
 def folded(text: str, width: int, indent: str = "  ") -> str:
@@ -32,13 +27,6 @@ def folded(text: str, width: int, indent: str = "  ") -> str:
     whole = re.sub(_COMMAND, lambda match: match[0].replace(" ", _TIED), text)
     lines = textwrap.wrap(whole, max(width, 20), subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
     return "\n".join(lines).replace(_TIED, " ")
-
-
-def _escaped(character: str) -> str:
-    code = ord(character)
-    if 0xDC80 <= code <= 0xDCFF:  # a byte that is not UTF-8, as Python keeps it
-        code -= 0xDC00
-    return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"
 
 
 def for_shell(word: str) -> str:

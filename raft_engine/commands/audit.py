@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from raft_engine.common.text import printable_json
 from raft_engine.storage.directory.audit_file import FILE_NAME, AuditFile
 from raft_engine.types.ids import NodeId
 
@@ -27,7 +28,7 @@ def note_change(directory: Path, node_id: NodeId, command: str, **facts: object)
     line = {"at": at, "node": node_id, "event": "command", "who": _user(), "by": "user", "command": command}
     known = {name: fact for name, fact in facts.items() if fact}
     try:
-        AuditFile(directory).append(msgspec.json.encode(line | known))
+        AuditFile(directory).append(printable_json(msgspec.json.encode(line | known).decode()).encode())
     except OSError as error:
         print(f"raft-engine: this is missing in {directory / FILE_NAME}: {error.strerror}", file=sys.stderr)
 

@@ -19,19 +19,27 @@ from typing import Final, TextIO
 
 import msgspec
 
+from raft_engine.common.text import printable, printable_json
+from raft_engine.management.log_writer import LogWriter, log_writer
+
 FORMATS: Final = ("text", "json")
+_STDERR: Final = 2
 _REPEATED_AFTER_S: Final = 1.0
 _REMEMBERED_MAX: Final = 256
 _PRIORITIES: Final = ((logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6), (0, 7))
 
 
 def log_to_stderr(level: str, form: str) -> None:
+    """Set up logging, unless the caller has done so."""
+    if logging.getLogger().handlers:
+        return
     journal = is_journal(sys.stderr, os.environ)
-    handler = logging.StreamHandler(sys.stderr)
+    handler = LogWriter(_STDERR)
     formatter = JsonFormatter() if form == "json" else TextFormatter(has_time=not journal)
     handler.setFormatter(JournalFormatter(formatter) if journal else formatter)
     handler.addFilter(NoRepetition())
     logging.basicConfig(level=level.upper(), handlers=[handler])
+    logging.captureWarnings(True)
 
 
 def log_failure(message: str, form: str) -> None:
@@ -40,7 +48,10 @@ def log_failure(message: str, form: str) -> None:
     formatter = JsonFormatter() if form == "json" else logging.Formatter("raft-engine: error: %(message)s")
     if is_journal(sys.stderr, os.environ):
         formatter = JournalFormatter(formatter)
-    print(formatter.format(record), file=sys.stderr)  # noqa: T201 (logging may not be set up yet)
+    if (writer := log_writer()) is not None:
+        writer.write(formatter.format(record))
+    else:
+        print(formatter.format(record), file=sys.stderr)  # noqa: T201 (logging is not set up yet)
 
 
 def is_journal(stream: TextIO, environment: Mapping[str, str]) -> bool:
@@ -68,7 +79,7 @@ class TextFormatter(logging.Formatter):
         self._has_time = has_time
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 (a method of logging)
-        line = f"{record.levelname:<7} {_logger_of(record)} {record.message}"
+        line = f"{record.levelname:<7} {_logger_of(record)} {printable(record.message)}"
         return f"{_time_of(record)} {line}" if self._has_time else line
 
 
@@ -85,7 +96,7 @@ class JsonFormatter(logging.Formatter):
         line |= {name: value for name in ("event", "node", "audit") if (value := getattr(record, name, None)) is not None}
         if record.exc_info:
             line["traceback"] = self.formatException(record.exc_info)
-        return msgspec.json.encode(line).decode()
+        return printable_json(msgspec.json.encode(line).decode())
 
 
 class JournalFormatter(logging.Formatter):

@@ -21,6 +21,7 @@ from raft_engine.commands.logs import FORMATS, log_failure, log_to_stderr
 from raft_engine.commands.open_files import allow_open_files
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify, sandbox_hint
+from raft_engine.common.signals import defer_hangup, had_hangup
 from raft_engine.errors import RaftError, StorageError, StorageFailed
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ def _serve(options: argparse.Namespace) -> int:
     log_to_stderr(options.log_level, options.log_format)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         has_failed = runner.run(_run_node(config, options))
+    defer_hangup()  # the event loop has removed its handlers, and the log may still be written
     return ENGINE_FAILED if has_failed else DONE
 
 
@@ -149,7 +151,7 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, ending.set)
-    loop.add_signal_handler(signal.SIGHUP, lambda: None)  # a node that starts reads everything anyway
+    defer_hangup()
     node = await Node.open(
         config,
         ending,
@@ -158,6 +160,8 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
         ends_on_failure=options.exit_on_failure,
     )
     loop.add_signal_handler(signal.SIGHUP, node.read_security)
+    if had_hangup():  # the files may have changed after they were read
+        node.read_security()
     gc.freeze()  # objects that exist now are permanent, so the garbage collector can skip them
     gc.set_threshold(GC_ALLOCATIONS, 10, 100)
     notify(os.environ, READY, f"STATUS=node {config.node_id} of cluster {config.cluster}")

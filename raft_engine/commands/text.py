@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
+from raft_engine.common.text import printable
+
 Report = dict[str, Any]
 _UNITS: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
 _KINDS: Final = {
@@ -40,7 +42,7 @@ def report_lines(report: Report) -> list[str]:
         *_retired(report["retired"]),
         *(_row("note", note) for note in report["notes"]),
     ]
-    return [*lines, *_verdict(report)]
+    return [printable(line) for line in (*lines, *_verdict(report))]
 
 
 def entry_line(entry: Report) -> str:
@@ -53,7 +55,7 @@ def entry_line(entry: Report) -> str:
     elif entry["data_bytes"]:
         shown = entry["data_hex"][:64]
         what += f"  {entry['data_bytes']} bytes {shown}" + ("…" if len(shown) < len(entry["data_hex"]) else "")
-    return f"{entry['index']:>10}  T{entry['term']}-N{entry['node_id']}  {what}"
+    return f"{entry['index']:>10}  T{entry['term']}-N{entry['node_id']}  {printable(what)}"
 
 
 def _operation(operation: Report) -> str:

@@ -13,6 +13,8 @@ from __future__ import annotations
 import os
 import signal
 
+_hangups: list[int] = []
+
 
 def end_while_loading() -> None:
     """Let SIGTERM and SIGINT end the process at once, until `allow_interrupts` or other handlers.
@@ -24,6 +26,16 @@ def end_while_loading() -> None:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, (lambda *_: os._exit(128 + signal.SIGINT)) if is_first else signal.SIG_DFL)
+
+
+def defer_hangup() -> None:
+    """Record SIGHUP, instead of ending the process, until another handler is set."""
+    signal.signal(signal.SIGHUP, lambda number, _frame: _hangups.append(number))
+
+
+def had_hangup() -> bool:
+    """Return whether SIGHUP has arrived while it was deferred."""
+    return bool(_hangups)
 
 
 def allow_interrupts() -> None:

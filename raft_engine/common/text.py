@@ -1,12 +1,13 @@
 """Text files as editors save them: with a byte-order mark, in UTF-16, with any line ending.
 
 Any unambiguous encoding is accepted. For other code pages the error names the position and the
-remedy.
+remedy. `printable` makes foreign text safe for terminals and logs.
 """
 
 from __future__ import annotations
 
 import codecs
+import re
 from pathlib import Path
 from typing import Any, Final
 
@@ -36,6 +37,10 @@ _TYPOGRAPHIC: Final = {
     "\ufeff": "a byte-order mark in the middle",
 }
 """Characters that word processors and web pages substitute for plain ones."""
+
+_DANGEROUS: Final = r"[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff\ud800-\udfff]"
+"""Control characters, and marks that change the reading direction. The pattern is compiled on first
+use, as that costs 1 % of a start of raftctl."""
 
 
 class UnreadableTextError(ValueError):
@@ -95,6 +100,23 @@ def parse_toml(text: str, name: str) -> dict[str, Any]:
         raise UnreadableTextError(f"{name} is not TOML: {error}", "") from error
     except RecursionError as error:
         raise UnreadableTextError(f"{name} is not TOML: it is nested too deeply", "") from error
+
+
+def printable(text: str) -> str:
+    """Return `text` on one line, every control character visible."""
+    return text if text.isprintable() else re.sub(_DANGEROUS, lambda match: _escaped(match[0]), text)
+
+
+def printable_json(line: str) -> str:
+    """Return a line of compact JSON with the same value, every control character escaped."""
+    return line if line.isprintable() else re.sub(_DANGEROUS, lambda match: f"\\u{ord(match[0]):04x}", line)
+
+
+def _escaped(character: str) -> str:
+    code = ord(character)
+    if 0xDC80 <= code <= 0xDCFF:  # a byte that is not UTF-8, as Python keeps it
+        code -= 0xDC00
+    return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"
 
 
 def _without_mark(data: bytes) -> str:

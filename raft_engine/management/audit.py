@@ -13,19 +13,23 @@ import secrets
 from collections.abc import Coroutine
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import unquote
 
 import msgspec
 
+from raft_engine.common.text import printable_json
 from raft_engine.management.access import Security
 from raft_engine.management.authentication import Caller
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import Fields, Reply, Scope
+from raft_engine.runtime.io_threads import in_daemon_thread
 from raft_engine.storage.directory.audit_file import FILE_NAME, AuditFile
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.unreadable import UNREADABLE
+
+T = TypeVar("T")
 
 REFUSALS: Final = frozenset({"unauthorized", "forbidden", "too_many_attempts"})
 """The codes of refused clients."""
@@ -59,10 +63,12 @@ class AuditLog:
 
     def __init__(self, file: AuditFile, node_id: NodeId) -> None:
         self.alarms: tuple[Alarm, ...] = ()
+        self.dropped = 0
+        """The lines that are missing in the file."""
         self._file = file
         self._node_id = node_id
         self._in_order = asyncio.Lock()
-        self._writing: set[asyncio.Task[None]] = set()
+        self._writing: set[asyncio.Task[Any]] = set()
         self._refused: dict[str, int] = {}
         """By address: the refusals since its last line."""
         self._last_refusal: dict[str, ProblemError] = {}
@@ -141,23 +147,37 @@ class AuditLog:
     async def _write(self, **facts: object) -> None:
         """Write one line; return when it is written, or after a second. Never raises."""
         at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        line = msgspec.json.encode({"at": at, "node": self._node_id} | {k: v for k, v in facts.items() if v is not None})
-        text = " ".join(str(facts[name]) for name in ("event", "method", "path") if facts.get(name))
-        logger.info("%s", line.decode(), extra={"detail": text, "audit": msgspec.Raw(line)})
-        if len(self._writing) > _WAITING_MAX:
-            return
-        appending = self._start(self._append(line))
-        if not (await asyncio.wait([appending], timeout=WRITE_S))[0]:
-            self._warn("the disk has not answered for a second")
+        known = {name: fact for name, fact in facts.items() if fact is not None}
+        text = printable_json(msgspec.json.encode({"at": at, "node": self._node_id} | known).decode())
+        line = text.encode()
+        summary = " ".join(str(facts[name]) for name in ("event", "method", "path") if facts.get(name))
+        extra = {"detail": summary, "audit": msgspec.Raw(line)}
+        logger.info("%s", text, extra=extra)
+        if not await self._is_written(line) and not logger.isEnabledFor(logging.INFO):
+            # The alarm says that the log has the line, whatever its level.
+            logger.log(logging.WARNING if logger.isEnabledFor(logging.WARNING) else logging.ERROR, "%s", text, extra=extra)
 
-    async def _append(self, line: bytes) -> None:
+    async def _is_written(self, line: bytes) -> bool:
+        """Append a line, and return whether that has succeeded within a second."""
+        if len(self._writing) > _WAITING_MAX:
+            self.dropped += 1
+            return False
+        appending = self._start(self._append(line))
+        if (await asyncio.wait([appending], timeout=WRITE_S))[0]:
+            return appending.result()
+        self._warn("the disk has not answered for a second")
+        return False
+
+    async def _append(self, line: bytes) -> bool:
         async with self._in_order:
             try:
-                await asyncio.to_thread(self._file.append, line)
+                await in_daemon_thread(lambda: self._file.append(line), "raft-audit")
             except OSError as error:
+                self.dropped += 1
                 self._warn(error.strerror or str(error))
-            else:
-                self.alarms = ()
+                return False
+            self.alarms = ()
+            return True
 
     def _warn(self, why: str) -> None:
         detail = f"changes are missing in {FILE_NAME}: {why}; the node's log has them"
@@ -166,7 +186,7 @@ class AuditLog:
             logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
         self.alarms = (alarm,)
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(work)
         self._writing.add(task)
         task.add_done_callback(self._writing.discard)

@@ -146,3 +146,22 @@ async def test_a_changed_token_file_is_a_line_with_names_and_without_tokens(node
     assert ("access", ["write shop"], ["read read"], []) == tuple(
         line[key] for key in ("event", "granted", "revoked", "refuse")
     )
+
+
+@pytest.mark.parametrize("level", ["INFO", "WARNING", "ERROR"])
+async def test_a_line_that_is_missing_in_the_file_is_in_the_log_at_any_level(node, client, caplog, level):
+    def fail(_line):
+        raise OSError(28, "No space left on device")
+
+    node.audit._file.append = fail
+    with caplog.at_level(level, "raft_engine.audit"):
+        await client.post("/v1/trigger/snapshot", json={}, headers={"x-raft-reason": "ticket-7"})
+    assert caplog.text.count("ticket-7") == 1
+    assert 'raft_log_lines_dropped_total{log="audit"} 2\n' in (await client.get("/metrics")).text
+
+
+async def test_control_characters_of_a_reason_are_escaped(node, client):
+    lines = []
+    node.audit._file.append = lines.append
+    await client.post("/v1/trigger/snapshot", json={}, headers={"x-raft-reason": "a%C2%9B%E2%80%AE"})
+    assert rb'"reason":"a\u009b\u202e"' in lines[0]

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from raft_engine.management.admission import descriptors_max, open_descriptors
 from raft_engine.management.convert import metrics_of
+from raft_engine.management.log_writer import log_writer
 from raft_engine.types.ids import NOBODY, Millis, NodeId
 from raft_engine.types.messages import (
     AppendRequest,
@@ -134,6 +135,12 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
         "gauge",
         "1 for each alarm that is raised.",
         [({"code": code, "node": who}, 1) for code, who in sorted(alarms)],
+    )
+    family(
+        "raft_log_lines_dropped_total",
+        "counter",
+        "Lines that are missing on standard error (`stderr`) or in the audit file (`audit`).",
+        [({"log": "stderr"}, writer.dropped if (writer := log_writer()) else 0), ({"log": "audit"}, node.audit.dropped)],
     )
     if node.tls.loaded is not None:
         _tls(node.tls, node.tls.loaded, metrics.membership.membership.nodes, family)

@@ -1,0 +1,112 @@
+"""A logging handler that never waits for whoever reads the log.
+
+`logging.handlers.QueueHandler` limits the number of records instead of their size, drops the newest
+ones, and its listener cannot be stopped while it is blocked.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import threading
+from collections import deque
+from typing import Final
+
+QUEUE_BYTES_MAX: Final = 4 * 1024 * 1024
+FLUSH_S: Final = 2.0
+"""How long a process that ends waits for the reader."""
+
+
+class LogWriter(logging.Handler):
+    """Writes lines to a file descriptor, from a thread.
+
+    If the queue is full, the oldest lines are dropped: the last ones say why a node has ended.
+    """
+
+    def __init__(self, descriptor: int) -> None:
+        super().__init__()
+        self.dropped = 0
+        """The lines that did not fit into the queue, or could not be written."""
+        self._descriptor = descriptor
+        self._queue: deque[bytes] = deque()
+        self._queued_bytes = 0
+        self._reported = 0
+        self._is_writing = self._is_closed = False
+        self._changed = threading.Condition()
+        threading.Thread(target=self._write_queued, name="raft-log", daemon=True).start()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            self.write(self.format(record))
+        except Exception:  # noqa: BLE001 (`handleError` would write to standard error, and may block)
+            self.write(f"a message of {record.name} cannot be formatted: {record.msg!r}")
+
+    def write(self, text: str) -> None:
+        """Queue a line that is already formatted."""
+        line = _encoded(text)
+        with self._changed:
+            self._queue.append(line)
+            self._queued_bytes += len(line)
+            while self._queued_bytes > QUEUE_BYTES_MAX:
+                self._queued_bytes -= len(self._queue.popleft())
+                self.dropped += 1
+            self._changed.notify_all()
+
+    def flush(self) -> None:
+        """Wait until the queue is written, at most `FLUSH_S`. `logging` calls this at exit."""
+        with self._changed:
+            self._changed.wait_for(lambda: not (self._queue or self._is_writing), FLUSH_S)
+
+    def close(self) -> None:
+        """End the thread once the queue is written."""
+        with self._changed:
+            self._is_closed = True
+            self._changed.notify_all()
+        super().close()
+
+    def _write_queued(self) -> None:
+        while lines := self._take():
+            missing = self.dropped - self._reported
+            notice = self._notice(missing) if missing else b""
+            try:
+                self._write_all(notice + b"".join(lines))
+                self._reported += missing
+            except OSError:
+                with self._changed:
+                    self.dropped += len(lines)
+
+    def _take(self) -> list[bytes]:
+        """Wait for lines, and return as many as a pipe takes at once; none: the handler is closed."""
+        with self._changed:
+            self._is_writing = False
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: self._queue or self._is_closed)
+            lines: list[bytes] = []
+            size = 0
+            while self._queue and (not lines or size + len(self._queue[0]) <= select.PIPE_BUF):
+                lines.append(self._queue.popleft())
+                size += len(lines[-1])
+            self._queued_bytes -= size
+            self._is_writing = bool(lines)
+            return lines
+
+    def _notice(self, missing: int) -> bytes:
+        message = f"{missing} lines are missing in this log, as it was not read or could not be written"
+        return _encoded(self.format(logging.LogRecord("raft_engine.log", logging.WARNING, "", 0, message, None, None)))
+
+    def _write_all(self, data: bytes) -> None:
+        while data:
+            try:
+                data = data[os.write(self._descriptor, data) :]
+            except BlockingIOError:  # the parent process has made the descriptor non-blocking
+                select.select([], [self._descriptor], [])
+
+
+def _encoded(text: str) -> bytes:
+    return f"{text}\n".encode(errors="backslashreplace")
+
+
+def log_writer() -> LogWriter | None:
+    """Return the handler of this process; None: an application has set up logging."""
+    return next((handler for handler in logging.getLogger().handlers if isinstance(handler, LogWriter)), None)
