@@ -109,6 +109,12 @@ groups:
         annotations:
           summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
           action: raftctl backup save
+      - alert: RaftBackupDatedAhead
+        expr: max by (job) (raft_backup_timestamp_seconds) - time() > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.job }} is dated in the future, so its age is unknown"
+          action: correct the clock that raftctl doctor names, then raftctl backup save
       - alert: RaftNoBackup
         expr: max by (job) (raft_committed_index) > 0 unless on (job) max by (job) (raft_backup_timestamp_seconds)
         for: 26h

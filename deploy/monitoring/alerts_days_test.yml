@@ -46,3 +46,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: info, job: stock}
             exp_annotations: {summary: stock has never been backed up, action: raftctl backup save}
+  - name: the last backup was made under a clock that is a year ahead
+    interval: 4m
+    input_series:
+      - {series: 'raft_backup_timestamp_seconds{job="orders",instance="n1"}', values: '31536000x30'}
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: RaftBackupDatedAhead
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders}
+            exp_annotations:
+              summary: The last backup of orders is dated in the future, so its age is unknown
+              action: correct the clock that raftctl doctor names, then raftctl backup save

@@ -19,6 +19,7 @@ from typing import Final
 from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.inspect import check_data_directory, check_new_file
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
+from raft_engine.common.paths import is_pipe
 from raft_engine.errors import DirectoryLocked, NoSuchDirectory
 from raft_engine.lifecycle.offline_backup import save_offline
 from raft_engine.storage.files import storage_failed
@@ -31,7 +32,15 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "directory", type=written_path, metavar="DIR", help="data directory, or one of its retired-… directories"
     )
-    command.add_argument("file", type=file_or_pipe, metavar="FILE", help="new file")
+    command.add_argument("file", type=_new_file, metavar="FILE", help="new file")
+
+
+def _new_file(text: str) -> str:
+    """Raises: argparse.ArgumentTypeError: it is a pipe."""
+    path = file_or_pipe(text)
+    if is_pipe(Path(path)):
+        raise argparse.ArgumentTypeError(f"{text} is a pipe; name a new file, as the log is replayed beside it")
+    return path
 
 
 def run(options: argparse.Namespace) -> int:
@@ -54,7 +63,8 @@ def run(options: argparse.Namespace) -> int:
     except OSError as error:
         raise storage_failed(error, "saving a backup", Path(error.filename or options.file)) from error
     keys = f"{saved.keys:,} key{'s' * (saved.keys != 1)}"
-    _say(f"saved {keys}, up to entry {saved.last}; the last entries may never have been acknowledged")
+    doubt = f"entries from {saved.committed.index + 1} on may never have been committed"
+    _say(f"saved {keys}, up to entry {saved.last}; {'all are committed' if saved.committed == saved.last else doubt}")
     file = quote(options.file)
     _say(f"next: raftctl backup list {file}, raftctl backup restore-keys {file} …")
     return DONE

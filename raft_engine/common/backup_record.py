@@ -12,7 +12,7 @@ import msgspec
 RECORD_KEY: Final = b"raftctl/backup"
 
 
-class RecordedLogId(msgspec.Struct, frozen=True):
+class RecordedLogId(msgspec.Struct, frozen=True, order=True):
     term: int
     node_id: int
     index: int

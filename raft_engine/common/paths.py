@@ -37,3 +37,11 @@ def _value(match: re.Match[str]) -> str:
     if not value:
         raise ValueError(f"{match.string!r}: the variable {name} is not set")
     return value
+
+
+def is_pipe(path: Path) -> bool:
+    """Return whether a path is `-`, or leads to a pipe, socket or device, which has no position."""
+    try:
+        return str(path) == "-" or path.is_fifo() or path.is_socket() or path.is_char_device()
+    except OSError:
+        return False  # opening it reports the reason

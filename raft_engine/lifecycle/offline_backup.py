@@ -11,13 +11,15 @@ import secrets
 import tempfile
 from contextlib import closing
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raft_engine import __version__
 from raft_engine.errors import StorageError
+from raft_engine.kv.inspection import describe_state_machine
 from raft_engine.kv.offline_store import OfflineStore
 from raft_engine.kv.stream import STATE_MACHINE
-from raft_engine.storage.backup_format import BackupDescription, encode_backup
+from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, BackupDescription, encode_backup
+from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.new_cluster import replay_into
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.storage.identity import Identity, load_identity
@@ -28,12 +30,17 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.snapshot import SnapshotMeta
 
+_TERMS_MAX: Final = 1000
+
 
 class SavedOffline(NamedTuple):
-    """`last`: the last entry whose effect is in the backup."""
+    """`last`: the last entry whose effect is in the backup. `committed`: the last one that is known
+    to be committed.
+    """
 
     keys: int
     last: LogId
+    committed: LogId
 
 
 def save_offline(directory: Path, target: Path) -> SavedOffline:
@@ -45,7 +52,9 @@ def save_offline(directory: Path, target: Path) -> SavedOffline:
     identity = _identity_of(directory, files)
     with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
         with closing(OfflineStore(Path(scratch) / "state")) as store:
-            last = replay_into(store, directory, files)
+            term_ends = replay_into(store, directory, files)
+            last = term_ends[-1]
+            committed = min(_committed(directory, files), last)
             if not store.key_count:
                 hint = "the data of an embedding program can only be read by that program"
                 raise StorageError("there are no keys in it; nothing was saved", path=str(directory), hint=hint)
@@ -61,8 +70,10 @@ def save_offline(directory: Path, target: Path) -> SavedOffline:
                 membership=membership,
                 state_machine=STATE_MACHINE,
                 program=f"raft_engine {__version__}",
+                committed=committed,
+                term_ends=tuple(term_ends[-_TERMS_MAX:]),
             )
-            meta = SnapshotMeta(last, membership, f"offline-{secrets.token_hex(4)}")
+            meta = SnapshotMeta(last, membership, OFFLINE_SNAPSHOT + secrets.token_hex(4))
             complete = Path(scratch) / "backup"
             descriptor = os.open(complete, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
             with os.fdopen(descriptor, "wb") as stream:
@@ -73,7 +84,20 @@ def save_offline(directory: Path, target: Path) -> SavedOffline:
             keys = store.key_count
         complete.rename(target)
         files.fsync_dir(target.parent)
-    return SavedOffline(keys, last)
+    return SavedOffline(keys, last, committed)
+
+
+def _committed(directory: Path, files: Files) -> LogId:
+    """Return the last entry that is known to be committed: only such entries are applied, or get
+    into a snapshot.
+    """
+    report, _problems = describe_state_machine(directory / STATE_MACHINE_DIRECTORY)
+    applied = (report or {}).get("applied")
+    snapshot = newest_snapshot(directory, files)
+    return max(
+        BEFORE_LOG if snapshot is None else snapshot[0].last_log_id,
+        BEFORE_LOG if applied is None else LogId(applied["term"], applied["node_id"], applied["index"]),
+    )
 
 
 def _identity_of(directory: Path, files: Files) -> Identity:

@@ -26,13 +26,15 @@ import msgspec
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.storage.snapshot_format import read_embedded
 from raft_engine.types.ids import Incarnation, NodeId
-from raft_engine.types.log_id import LogId
+from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.unreadable import UNREADABLE
 
 BACKUP_VERSION: Final = 1
 BACKUP_SUFFIX: Final = ".raftbackup"
 DESCRIPTION_BYTES_MAX: Final = 1024 * 1024
+OFFLINE_SNAPSHOT: Final = "offline-"
+"""How the snapshot id begins in a backup that was made of a disk."""
 _MAGIC: Final = b"RAFTBKUP"
 _UNPACKED_BY: Final = {
     b"\x1f\x8b": "gunzip",
@@ -73,6 +75,10 @@ class BackupDescription(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
     state_machine: str
     """The kind of state: `raft_engine.kv.stream.STATE_MACHINE`, or the class of an application."""
     program: str
+    committed: LogId | None = None
+    """Only if it was made of a disk: the last entry known to be committed. Later ones may not be."""
+    term_ends: tuple[LogId, ...] = ()
+    """Only if it was made of a disk: the last entry of each of the latest terms in its log."""
 
 
 _description_decoder = msgspec.json.Decoder(BackupDescription)
@@ -185,6 +191,9 @@ class BackupReader:
                 f"its description names {self.description.last_log_id}, but it contains {self.snapshot.last_log_id}",
                 path=path,
             )
+        if self.description.committed is None and self.snapshot.snapshot_id.startswith(OFFLINE_SNAPSHOT):
+            # version 0.2 did not record it
+            self.description = msgspec.structs.replace(self.description, committed=BEFORE_LOG)
 
     @property
     def size_bytes(self) -> int:

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, Protocol
 
+from raft_engine.common.paths import is_pipe
 from raft_engine.errors import NewerFormat, StorageError
 from raft_engine.kv.stream import STATE_MACHINE, KeyBlock, decode_blocks
 from raft_engine.storage.backup_format import BackupDescription, BackupReader
@@ -48,6 +49,8 @@ class Summary(NamedTuple):
         keys = f"state of {printable(about.state_machine)}" if self.keys is None else counted(self.keys, "key")
         taken_at = printable(about.taken_at).replace("T", " ").split(".")[0].rstrip("Z") + "Z"
         holds = f"holds every write acknowledged before {taken_at}" if about.current else f"of {taken_at}, may lack writes"
+        if about.committed not in {None, about.last_log_id}:
+            holds += ", and may hold some that were never committed"
         return f"{about.last_log_id}, {keys}, {human_bytes(self.size_bytes)}, {holds}"
 
     @property
@@ -140,11 +143,6 @@ def damage_named(name: str) -> Iterator[None]:
         raise CtlError("damaged", what, hint=error.hint or "use another backup") from error
     except OSError as error:
         raise CtlError("damaged", f"{name} cannot be read: {error.strerror}", hint="use another backup") from error
-
-
-def is_pipe(path: Path) -> bool:
-    """Return whether a path is `-`, or leads to a pipe, socket or device, which is read only once."""
-    return str(path) == "-" or path.is_fifo() or path.is_socket() or path.is_char_device()
 
 
 def require_file(path: Path, command: str) -> None:

@@ -1,5 +1,8 @@
 """Which older backups a directory keeps: the latest ones, and those of a length of time.
 
+Backups are ordered by log id. Dates only measure age, and a wrong one never moves a backup ahead of
+a later one.
+
 Source: the names of the options and their meaning together follow restic's `--keep-last` and
 `--keep-within`.
 """
@@ -7,7 +10,7 @@ Source: the names of the options and their meaning together follow restic's `--k
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,28 +34,47 @@ class Retention(NamedTuple):
     def is_limited(self) -> bool:
         return self != Retention()
 
-    def expired(self, stored: Sequence[Stored], saved: Path, now: dt.datetime) -> list[Path]:
+    def expired(
+        self, stored: Sequence[Stored], saved: Path, now: dt.datetime, is_intact: Callable[[Path], bool]
+    ) -> list[Path]:
         """Return the files that no rule keeps.
 
-        The new backup and the latest one that surely holds every acknowledged write always stay.
+        The new backup and the latest one that surely holds every acknowledged write always stay. A
+        damaged file takes no place of an intact one.
 
         Args:
-            stored: the backups of one cluster, oldest first.
-            saved: the new backup, which is one of them.
+            stored: The backups of one cluster, in the order of their log ids.
+            saved: The new backup, which is one of them.
+            now: The time on this machine.
+            is_intact: Verifies a file. It is only called if something could be deleted.
         """
-        if not self.is_limited:
+        recent = {each.path for each in self._recent(stored, saved, now)}
+        if not self.is_limited or len(stored) <= (self.latest or 0) or len(recent) == len(stored):
             return []
-        newest_first = [each.path for each in reversed(stored)]
-        surely_whole = [each.path for each in reversed(stored) if each.about.current]
-        kept = {saved, *newest_first[: self.latest or 0], *surely_whole[:1]}
-        taken_at = {each.path: _time(each.about.taken_at) for each in stored}
-        # a clock that is ahead must not make all others look old
-        now = min(now, taken_at.get(saved) or now)
-        return [path for path, time in taken_at.items() if path not in kept and not self._is_recent(time, now)]
+        kept = {saved, *recent}
+        for places, candidates in ((self.latest or 0, stored), (1, [each for each in stored if each.about.current])):
+            missing = places
+            for each in reversed(candidates):
+                if not missing:
+                    break
+                kept.add(each.path)
+                missing -= each.path == saved or is_intact(each.path)
+        return [each.path for each in stored if each.path not in kept]
 
-    def _is_recent(self, taken_at: dt.datetime | None, now: dt.datetime) -> bool:
-        """Return whether it is young enough; one of unknown age is."""
-        return self.within_s is not None and (taken_at is None or (now - taken_at).total_seconds() <= self.within_s)
+    def _recent(self, stored: Sequence[Stored], saved: Path, now: dt.datetime) -> Sequence[Stored]:
+        """Return the first backup that is young enough or of unknown age, and all later ones."""
+        if self.within_s is None:
+            return []
+        dates = [_time(each.about.taken_at) for each in stored]
+        # a clock that is ahead must not make all others look old
+        now = min([now, *(date for each, date in zip(stored, dates, strict=True) if date and each.path == saved)])
+        first, following = len(stored), now
+        for position, date in reversed(list(enumerate(dates))):
+            if date is not None and date <= now:  # otherwise it is as old as the one after it
+                following = date
+            if date is None or (now - following).total_seconds() <= self.within_s:
+                first = position
+        return stored[first:]
 
 
 def _time(text: str) -> dt.datetime | None:

@@ -18,16 +18,18 @@ from typing import Any, Final, NamedTuple
 from raft_engine.common.backup_record import RECORD_KEY, BackupRecord, RecordedLogId, decode_record, encode_record
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import DESCRIPTION_BYTES_MAX, BackupDescription, read_description
+from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary
 from raftctl.actions.backup_retention import Retention
-from raftctl.actions.backup_target import PartFile, Target, described
-from raftctl.checks.backup_rules import sources
-from raftctl.cluster.models import BackupPart
+from raftctl.actions.backup_target import PartFile, Target, delete, described
+from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
+from raftctl.cluster.models import BackupPart, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output import streams
+from raftctl.output.prompt import Tier
 from raftctl.session import Session
-from raftctl.text import printable
+from raftctl.text import human_seconds, printable
 
 FIRST_BYTES: Final = DESCRIPTION_BYTES_MAX + 4096
 """The first part has the whole description."""
@@ -49,24 +51,47 @@ _LOST: Final = frozenset(
 """This node cannot go on; another one may be able to."""
 
 
+class SavePlan(Plan, frozen=True, kw_only=True):
+    """`removed`: the only files that may be deleted after the backup."""
+
+    keep: Retention
+    forget: str | None
+    removed: list[Path]
+
+
+class Recording(NamedTuple):
+    """`failure`: why a backup could not be recorded. Without one it was, unless a later one is."""
+
+    is_recorded: bool
+    failure: str = ""
+
+
 class Saved(NamedTuple):
-    """`path`: None for standard output. `unrecorded`: why it could not be recorded; empty: it was.
-    `others`: how many backups the directory has of each other cluster with this name.
+    """A backup in a file.
+
+    `others`: how many backups the directory has of each other cluster with this name. `resumed`: an
+    earlier command began it. `up_to_date`: it holds every write acknowledged before this command.
     """
 
     node: int
     summary: Summary
-    path: Path | None
-    unrecorded: str
+    path: Path
+    recording: Recording
     removed: list[Path]
     others: dict[str, int]
+    damaged: list[Path]
+    resumed: bool
+    up_to_date: bool
 
     @property
     def data(self) -> dict[str, Any]:
         return {
             **self.summary.data,
-            "path": None if self.path is None else str(self.path),
-            "recorded": not self.unrecorded,
+            "path": str(self.path),
+            "recorded": self.recording.is_recorded,
+            "resumed": self.resumed,
+            "up_to_date": self.up_to_date,
+            "damaged": [str(path) for path in self.damaged],
             "removed": [str(path) for path in self.removed],
             "others": [{"cluster_id": cluster_id, "backups": count} for cluster_id, count in self.others.items()],
         }
@@ -92,16 +117,46 @@ class Saver:
         self._reported: set[tuple[int, str]] = set()
         """Failures that were printed."""
 
-    # -- into a file -------------------------------------------------------------------------------
-
-    def to_file(self, target: Target, keep: Retention, forget: str | None = None) -> Saved:
-        """Save a backup, then remove older ones.
+    def plan(self, written: str, target: Target | None, keep: Retention, forget: str | None) -> SavePlan:
+        """Return who makes the backup, and what is deleted after it.
 
         Args:
-            keep: which ones of this cluster stay.
-            forget: the beginning of the id of another cluster, whose backups are removed.
-        Raises: CtlError.
+            written: The target as the operator typed it.
+            target: None for standard output.
+            keep: Which backups of this cluster stay.
+            forget: The beginning of the id of another cluster, whose backups are deleted.
         """
+        observed = self._session.observe_with_leader()
+        removed: list[Path] = []
+        if target is not None and observed.view is not None and (keep.is_limited or forget):
+            cluster_id = observed.view.cluster_id
+            try:
+                with self._session.deadline.paused():
+                    removed = target.expendable(
+                        observed.cluster, cluster_id, keep, forget, saved=None, current=not self._stale
+                    )
+            except OSError as error:
+                self._session.output.warn(f"older backups cannot be listed: {error}")
+            for path in target.damaged:
+                self._session.output.warn(f"{printable(str(path))} is damaged, and takes no place of --keep")
+        node = self._chosen(observed) if self._session.flags.dry_run else self._node
+        return SavePlan(
+            name="save_backup",
+            what=f"save a backup{f' by node {node}' if node else ''} to {printable(written)}",
+            cluster=observed.cluster,
+            tier=Tier.MILD,  # it runs unattended, and deletes only after a verified backup
+            node=node,
+            steps=[f"then delete {printable(str(path))}" for path in removed],
+            details={"path": written, "removed": [str(path) for path in removed]},
+            keep=keep,
+            forget=forget,
+            removed=removed,
+        )
+
+    # -- into a file -------------------------------------------------------------------------------
+
+    def to_file(self, target: Target, plan: SavePlan) -> Saved:
+        """Save a backup, then delete older ones. Raises: CtlError."""
         observed = self._session.observe_with_leader()
         begun = self._begun(target, observed)
         is_resumed = begun is not None
@@ -116,11 +171,13 @@ class Saver:
             begun, is_resumed, observed = None, False, self._session.observe()
         summary, final = done
         self._drop(source)
-        unrecorded = record(self._session, summary, str(final.absolute()))
-        if unrecorded:
-            keep, forget = Retention(), None
-        removed, others = self._pruned(target, summary, final, keep, forget)
-        return Saved(source.node, summary, final, unrecorded, removed, others)
+        about, leader = summary.about, observed.leader
+        has_all = not is_resumed or (leader is not None and index_of(leader.last_log) <= about.last_log_id.index)
+        recording = record(self._session, summary, str(final.absolute()))
+        removed, others = self._pruned(target, about, final, plan, [] if recording.failure else plan.removed)
+        return Saved(
+            source.node, summary, final, recording, removed, others, target.damaged, is_resumed, about.current and has_all
+        )
 
     def _completed(self, part: PartFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
         """Fetch the rest, check all of it, and give the file its name. None: start over."""
@@ -149,7 +206,7 @@ class Saver:
             source = None if about is None or not about.id else self._resumable_source(about, observed)
             part = PartFile(path)
             if source is not None and part.size <= source.first.size_bytes:
-                self._session.output.note(f"going on with {printable(str(path))}")
+                self._session.output.note(f"resuming {printable(str(path))}")
                 return part, source
             part.remove()
             part.close()
@@ -194,17 +251,22 @@ class Saver:
         return summary
 
     def _pruned(
-        self, target: Target, summary: Summary, saved: Path, keep: Retention, forget: str | None
+        self, target: Target, about: BackupDescription, saved: Path, plan: SavePlan, planned: list[Path]
     ) -> tuple[list[Path], dict[str, int]]:
-        """Return the removed files, and how many are left of other clusters."""
+        """Delete the planned files that are still expendable. Return them, and how many are left of
+        other clusters.
+        """
         removed: list[Path] = []
         if not target.is_directory:
             return removed, {}
-        name, cluster_id = summary.about.cluster, summary.about.cluster_id
+        name, cluster_id = about.cluster, about.cluster_id
         try:
-            removed += target.prune(name, cluster_id, keep, saved)
-            if forget is not None:
-                removed += target.forget(name, cluster_id, forget)
+            if planned:
+                still = set(target.expendable(name, cluster_id, plan.keep, plan.forget, saved=saved, current=about.current))
+                for path in planned:
+                    if path in still:
+                        delete(path)
+                        removed.append(path)
             return removed, {other: len(paths) for other, paths in target.backups(name).items() if other != cluster_id}
         except OSError as error:
             self._session.output.warn(f"older backups could not be removed: {error}")
@@ -350,10 +412,8 @@ class Saver:
         self._session.changes.seen()
 
 
-def record(session: Session, summary: Summary, path: str) -> str:
-    """Record this backup in the cluster, unless a newer one is recorded. Return why that failed;
-    empty: done.
-    """
+def record(session: Session, summary: Summary, path: str) -> Recording:
+    """Record this backup in the cluster, unless one with a later log id is recorded."""
     about = summary.about
     last = about.last_log_id
     mine = BackupRecord(
@@ -365,12 +425,15 @@ def record(session: Session, summary: Summary, path: str) -> str:
         path=path,
         cluster_id=about.cluster_id,
     )
+    if (ahead_s := (mine.time - now()).total_seconds()) > CLOCK_TOLERANCE_S:
+        session.output.warn(f"the backup is dated {human_seconds(ahead_s)} ahead; check the clocks: raftctl doctor")
     why = ""
     for _ in range(_RECORD_TRIES):
         try:
             known, revision = _recorded(session)
-            if known is not None and known.is_of(mine.cluster_id) and known.time > mine.time:
-                return ""
+            if known is not None and _is_later(known, revision or 0, mine):
+                session.output.note(f"a later backup stays recorded: {known.last_log_id}, {printable(known.path)}")
+                return Recording(is_recorded=False)
             value, request_id = encode_record(mine), secrets.token_hex(16)
             session.client.kv_put(RECORD_KEY, value, revision=revision, create=revision is None, request_id=request_id)
         except CtlError as error:
@@ -379,9 +442,14 @@ def record(session: Session, summary: Summary, path: str) -> str:
                 break
         else:
             session.changes.seen()
-            return ""
+            return Recording(is_recorded=True)
     session.changes.seen()
-    return why
+    return Recording(is_recorded=False, failure=why)
+
+
+def _is_later(known: BackupRecord, revision: int, mine: BackupRecord) -> bool:
+    """A genuine record was written after the end of its backup, at `revision`."""
+    return known.is_of(mine.cluster_id) and known.last_log_id > mine.last_log_id and known.last_log_id.index < revision
 
 
 def read_record(session: Session) -> BackupRecord | None:

@@ -21,6 +21,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.durable import sync, sync_directory
+from raft_engine.common.paths import is_pipe
 from raft_engine.common.throttle import REST_MAX_S, STEP_BYTES, Rests
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupDescription, BackupReader, file_name, file_stem
@@ -31,6 +32,14 @@ from raftctl.text import human_bytes
 PART_SUFFIX: Final = ".part"
 FREED_BYTES: Final = 8 * 1024 * 1024
 _FREE_BYTES_MIN: Final = 1024 * 1024
+_FULL: Final = "free space there, or choose another location"
+_ELSEWHERE: Final = "check the permissions and the mount, or choose another location"
+
+
+def refuse_pipe(path: Path, hint: str) -> None:
+    """Raises: CtlError: usage: a file cannot be saved there, checked and renamed."""
+    if is_pipe(path):
+        raise usage(f"{path} is a pipe or a device, not a file", hint)
 
 
 class Target:
@@ -38,15 +47,17 @@ class Target:
 
     def __init__(self, path: Path, written: str) -> None:
         """Raises: CtlError: usage, it cannot be one."""
+        refuse_pipe(path.absolute(), "write - for a pipe: raftctl backup save - | …")
         if path.is_symlink():
             path = path.resolve()  # the link stays, and leads to the new backup
         self.path = path
         self.is_directory = path.is_dir()
+        self._intact: dict[Path, bool] = {}
         if not self.is_directory and (written.endswith("/") or not path.parent.is_dir()):
             missing = path if written.endswith("/") else path.parent
             raise usage(f"there is no directory {missing}", f"mkdir -p {missing}, or mount what belongs there")
         if path.exists() and not self.is_directory and not path.is_file():
-            raise usage(f"{path} is neither a file nor a directory", "write - for a pipe: raftctl backup save - | …")
+            raise usage(f"{path} is neither a file nor a directory", "name a file")
 
     def part_of(self, about: BackupDescription) -> Path:
         """Return the unfinished file of a backup."""
@@ -61,43 +72,69 @@ class Target:
         return sorted(_named(self.path, cluster, BACKUP_SUFFIX + PART_SUFFIX), reverse=True)
 
     def backups(self, cluster: str) -> dict[str, list[Stored]]:
-        """Return the backups of clusters with this name by cluster id, oldest first: a recovery
-        begins a new cluster with the old name. Raises: OSError.
+        """Return the backups of clusters with this name by cluster id, in the order of their log
+        ids: a recovery begins a new cluster with the old name. Raises: OSError.
         """
         found: dict[str, list[Stored]] = {}
         for path in sorted(_named(self.path, cluster, BACKUP_SUFFIX)):
             about = described(path)
             if about is not None:
                 found.setdefault(about.cluster_id, []).append(Stored(path, about))
-        return found
+        return {cluster_id: sorted(some, key=lambda each: each.about.last_log_id) for cluster_id, some in found.items()}
 
-    def prune(self, cluster: str, cluster_id: str, keep: Retention, saved: Path) -> list[Path]:
-        """Remove the backups of this cluster that `keep` does not keep; return them. `saved`: the
-        new one. Raises: OSError.
+    @property
+    def damaged(self) -> list[Path]:
+        """The files that `expendable` has found damaged."""
+        return [path for path, is_intact in self._intact.items() if not is_intact]
+
+    def expendable(
+        self, cluster: str, cluster_id: str, keep: Retention, forget: str | None, *, saved: Path | None, current: bool
+    ) -> list[Path]:
+        """Return the backups that may be deleted after a new one.
+
+        Args:
+            cluster: The name of the cluster.
+            cluster_id: Its id.
+            keep: Which of its backups stay.
+            forget: The beginning of the id of another cluster, none of whose backups stay.
+            saved: The new backup; None: it is about to be made.
+            current: The new backup is not stale.
+
+        Raises:
+            OSError: The directory cannot be read.
         """
-        removed = keep.expired(self.backups(cluster).get(cluster_id, []), saved, dt.datetime.now(dt.UTC))
-        for path in removed:
-            _delete(path)
-        return removed
+        found, now = self.backups(cluster), dt.datetime.now(dt.UTC)
+        stored = found.pop(cluster_id, [])
+        if saved is None and stored:
+            about = msgspec.structs.replace(stored[-1].about, taken_at=now.isoformat(), current=current)
+            stored.append(Stored(self.path, about))
+        forgotten = [each.path for other, some in found.items() if forget and other.startswith(forget) for each in some]
+        return [*keep.expired(stored, saved or self.path, now, self._is_intact), *forgotten]
 
-    def would_prune(self, cluster: str, cluster_id: str, keep: Retention, *, current: bool) -> list[Path]:
-        """Return what `prune` would remove after a backup that is made now. Raises: OSError."""
-        stored = self.backups(cluster).get(cluster_id, [])
-        if not stored:
-            return []
-        now = dt.datetime.now(dt.UTC)
-        about = msgspec.structs.replace(stored[-1].about, taken_at=now.isoformat(), current=current)
-        return keep.expired([*stored, Stored(self.path, about)], self.path, now)
+    def _is_intact(self, path: Path) -> bool:
+        if path not in self._intact:
+            self._intact[path] = _verifies(path)
+        return self._intact[path]
 
-    def forget(self, cluster: str, cluster_id: str, others: str) -> list[Path]:
-        """Remove the backups of other clusters whose id begins with `others`; return them. Raises:
-        OSError.
-        """
-        found = self.backups(cluster)
-        removed = [each.path for other in found if other != cluster_id and other.startswith(others) for each in found[other]]
-        for path in removed:
-            _delete(path)
-        return removed
+
+def _verifies(path: Path) -> bool:
+    """Return whether every checksum of a backup matches. Reads with pauses, as `PartFile` does."""
+    rests = Rests()
+    try:
+        with path.open("rb") as file:
+            for chunk in BackupReader(file.read, str(path)).chunks():
+                rests.after(len(chunk))
+            _forget_cached(file.fileno())
+    except (StorageError, OSError):
+        return False
+    return True
+
+
+def _forget_cached(descriptor: int) -> None:
+    """Let the system's cache go on holding the data of nodes, not a file that is read once."""
+    if hasattr(os, "posix_fadvise"):
+        with contextlib.suppress(OSError):
+            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _named(directory: Path, cluster: str, suffix: str) -> Iterator[Path]:
@@ -117,7 +154,7 @@ def described(path: Path) -> BackupDescription | None:
         return None
 
 
-def _delete(path: Path) -> None:
+def delete(path: Path) -> None:
     """Delete a file, and free its space in steps: syncs on the same disk wait while it frees much
     at once. A file that has another name, or that another process reads, is left to the system.
     Raises: OSError.
@@ -176,7 +213,7 @@ class PartFile:
         status = os.statvfs(self.path.parent)
         free, missing = status.f_bavail * status.f_frsize, size_bytes - self.size
         if status.f_blocks and free < missing + _FREE_BYTES_MIN:  # some network file systems do not say
-            raise _failed(self.path.parent, f"has {human_bytes(free)} free, and {human_bytes(missing)} are needed")
+            raise _failed(self.path.parent, f"has {human_bytes(free)} free, and {human_bytes(missing)} are needed", _FULL)
 
     def append(self, data: bytes) -> None:
         """Write it durably, in steps: a node on the same disk would wait while all of it is synced
@@ -188,7 +225,7 @@ class PartFile:
                 count = os.pwrite(self._descriptor, view[:STEP_BYTES], self.size)
                 view, self.size = view[count:], self.size + count
                 sync(self._descriptor)
-            self._forget_cached()
+            _forget_cached(self._descriptor)
 
     def sync(self) -> None:
         with self._written():
@@ -203,8 +240,14 @@ class PartFile:
 
     def finish(self, final: Path) -> None:
         """Give the file its name, durably."""
-        with self._written():
+        try:
             self.path.replace(final)
+        except OSError as error:
+            self.remove()
+            is_mounted = error.errno in {errno.EBUSY, errno.EXDEV}
+            hint = "if it is a mounted file, mount its directory instead" if is_mounted else _ELSEWHERE
+            raise _failed(final, f"cannot be replaced: {error.strerror}", hint) from error
+        with self._written():
             sync_directory(final.parent)
 
     def remove(self) -> None:
@@ -212,24 +255,19 @@ class PartFile:
             self.path.unlink()
 
     def close(self) -> None:
-        self._forget_cached()
+        _forget_cached(self._descriptor)
         os.close(self._descriptor)
-
-    def _forget_cached(self) -> None:
-        """Let the system's cache go on holding the data of nodes, not a file that is read once."""
-        if hasattr(os, "posix_fadvise"):
-            with contextlib.suppress(OSError):
-                os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     @contextlib.contextmanager
     def _written(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
-            if error.errno in {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}:
+            is_full = error.errno in {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
+            if is_full:
                 self.remove()  # otherwise the disk stays full
-            raise _failed(self.path, f"cannot be written: {error.strerror}") from error
+            raise _failed(self.path, f"cannot be written: {error.strerror}", _FULL if is_full else _ELSEWHERE) from error
 
 
-def _failed(path: Path, why: str) -> CtlError:
-    return CtlError("target_failed", f"{path} {why}; nothing was saved", hint="free space there, or choose another location")
+def _failed(path: Path, why: str, hint: str) -> CtlError:
+    return CtlError("target_failed", f"{path} {why}; nothing was saved", hint=hint)

@@ -15,6 +15,8 @@ from raftctl.text import human_bytes, human_seconds, printable
 
 _FREE_BYTES_MIN: Final = 16 * 1024 * 1024
 """Besides the snapshot itself: the log goes on."""
+CLOCK_TOLERANCE_S: Final = 300.0
+"""A date further in the future comes from a wrong clock."""
 
 
 def sources(observed: Observation, *, stale: bool, failed: Mapping[int, str]) -> list[NodeStatus]:
@@ -62,6 +64,11 @@ def age_s(record: BackupRecord, now: dt.datetime) -> float:
     return max(0.0, (now - record.time).total_seconds())
 
 
+def dated_ahead(record: BackupRecord, now: dt.datetime) -> bool:
+    """Return whether the backup is dated in the future, so that its age is unknown."""
+    return (record.time - now).total_seconds() > CLOCK_TOLERANCE_S
+
+
 def age_check(record: BackupRecord | None, max_age_s: float | None, now: dt.datetime, cluster_id: str) -> Check:
     """Return the check of `raftctl health` and `raftctl backup status`. `cluster_id`: "" if it is
     not known.
@@ -72,6 +79,9 @@ def age_check(record: BackupRecord | None, max_age_s: float | None, now: dt.date
     where = f"{printable(record.host)}:{printable(record.path)}"
     if cluster_id and not record.is_of(cluster_id):
         measured = f"none since this cluster was recovered or restored; one of the old cluster is on {where}"
+        return Check("backup", Condition.DEGRADED, measured)
+    if dated_ahead(record, now):
+        measured = f"the last is dated in the future ({printable(record.taken_at)}), so its age is unknown; on {where}"
         return Check("backup", Condition.DEGRADED, measured)
     measured = f"the last is {human_seconds(age)} old, on {where}"
     if max_age_s is not None and age > max_age_s:

@@ -69,6 +69,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
     is_local: bool = False
     unfinished_runs: Mapping[str, Sequence[str]] = {}
+    backup_problem: str = ""
+    """What is wrong with the last recorded backup; empty: nothing."""
 
 
 Rule = Callable[[DoctorInput], Iterator[Diagnosis]]

@@ -272,6 +272,11 @@ def _unfinished_runs(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield Diagnosis(severity=Severity.WARN, evidence=f"run {run} of this machine is unfinished", fix=fix)
 
 
+def _backup(facts: DoctorInput) -> Iterator[Diagnosis]:
+    if facts.backup_problem:
+        yield Diagnosis(severity=Severity.WARN, evidence=facts.backup_problem, fix="raftctl backup save FILE")
+
+
 RULES: Final[Mapping[str, Rule]] = {
     "leader": _leader,
     "stale-leader": _stale_leader,
@@ -289,4 +294,5 @@ RULES: Final[Mapping[str, Rule]] = {
     "token-file": _token,
     "clocks": _clocks,
     "versions": _versions,
+    "backup": _backup,
 }

@@ -109,7 +109,7 @@ _DATA: Final = {
     "backup list": Entry("backup.list_keys"),
     "backup get": Entry("backup.get"),
     "backup status": Entry("backup.status"),
-    "backup restore-keys": Entry("backup.restore_keys"),
+    "backup restore-keys": Entry("backup_restore_keys.restore_keys"),
     "backup restore": Entry("backup_restore.restore"),
 }
 _SET_UP: Final = {

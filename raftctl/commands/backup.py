@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import functools
 import os
 import re
 import sys
@@ -14,30 +13,27 @@ import msgspec
 import typer
 
 from raft_engine.common.backup_record import BackupRecord
+from raft_engine.common.paths import is_pipe
 from raftctl.actions import backup_save
 from raftctl.actions.backup_file import BackupFile, Row, opened
 from raftctl.actions.backup_retention import Retention
-from raftctl.actions.backup_save import Saver, now, read_record
+from raftctl.actions.backup_save import Recording, SavePlan, Saver, now, read_record
 from raftctl.actions.backup_target import Target
 from raftctl.actions.digest_comparison import compare, view_of
-from raftctl.actions.restore_keys import KeyRestore, Plan, Selection
-from raftctl.checks.backup_rules import age_check, age_s, sources
+from raftctl.actions.perform import approve
+from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
 from raftctl.commands.etcd import save_snapshot
-from raftctl.commands.kv import until_decided
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine, OutputFormat
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
-from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import counted, node_list, printable
 
 _SAVE_WITHIN_S: Final = 3600.0
 _KEPT_FOR_S_MIN: Final = 3600.0
-_EACH_TRIED_FOR_S: Final = 10.0
-_LISTED_MAX: Final = 20
 _ONLY_FOR_FILES: Final = "raftctl backup save DIR --keep N"
 
 
@@ -68,7 +64,8 @@ def save(
 ) -> None:
     """Save a backup of the cluster and verify it.
 
-    It holds every write acknowledged before it began. Run it again to resume after an interruption.
+    It holds every write acknowledged before it began. Run it again to resume after an interruption;
+    it then says if later writes are missing.
     Exit code: 0 verified and recorded in the cluster, 1 the target is full, 5 no node can make one,
     7 out of time, 10 not recorded, 11 no quorum, 14 damaged.
     """
@@ -78,28 +75,28 @@ def save(
             raise usage(f"{options} do not work on etcd", "raftctl backup save FILE")
         save_snapshot(session, target, node)
         return
-    is_pipe = target == "-"
+    is_stdout = target == "-"
     retention = Retention(keep, None if keep_within is None else _kept_for_s(keep_within))
-    if is_pipe and sys.stdout.isatty():
+    if is_stdout and sys.stdout.isatty():
         raise usage("- writes the backup to standard output, which is a terminal", "name a file or a directory")
-    place = None if is_pipe else Target(path_of(target, target, code="usage"), target)
+    place = None if is_stdout else Target(path_of(target, target, code="usage"), target)
     for option, value in (("--keep", keep), ("--keep-within", keep_within), ("--forget", forget)):
         if value is not None and (place is None or not place.is_directory):
             raise usage(
-                f"{option} needs a directory, and {'- is a pipe' if is_pipe else f'{target} is none'}", _ONLY_FOR_FILES
+                f"{option} needs a directory, and {'- is a pipe' if is_stdout else f'{target} is none'}", _ONLY_FOR_FILES
             )
     if forget is not None and not re.fullmatch(r"[0-9a-f]{8,32}", forget):
         raise usage(f"--forget {forget}: not the id of a cluster", "give at least its first 8 digits")
-    if session.flags.dry_run:
-        _plan_save(session, target, place, node, retention, stale=stale)
+    saver = Saver(session, node=node, stale=stale)
+    plan = saver.plan(target, place, retention, forget)
+    if not approve(session, plan):
         return
     if compare:
         _compare(session)
-    saver = Saver(session, node=node, stale=stale)
     if place is None:
         _save_to_pipe(session, saver)
     else:
-        _save_to_file(session, saver, place, retention, forget)
+        _save_to_file(session, saver, place, plan)
 
 
 def _kept_for_s(text: str) -> float:
@@ -110,20 +107,6 @@ def _kept_for_s(text: str) -> float:
     if seconds < _KEPT_FOR_S_MIN:
         raise usage(f"--keep-within {text} is less than an hour, and would delete nearly all backups", "write 7d or 26w")
     return seconds
-
-
-def _plan_save(
-    session: Session, target: str, place: Target | None, node: int | None, keep: Retention, *, stale: bool
-) -> None:
-    observed = session.observe_with_leader()
-    best = node or sources(observed, stale=stale, failed={})[0].node_id
-    parts = [f"would save a backup by node {best} to {printable(target)}"]
-    removed: list[Path] = []
-    if place is not None and place.is_directory and observed.view is not None:
-        removed = place.would_prune(observed.cluster, observed.view.cluster_id, keep, current=not stale)
-    parts += [f"would delete: {printable(str(path))}" for path in removed]
-    data = {"node": best, "path": target, "removed": [str(path) for path in removed]}
-    session.output.show("plan", data, parts, names=[best])
 
 
 def _compare(session: Session) -> None:
@@ -146,10 +129,14 @@ def _save_to_pipe(session: Session, saver: Saver) -> None:
     session.output.note("it is not recorded; after an upload: raftctl backup verify - --record")
 
 
-def _save_to_file(session: Session, saver: Saver, target: Target, keep: Retention, forget: str | None) -> None:
-    saved = saver.to_file(target, keep, forget)
-    if saved.unrecorded:
-        session.output.warn(f"the backup is saved, but not recorded in the cluster: {saved.unrecorded}")
+def _save_to_file(session: Session, saver: Saver, target: Target, plan: SavePlan) -> None:
+    saved = saver.to_file(target, plan)
+    if saved.resumed and not saved.up_to_date:
+        session.output.warn(
+            "an interrupted backup was resumed, so it may lack writes since it began; repeat the command for a new one"
+        )
+    if saved.recording.failure:
+        session.output.warn(f"the backup is saved, but not recorded in the cluster: {saved.recording.failure}")
         session.exit_code = ExitCode.DEGRADED
     view = [
         f"node {saved.node}: {saved.summary.text}",
@@ -157,7 +144,7 @@ def _save_to_file(session: Session, saver: Saver, target: Target, keep: Retentio
         *(f"deleted: {printable(str(path))}" for path in saved.removed),
         *(
             f"also kept: {counted(count, 'backup')} of an earlier cluster {cluster_id[:8]}; --forget {cluster_id[:8]} deletes them"
-            for cluster_id, count in (saved.others.items() if keep.is_limited else ())
+            for cluster_id, count in (saved.others.items() if plan.keep.is_limited else ())
         ),
     ]
     session.output.show("backup", saved.data, view, names=[saved.path])
@@ -177,16 +164,16 @@ def verify(
     """
     with opened(file) as (stream, name):
         summary = BackupFile(stream, name).read_to_the_end()
-    unrecorded = ""
+    recording = Recording(is_recorded=False)
     if record and not session.flags.dry_run:
         _require_same_cluster(session, summary.about.cluster_id, name)
-        unrecorded = backup_save.record(session, summary, name if str(file) == "-" else str(file.absolute()))
-        if unrecorded:
-            session.output.warn(f"the backup is intact, but not recorded in the cluster: {unrecorded}")
+        recording = backup_save.record(session, summary, "standard input" if is_pipe(file) else str(file.absolute()))
+        if recording.failure:
+            session.output.warn(f"the backup is intact, but not recorded in the cluster: {recording.failure}")
             session.exit_code = ExitCode.DEGRADED
     cluster = printable(summary.about.cluster)
     view = [f"cluster {cluster}: {summary.text}", f"{printable(name)}: verified, sha256 {summary.sha256}"]
-    session.output.show("backup", {**summary.data, "recorded": record and not unrecorded}, view, names=[summary.sha256])
+    session.output.show("backup", {**summary.data, "recorded": recording.is_recorded}, view, names=[summary.sha256])
 
 
 def _require_same_cluster(session: Session, cluster_id: str, name: str) -> None:
@@ -209,6 +196,7 @@ def list_keys(
     with opened(file) as (stream, name):
         backup = BackupFile(stream, name)
         backup.require_keys()
+        committed, has_unconfirmed = backup.about.committed or backup.about.last_log_id, False
         if session.output.for_people:
             session.output.raw(b"%12s  %9s  %s\n" % (b"REVISION", b"BYTES", b"KEY"))
         for row in backup.rows():
@@ -216,12 +204,16 @@ def list_keys(
                 return
             if not row.key.startswith(wanted) or row.revision <= after:
                 continue
+            item = {**_item(row), "committed": row.revision <= committed.index}
+            has_unconfirmed |= not item["committed"]
             if collects:
-                items.append(_item(row))
+                items.append(item)
                 continue
             key = printable(_shown(row.key))
-            line = f"{row.revision:12}  {len(row.value):9}  {key}"
-            session.output.show_one_of_many("backup-key", _item(row), line, name=_shown(row.key))
+            line = f"{row.revision:12}{' ' if item['committed'] else '?'} {len(row.value):9}  {key}"
+            session.output.show_one_of_many("backup-key", item, line, name=_shown(row.key))
+    if has_unconfirmed and session.output.for_people:
+        session.output.note("?: the disk does not show whether this write was committed")
     if collects:
         session.output.show("backup-keys", {"items": items}, [])
 
@@ -286,7 +278,7 @@ def status(
 ) -> None:
     """Show the last backup that was recorded in the cluster.
 
-    Exit code: 10 if there is none, or if it is too old. After a recovery or a restore, those of the
+    Exit code: 10 if there is none, or it is too old or dated in the future. After a recovery or a restore, those of the
     old cluster do not count.
     """
     limit_s = session.settings.backup_max_age_s if max_age is None else parse_duration(max_age, "--max-age")
@@ -298,6 +290,7 @@ def status(
         "measured": check.measured,
         "max_age_s": limit_s,
         "age_s": None if record is None else round(age_s(record, now())),
+        "dated_ahead": record is not None and dated_ahead(record, now()),
         "backup": None if record is None else _record_data(record),
     }
     names = [] if record is None else [record.path]
@@ -307,100 +300,3 @@ def status(
 
 def _record_data(record: object) -> Any:
     return msgspec.to_builtins(record)
-
-
-@timeout_means(_EACH_TRIED_FOR_S, "Time for each request")
-def restore_keys(
-    session: Session,
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="Backup.")],
-    prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Restore the keys with this prefix.")] = None,
-    only: Annotated[list[str] | None, typer.Option("--only", metavar="KEY", help="Restore this key; repeatable.")] = None,
-    every: Annotated[bool, typer.Option("--all", help="Restore all keys.")] = False,
-    delete_newer: Annotated[
-        bool, typer.Option("--delete-newer", help="Delete selected keys that are not in the backup.")
-    ] = False,
-    after: Annotated[
-        int | None,
-        typer.Option("--after", min=0, metavar="REVISION", help="Only keys written after REVISION."),
-    ] = None,
-    missing: Annotated[bool, typer.Option("--missing", help="Only keys that are missing from the cluster.")] = False,
-    deletions: Annotated[
-        bool, typer.Option("--deletions", help="With --after: also replay deletions since that revision.")
-    ] = False,
-) -> None:
-    """Restore keys from a backup into the running cluster.
-
-    Keys that changed since the backup are replaced, too, except with --missing or --after. A key
-    that changes meanwhile is skipped and listed (exit 10). Repeating is harmless. Keys below
-    raftctl/ are left out.
-    """
-    if (prefix is not None) + bool(only) + every != 1:
-        raise usage("choose the keys: one of --prefix, --only and --all")
-    if str(file) == "-":
-        raise usage("restore-keys reads the backup more than once, so it needs a file")
-    _refuse_contradictions(after, missing=missing, delete_newer=delete_newer, deletions=deletions)
-    selection = Selection(os.fsencode(prefix or ""), tuple(map(os.fsencode, only or ())), after, missing)
-    restore = KeyRestore(
-        session, file, selection, deletes=delete_newer or deletions, repeat=functools.partial(until_decided, session)
-    )
-    summary = restore.check()
-    cluster = session.observe_with_leader().cluster
-    session.check_name(cluster)
-    if summary.about.cluster != cluster and session.flags.confirm is None:
-        message = f"the backup is of cluster {summary.about.cluster}, and this is {cluster}; nothing was changed"
-        raise CtlError("confirmation_mismatch", message, hint=f"if that is intended, add --confirm {cluster}")
-    counts = restore.count()
-    written, replaced, deleted, left = counts
-    plan, kept = _plan_of(counts), _side_effects(counts, after)
-    data: dict[str, Any] = {"cluster": cluster, "written": written, "replaced": replaced, "deleted": deleted}
-    data |= {"newer_left": left if after is None else 0, "deletions_left": 0 if after is None else left}
-    if session.flags.dry_run:
-        data["skipped"] = [_shown(key) for key in restore.kept]
-        kept += f"; {counted(len(restore.kept), 'key')} changed since the backup, and would be kept" if restore.kept else ""
-        session.output.show("plan", data, [f"would {plan}{kept}"], items=[data])
-        return
-    if written or deleted:
-        is_severe = (every and after is None) or deleted
-        tier = Tier.SEVERE if is_severe else Tier.MODERATE
-        over = f", {replaced:,} of them over a newer value," if replaced and after is None else ""
-        what = f"{plan}{over} in cluster {printable(cluster)}, as of {printable(summary.about.taken_at)}"
-        session.confirm(tier, what, cluster)
-    outcome = restore.apply()
-    session.changes.seen()
-    skipped = [_shown(key) for key in outcome.skipped]
-    data |= {"written": outcome.written, "deleted": outcome.deleted, "skipped": skipped}
-    text = f"put back: {counted(outcome.written, 'key')}{f', deleted: {outcome.deleted:,}' if outcome.deleted else ''}{kept}"
-    why = "changed meanwhile" if after is None else "changed since the backup"
-    view = [text, *(f"skipped, {why}: {printable(key)}" for key in skipped[:_LISTED_MAX])]
-    if len(skipped) > _LISTED_MAX:
-        view.append(f"and {len(skipped) - _LISTED_MAX:,} more; -o json lists all")
-    if skipped:
-        session.exit_code = ExitCode.DEGRADED
-    session.output.show("backup-restored", data, view, names=skipped)
-
-
-def _refuse_contradictions(after: int | None, *, missing: bool, delete_newer: bool, deletions: bool) -> None:
-    if after is not None and delete_newer:
-        raise usage("--after keeps newer keys, so it cannot be combined with --delete-newer", "see --deletions")
-    if deletions and after is None:
-        raise usage("--deletions needs --after REVISION")
-    if missing and (delete_newer or deletions):
-        raise usage("--missing only adds keys, so it cannot be combined with an option that deletes some")
-
-
-def _plan_of(counts: Plan) -> str:
-    parts = [f"write {counted(counts.written, 'key')}"] if counts.written or not counts.deleted else []
-    return " and ".join([*parts, f"delete {counted(counts.deleted, 'key')}"] if counts.deleted else parts)
-
-
-def _side_effects(counts: Plan, after: int | None) -> str:
-    """Return what a reader could miss: values that are replaced, and keys that stay."""
-    text = ""
-    if counts.replaced and after is None:
-        text += f"; {counts.replaced:,} of them over a newer value (--missing keeps those)"
-    if counts.left and after is None:
-        text += f"; {counted(counts.left, 'newer key')} left as {'it is' if counts.left == 1 else 'they are'} (see --delete-newer)"
-    elif counts.left:
-        text += f"; {counted(counts.left, 'key')} deleted after revision {after} left as {'it is' if counts.left == 1 else 'they are'}"
-        text += " (see --deletions)"
-    return text

@@ -8,6 +8,8 @@ from pathlib import Path
 from raft_engine.common.certificates import utc
 from raft_engine.common.tls import read_credentials
 from raftctl import __version__
+from raftctl.actions import backup_save
+from raftctl.checks.backup_rules import age_check, dated_ahead
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
 from raftctl.checks.doctor_tls_rules import lasting_authorities
@@ -20,6 +22,7 @@ from raftctl.commands.all_contexts import show_all
 from raftctl.commands.options import AllContextsOption
 from raftctl.credentials.renewal import folder_of
 from raftctl.deadline import poll
+from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
 from raftctl.runbook.journal import RESUMABLE, read_runs
 from raftctl.session import Session
@@ -92,7 +95,23 @@ def _gather(session: Session) -> DoctorInput:
         version=__version__,
         is_local=entry is not None and bool(entry.sandbox),
         unfinished_runs=_unfinished(now.cluster),
+        backup_problem=_backup_problem(session, now),
     )
+
+
+def _backup_problem(session: Session, observed: Observation) -> str:
+    """Return why the last backup is too old for the context, or of unknown age."""
+    if observed.is_etcd or observed.leader is None or not observed.quorum.reached:
+        return ""  # no backup could be saved either
+    try:
+        record = backup_save.read_record(session)
+    except CtlError:
+        return ""  # the token may only monitor, or other rules report the reason
+    max_age_s, now = session.settings.backup_max_age_s, backup_save.now()
+    if max_age_s is None and (record is None or not dated_ahead(record, now)):
+        return ""
+    check = age_check(record, max_age_s, now, observed.leader.cluster_id)
+    return "" if check.condition is Condition.OK else check.measured
 
 
 def _second_poll(session: Session) -> Observation | None:

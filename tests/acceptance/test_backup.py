@@ -109,3 +109,16 @@ def test_a_pipe_gets_the_same_bytes_and_may_be_recorded_later(shared: Cluster, t
     assert (verified["sha256"], verified["recorded"]) == (made["sha256"], True)
     assert shared.raftctl("backup", "status", "-o", "json").data["backup"]["sha256"] == made["sha256"]
     assert shared.raftctl("backup", "get", str(file), "piped").stdout == "value"
+
+
+def test_a_resumed_backup_says_that_it_lacks_later_writes(shared: Cluster, tmp_path: Path):
+    shared.put("early", b"v")
+    node = shared.leader()  # a follower may still hold the backup of another test
+    made = node.post("/v1/backup", {}).json()
+    (tmp_path / "x.part").write_bytes(node.client.get(f"/v1/backup/{made['id']}").content[:-10])
+    shared.put("late", b"v")
+    resumed = shared.raftctl("backup", "save", str(tmp_path / "x"), "-o", "json")
+    assert (resumed.data["resumed"], resumed.data["up_to_date"]) == (True, False)
+    assert "may lack writes" in resumed.stderr
+    again = shared.raftctl("backup", "save", str(tmp_path / "x"), "-o", "json").data
+    assert (again["resumed"], again["up_to_date"], "late" in contents(tmp_path / "x")) == (False, True, True)

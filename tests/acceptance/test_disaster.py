@@ -137,7 +137,7 @@ def test_lost_nodes_that_take_writes_again_stop_when_they_meet_the_new_cluster(m
         raft_engine("backup", node.data, cluster.directory / f"n{node.node_id}.raftbackup")
     file = f"n{lost[0].node_id}.raftbackup"
     restored = cluster.raftctl(
-        "backup", "restore-keys", file, "--only", "old", "--after", str(end), "--yes", more=SHORT_TIMEOUTS
+        "backup", "restore-keys", file, "--only", "old", "--after", str(end), "--unconfirmed", "--yes", more=SHORT_TIMEOUTS
     )
     assert "put back: 1 key" in restored.stdout
     assert survivor.read("old") == b"x"

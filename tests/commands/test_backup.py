@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import shutil
+import sys
 from pathlib import Path
+
+import pytest
 
 from raft_engine.__main__ import main
 from raft_engine.storage.directory.data_dir import DataDir
@@ -31,6 +35,7 @@ def test_everything_readable_is_saved_and_nothing_is_changed(tmp_path, directory
     about = backup.about
     assert (about.cluster, about.cluster_id, about.node_id, about.last_log_id) == ("demo", "c1", 1, LAST)
     assert not about.current
+    assert (about.committed, about.term_ends) == (LAST, (LAST,))
     assert "saved 4 keys, up to entry T1-N1.9" in capsys.readouterr().err
 
 
@@ -63,3 +68,17 @@ def test_what_cannot_be_saved_is_refused_and_leaves_no_file(tmp_path, directory,
     target.write_text("mine")
     assert main(["backup", str(directory), str(target)]) == 5
     assert target.read_text() == "mine"
+
+
+def test_entries_that_were_never_applied_are_not_known_to_be_committed(tmp_path, directory, capsys):
+    shutil.rmtree(directory / "sm")
+    assert main(["backup", str(directory), str(tmp_path / "x")]) == 0
+    assert read(tmp_path / "x")[1].about.committed.index == 5
+    assert "entries from 6 on may never have been committed" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("pipe", ["-", "/dev/null"])
+def test_a_pipe_is_refused(directory, capsys, pipe):
+    with pytest.raises(SystemExit, match="2"):
+        sys.exit(main(["backup", str(directory), pipe]))
+    assert "is a pipe" in capsys.readouterr().err

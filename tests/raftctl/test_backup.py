@@ -1,10 +1,9 @@
-"""backup: files that are read without a cluster, the choice of a node, and what is written to put
-keys back.
-"""
+"""backup: files that are read without a cluster, retention, the choice of a node, the record."""
 
 from __future__ import annotations
 
 import datetime as dt
+import errno
 import gzip
 import os
 from functools import partial
@@ -13,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from raft_engine.common.backup_record import BackupRecord, RecordedLogId, decode_record, encode_record
@@ -26,21 +25,20 @@ from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.snapshot import SnapshotMeta
 from raftctl.actions import backup_target
-from raftctl.actions.backup_file import Row
 from raftctl.actions.backup_retention import Retention, Stored
 from raftctl.actions.backup_target import FREED_BYTES, PartFile, Target
-from raftctl.actions.restore_keys import _batches, _merged
 from raftctl.checks.backup_rules import age_check, sources
 from raftctl.checks.health import Condition
 from raftctl.cluster.models import LogId, Membership, NodeStatus, Replication
 from raftctl.cluster.observation import NodeReport, Observation
+from raftctl.commands import doctor
 from raftctl.errors import CtlError
 from tests.storage.golden.make_backup import DESCRIPTION, MEMBERSHIP
 
 KEYS = {b"a": b"1", b"cfg/x": b"\x00\xff", b"cfg/\xff": b"odd key", b"z": b"v" * 5000}
 
 
-def backup_of(keys: dict[bytes, bytes], **about: object) -> bytes:
+def backup_of(keys: dict[bytes, bytes], snapshot_id: str = "id", **about: object) -> bytes:
     store = MemoryStore()
     entries = [
         make_entry(Term(1), NodeId(1), LogIndex(index), EntryKind.NORMAL, encode_put(key, value))
@@ -48,7 +46,7 @@ def backup_of(keys: dict[bytes, bytes], **about: object) -> bytes:
     ]
     store.apply(entries)
     last = entries[-1].log_id
-    snapshot = encode_snapshot(SnapshotMeta(last, MEMBERSHIP, "id"), store.snapshot())
+    snapshot = encode_snapshot(SnapshotMeta(last, MEMBERSHIP, snapshot_id), store.snapshot())
     return b"".join(encode_backup(msgspec.structs.replace(DESCRIPTION, last_log_id=last, **about), snapshot))
 
 
@@ -144,16 +142,75 @@ def test_only_backups_of_this_cluster_are_counted_and_deleted(tmp_path):
     for path in others[2:]:
         path.write_bytes(b"something")
     target = Target(tmp_path, str(tmp_path))
-    assert target.prune("golden", "cluster-id", Retention(2), mine[-1]) == mine[:3]
-    assert sorted(tmp_path.iterdir()) == sorted([*mine[3:], *others])
-    left = {cluster_id: [each.path for each in found] for cluster_id, found in target.backups("golden").items()}
-    assert left == {"another": others[:1], "cluster-id": mine[3:]}
-    assert target.forget("golden", "cluster-id", "cluster") == []
-    assert target.forget("golden", "cluster-id", "anot") == others[:1]
-    assert sorted(tmp_path.iterdir()) == sorted([*mine[3:], *others[1:]])
+    expendable = partial(target.expendable, "golden", "cluster-id", saved=mine[-1], current=True)
+    assert expendable(Retention(2), None) == mine[:3]
+    assert expendable(Retention(), "cluster") == []
+    assert expendable(Retention(), "anot") == others[:1]
+
+
+def saved_in(directory: Path, *years: int, cluster_id: str = "c" * 32) -> list[Path]:
+    """Backups of cluster demo with these dates, each one entry later than the one before."""
+    paths = []
+    for count, year in enumerate(years, 1):
+        at = f"{year}-01-01T00:00:00Z"
+        keys = {b"%d" % number: b"v" * 500 for number in range(count)}
+        paths.append(directory / f"demo-{year}0101T000000Z-{count}.raftbackup")
+        paths[-1].write_bytes(backup_of(keys, cluster="demo", cluster_id=cluster_id, taken_at=at))
+    return paths
+
+
+def would_delete(raftctl, line: str) -> list[Path]:
+    return [Path(path) for path in raftctl(f"backup save {line} --dry-run -o json").data["removed"]]
+
+
+def test_keep_counts_by_log_id_whatever_the_dates_are(raftctl, cluster, tmp_path):
+    ahead, _right, _behind = saved_in(tmp_path, 2999, 2020, 1971)
+    assert would_delete(raftctl, f"{tmp_path} --keep 3") == [ahead]
+
+
+@pytest.mark.parametrize("spoil", [lambda data: data[: len(data) // 2], lambda data: data.replace(b"vvv", b"vwv", 1)])
+def test_a_damaged_file_takes_no_place_of_keep(raftctl, cluster, tmp_path, spoil):
+    oldest, _good, damaged = saved_in(tmp_path, 2020, 2021, 2022)
+    damaged.write_bytes(spoil(damaged.read_bytes()))
+    assert would_delete(raftctl, f"{tmp_path} --keep 2") == [oldest]
+    assert f"{damaged} is damaged" in raftctl(f"backup save {tmp_path} --keep 2 --dry-run").err
+
+
+def test_a_dry_run_names_what_forget_deletes(raftctl, cluster, tmp_path):
+    earlier = saved_in(tmp_path, 2020, 2021, cluster_id="a" * 32)
+    assert would_delete(raftctl, f"{tmp_path} --forget aaaaaaaa") == earlier
+    assert f"then delete {earlier[0]}" in raftctl(f"backup save {tmp_path} --forget aaaaaaaa --dry-run").out
+
+
+def test_a_pipe_is_refused_where_a_file_is_needed(raftctl, cluster):
+    reading, writing = os.pipe()
+    try:
+        assert "is a pipe" in raftctl(f"backup save /dev/fd/{writing}", code=2).err
+        assert "is a pipe" in raftctl(f"backup restore /dev/fd/{reading} --member 1=n1:7101,http://n1:9101", code=2).err
+    finally:
+        os.close(reading)
+        os.close(writing)
+
+
+@pytest.mark.parametrize(("number", "hint"), [(errno.EROFS, "check the permissions"), (errno.EBUSY, "mounted file")])
+def test_a_target_that_cannot_be_replaced_says_why_and_leaves_nothing(tmp_path, monkeypatch, number, hint):
+    def refuse(*_):
+        raise OSError(number, os.strerror(number))
+
+    part = PartFile(tmp_path / "x.part")
+    monkeypatch.setattr(Path, "replace", refuse)
+    with pytest.raises(CtlError) as error:
+        part.finish(tmp_path / "x")
+    part.close()
+    assert hint in error.value.hint
+    assert list(tmp_path.iterdir()) == []
 
 
 NOW = dt.datetime(2026, 3, 31, tzinfo=dt.UTC)
+
+
+def intact(_path: Path) -> bool:
+    return True
 
 
 def stored(*ages: float, current: bool = True) -> list[Stored]:
@@ -178,18 +235,26 @@ def stored(*ages: float, current: bool = True) -> list[Stored]:
 )
 def test_a_backup_stays_if_one_rule_keeps_it(rule, left):
     found = stored(40, 8, 6, 1, 0)
-    expired = rule.expired(found, found[-1].path, NOW)
+    expired = rule.expired(found, found[-1].path, NOW, intact)
     assert [str(each.path) for each in found if each.path not in expired] == left
 
 
 @pytest.mark.parametrize("rule", [Retention(latest=1), Retention(within_s=3600)], ids=str)
 def test_the_latest_good_backup_and_the_new_one_always_stay(rule):
     whole, stale = stored(9, 5), stored(3, 0, current=False)
-    assert rule.expired([*whole, *stale], stale[-1].path, NOW) == [whole[0].path, stale[0].path]
+    assert rule.expired([*whole, *stale], stale[-1].path, NOW, intact) == [whole[0].path, stale[0].path]
     # a node's clock was ahead when it made the last one, or is ahead now
     ahead = stored(2, 1, -400)
-    assert ahead[1].path not in rule.expired(ahead, ahead[1].path, NOW)
-    assert Retention(within_s=7 * 86400).expired(ahead, ahead[-1].path, NOW) == []
+    assert ahead[1].path not in rule.expired(ahead, ahead[1].path, NOW, intact)
+    assert Retention(within_s=7 * 86400).expired(ahead, ahead[-1].path, NOW, intact) == []
+
+
+@pytest.mark.parametrize(
+    ("ages", "expired"), [((9, -400, 8, 1, 0), ["9", "-400", "8"]), ((9, 2, 20_000, 0), ["9"]), ((2, 1, 20_000), [])]
+)
+def test_a_wrong_date_neither_keeps_a_backup_for_ever_nor_ends_it_early(ages, expired):
+    found = stored(*ages)
+    assert Retention(within_s=7 * 86400).expired(found, found[-1].path, NOW, intact) == list(map(Path, expired))
 
 
 def test_a_dry_run_says_what_would_be_deleted(raftctl, cluster, tmp_path):
@@ -240,16 +305,16 @@ def test_the_space_of_a_deleted_backup_is_freed_in_steps_unless_it_is_still_in_u
 
     path = old()
     (tmp_path / "kept").hardlink_to(path)
-    backup_target._delete(path)
+    backup_target.delete(path)
     assert (tmp_path / "kept").stat().st_size == 3 * FREED_BYTES + 1
 
     path = old()
     with path.open("rb") as uploading:
-        backup_target._delete(path)
+        backup_target.delete(path)
         assert uploading.seek(0, 2) == 3 * FREED_BYTES + 1
 
     assert pauses == []
-    backup_target._delete(old())
+    backup_target.delete(old())
     assert len(pauses) in {0, 3}  # 0: a file system without leases
     assert not path.exists()
 
@@ -326,6 +391,18 @@ def test_the_age_of_a_backup_is_judged():
     assert age_check(None, None, at, "").condition is Condition.DEGRADED
 
 
+def test_a_record_from_the_future_is_reported_and_replaced(raftctl, cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(doctor, "_POLL_AGAIN_S", 0.0)
+    ahead, later = saved_in(tmp_path, 2999, 2020)
+    assert "ahead; check the clocks" in raftctl(f"backup verify {ahead} --record").err
+    assert "dated in the future" in raftctl("backup status --max-age 26h", code=10).out
+    assert "dated in the future" in raftctl("doctor", code=10).out
+    assert raftctl(f"backup verify {later} --record -o json").data["recorded"]
+    assert not raftctl(f"backup verify {ahead} --record -o json").data["recorded"]
+    assert raftctl("backup status -o json").data["backup"]["path"] == str(later)
+    assert "backup" not in raftctl("doctor -o name", code=None).out.split()
+
+
 def test_the_backup_of_a_replaced_cluster_does_not_count():
     at, record = dt.datetime(2026, 1, 1, 1, tzinfo=dt.UTC), msgspec.structs.replace(RECORD, cluster_id="old")
     assert age_check(record, None, at, "old").condition is Condition.OK
@@ -341,75 +418,3 @@ def test_anything_in_the_key_of_the_record_is_a_record_or_none(data):
         decode_record(data)
     except ValueError:
         return
-
-
-# --- putting keys back ----------------------------------------------------------------------------
-
-_KEYS = st.binary(min_size=1, max_size=2)
-_VALUES = st.sampled_from([b"", b"x", b"y", b"z" * 400_000])
-
-
-@given(st.dictionaries(_KEYS, _VALUES, max_size=12), st.dictionaries(_KEYS, _VALUES, max_size=12))
-@settings(max_examples=60, deadline=None)
-def test_what_differs_is_found_and_makes_the_keys_what_they_were(wanted, present):
-    old = (Row(key, wanted[key], 1) for key in sorted(wanted))
-    now = (Row(key, present[key], number) for number, key in enumerate(sorted(present), 5))
-    batches = list(_batches(_merged(old, now)))
-    after = dict(present)
-    for change in (change for batch in batches for change in batch):
-        assert (change.revision is None) == (change.key not in present)
-        assert after.get(change.key) != change.value
-        if change.value is None:
-            del after[change.key]
-        else:
-            after[change.key] = change.value
-    assert after == wanted
-    assert all(len(batch) == 1 or sum(change.json_bytes for change in batch) < 1024 * 1024 for batch in batches)
-
-
-def test_of_the_writes_after_a_revision_those_come_back_that_nothing_followed(raftctl, cluster, file):
-    assert raftctl(f"backup list {file} --after 2 -o name").out.splitlines() == ["cfg/\\xff", "z"]
-    cluster.keys |= {b"a": (b"written since", 90), b"cfg/x": (b"written since", 91), b"z": (b"before", 3)}
-    restore = f"backup restore-keys {file} --all --confirm demo --dry-run"
-    assert "would write 2 keys; 1 key changed since the backup, and would be kept" in raftctl(f"{restore} --after 1").out
-    assert raftctl(f"{restore} --after 1 -o json").data["skipped"] == ["cfg/x"]
-    assert "would write 4 keys" in raftctl(restore).out
-    assert "cannot be combined" in raftctl(f"{restore} --after 1 --delete-newer", code=2).err
-
-
-def test_what_was_deleted_comes_back_and_newer_values_stay(raftctl, cluster, file):
-    cluster.keys |= {b"a": (b"written since", 90), b"new": (b"written since", 91)}
-    restore = f"backup restore-keys {file} --all --confirm demo --yes"
-    plan = raftctl(f"{restore} --dry-run").out
-    assert "would write 4 keys; 1 of them over a newer value (--missing keeps those); 1 newer key left as it is" in plan
-    assert "put back: 3 keys\n" in raftctl(f"{restore} --missing").out
-    assert {key: value for key, (value, _) in cluster.keys.items()} == KEYS | {
-        b"a": b"written since",
-        b"new": b"written since",
-    }
-    assert "1 of them over a newer value" in raftctl(restore).out
-    assert cluster.keys[b"a"][0] == b"1"
-
-
-def test_deletions_after_a_revision_can_be_repeated(raftctl, cluster, file):
-    """The backup ends at revision 4. What was written after revision 3, or after the backup, was
-    not deleted in it.
-    """
-    cluster.keys |= {key: (value, number) for number, (key, value) in enumerate(KEYS.items(), 1)}
-    cluster.keys |= {b"gone": (b"v", 3), b"later": (b"v", 4), b"new": (b"v", 90)}
-    restore = f"backup restore-keys {file} --all --after 3 --confirm demo --yes"
-    assert (
-        "would write 0 keys; 1 key deleted after revision 3 left as it is (see --deletions)"
-        in raftctl(f"{restore} --dry-run").out
-    )
-    assert "deleted: 1" in raftctl(f"{restore} --deletions").out
-    assert {*KEYS, b"later", b"new"} == {*cluster.keys}
-    cluster.keys[b"x"] = (b"v", 50)
-    raftctl(f"backup restore-keys {file} --all --after 60 --deletions --confirm demo --yes")
-    assert b"x" in cluster.keys
-
-
-@pytest.mark.parametrize("options", ["--missing --delete-newer", "--deletions", "--after 1 --missing --deletions"])
-def test_options_that_contradict_each_other_are_refused(raftctl, cluster, file, options):
-    raftctl(f"backup restore-keys {file} --all {options}", code=2)
-    assert cluster.mutations == []

@@ -143,7 +143,7 @@ def replay(
 
     def chunks(scratch: Path) -> Iterator[bytes]:
         with open_state_machine(scratch) as machine:
-            reached = replay_into(machine, path, files)
+            reached = replay_into(machine, path, files)[-1]
             if reached != last:
                 raise ExpectationFailed(f"the log ends with {reached}, not with {last}; nothing was changed", path=str(path))
             yield from machine.snapshot()
@@ -151,9 +151,9 @@ def replay(
     return chunks
 
 
-def replay_into(machine: StateMachine, path: Path, files: Files) -> LogId:
+def replay_into(machine: StateMachine, path: Path, files: Files) -> list[LogId]:
     """Apply the newest snapshot and all readable entries of a data directory to an empty state
-    machine. Return the last entry.
+    machine. Return the last entry of each term, from the end of the snapshot on.
 
     Raises: Damaged: neither snapshot nor log contain the beginning.
     """
@@ -164,10 +164,11 @@ def replay_into(machine: StateMachine, path: Path, files: Files) -> LogId:
         machine.restore(kept, meta.last_log_id)
         reached = meta.last_log_id
     entries = _entries_behind(path, reached, files)
+    term_ends = {reached.term: reached}
     while batch := list(islice(entries, _APPLIED_AT_ONCE)):
         machine.apply(batch)
-        reached = batch[-1].log_id
-    return reached
+        term_ends |= {entry.log_id.term: entry.log_id for entry in batch}
+    return list(term_ends.values())
 
 
 def _entries_behind(path: Path, end: LogId, files: Files) -> Iterator[Entry]:

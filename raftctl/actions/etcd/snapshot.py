@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.common.durable import sync_directory
+from raftctl.actions.backup_target import refuse_pipe
 from raftctl.config.paths import path_of
 from raftctl.errors import CtlError, usage
 from raftctl.text import printable
@@ -23,7 +24,9 @@ _BLOCK_BYTES: Final = 512
 
 def snapshot_path(file: str) -> Path:
     """Return the absolute path of a file that can be written. Raises: CtlError: usage."""
-    path = path_of(file, file, code="usage").absolute()
+    path = path_of(file, file, code="usage")
+    refuse_pipe(path, "name a file")
+    path = path.absolute()
     if path.is_dir() or not path.parent.is_dir():
         raise usage(f"{printable(file)} is not a file in an existing directory", "name a file")
     if not os.access(path.parent, os.W_OK):

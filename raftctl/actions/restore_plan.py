@@ -1,0 +1,326 @@
+"""Plans `backup restore-keys`: compares a backup with the cluster, and notes each change with the
+revision that it saw.
+
+Backup and cluster are read side by side, once, in the order of the keys. The changes go to a
+temporary file, so memory does not grow with the number of keys, and the backup may be a pipe.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import tempfile
+from collections.abc import Iterator, Mapping
+from functools import partial
+from typing import IO, Final, NamedTuple
+
+import msgspec
+
+from raftctl.actions.action import Effect, Plan
+from raftctl.actions.backup_file import BackupFile, Row
+from raftctl.actions.backup_history import History
+from raftctl.actions.restore_keys import Change, Repeat
+from raftctl.checks.findings import Finding, finding
+from raftctl.errors import CtlError
+from raftctl.session import Session
+from raftctl.text import counted, printable
+
+OWN_PREFIX: Final = b"raftctl/"
+"""The lock of the runbooks and the like: never restored or deleted."""
+NAMES_MAX: Final = 10_000
+"""The number of keys of each kind that are named in JSON."""
+_NAMES_IN_TEXT: Final = 5
+_MANY_KEYS: Final = 100
+"""From this number on, replacing most keys of the backup counts as rolling back the cluster."""
+_PAGE: Final = 1000
+_IN_MEMORY_BYTES: Final = 8 * 1024 * 1024
+_LENGTH_BYTES: Final = 4
+
+
+class Request(NamedTuple):
+    """What the operator asked for.
+
+    Attributes:
+        prefix: Keys with this prefix, unless `only` names some.
+        only: These keys.
+        after: Only what was written after this revision; newer values in the cluster stay.
+        missing: Only keys that the cluster does not have.
+        deletes: Delete keys that the backup does not have.
+        unconfirmed: Include writes that are not known to have been committed.
+    """
+
+    prefix: bytes = b""
+    only: frozenset[bytes] = frozenset()
+    after: int | None = None
+    missing: bool = False
+    deletes: bool = False
+    unconfirmed: bool = False
+
+    def selects(self, key: bytes) -> bool:
+        is_chosen = key in self.only if self.only else key.startswith(self.prefix)
+        return is_chosen and not key.startswith(OWN_PREFIX)
+
+
+class Fate(enum.StrEnum):
+    """What happens to a key that differs. Only the first three change it."""
+
+    ADDED = "added"
+    REPLACED = "replaced"
+    DELETED = "deleted"
+    KEPT = "kept"
+    UNCONFIRMED = "unconfirmed"
+    ABANDONED = "abandoned"
+    LEFT = "left"
+
+
+class Keys:
+    """A number of keys, and the names of the first ones."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.names: list[str] = []
+
+    def add(self, key: bytes) -> None:
+        self.count += 1
+        if len(self.names) < NAMES_MAX:
+            self.names.append(key.decode("utf-8", "backslashreplace"))
+
+    def line(self, what: str) -> str:
+        """Return `7 keys WHAT: a, b, c, d, e and 2 more`."""
+        more = f" and {self.count - _NAMES_IN_TEXT:,} more" if self.count > _NAMES_IN_TEXT else ""
+        return f"{counted(self.count, 'key')} {what}: {', '.join(map(printable, self.names[:_NAMES_IN_TEXT]))}{more}"
+
+
+class Changes:
+    """Changes in a private temporary file. Raises: CtlError: `target_failed`."""
+
+    def __init__(self) -> None:
+        self._file: IO[bytes] = tempfile.SpooledTemporaryFile(_IN_MEMORY_BYTES)  # noqa: SIM115 (see close)
+
+    def add(self, change: Change) -> None:
+        encoded = msgspec.msgpack.encode(change)
+        with self._stored():
+            self._file.write(len(encoded).to_bytes(_LENGTH_BYTES) + encoded)
+
+    def __iter__(self) -> Iterator[Change]:
+        decode = msgspec.msgpack.Decoder(Change).decode
+        with self._stored():
+            self._file.seek(0)
+            while length := self._file.read(_LENGTH_BYTES):
+                yield decode(self._file.read(int.from_bytes(length)))
+
+    def close(self) -> None:
+        with contextlib.suppress(OSError):
+            self._file.close()
+
+    @contextlib.contextmanager
+    def _stored(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            message = f"the planned changes cannot be kept in a temporary file: {error.strerror}"
+            raise CtlError("target_failed", message, hint="set TMPDIR to a directory with more space") from error
+
+
+class RestorePlan(Plan, frozen=True, kw_only=True):
+    """`changes`: all that may be done. `remarks`: the steps that say what is not done, and why."""
+
+    changes: Changes
+    keys: Mapping[Fate, Keys]
+    remarks: list[str]
+
+
+def fate_of(change: Change, request: Request, history: History, end: int) -> Fate | None:
+    """Return what happens to a difference; None: it was not asked for. `end`: the backup's last
+    index.
+    """
+    if request.missing and change.revision is not None:
+        return None
+    if change.saved is None:
+        return _fate_of_extra_key(change.revision or 0, request, history, end)
+    if request.after is not None:
+        if change.saved <= max(request.after, history.applied):
+            return None
+        if (change.revision or 0) > history.newer:
+            return Fate.KEPT
+    if change.saved > history.possible:
+        return Fate.ABANDONED
+    if change.saved > history.confirmed and not request.unconfirmed:
+        return Fate.UNCONFIRMED
+    return Fate.ADDED if change.revision is None else Fate.REPLACED
+
+
+def _fate_of_extra_key(revision: int, request: Request, history: History, end: int) -> Fate | None:
+    if request.after is not None and revision > min(max(request.after, history.applied), history.shared):
+        return None
+    if not request.deletes:
+        return Fate.LEFT
+    # a deletion leaves no revision, so it is confirmed only if the whole backup is
+    is_confirmed = request.after is None or history.confirmed == end
+    return Fate.DELETED if is_confirmed or request.unconfirmed else Fate.UNCONFIRMED
+
+
+class Planner:
+    """Makes the plan of one `backup restore-keys`. Nothing is changed."""
+
+    def __init__(self, session: Session, backup: BackupFile, request: Request, history: History, repeat: Repeat) -> None:
+        self._session = session
+        self._backup = backup
+        self._request = request
+        self._history = history
+        self._repeat = repeat
+        self._keys = {fate: Keys() for fate in Fate}
+        self._not_in_backup = set(request.only)
+        self._selected = 0
+
+    def plan(self, cluster: str, changes: Changes) -> RestorePlan:
+        """Read the whole backup and compare it. Raises: CtlError: `damaged`, `key_not_found`."""
+        about, request, keys = self._backup.about, self._request, self._keys
+        for change in differences(self._saved(), self._present()):
+            fate = fate_of(change, request, self._history, about.last_log_id.index)
+            if fate is not None:
+                keys[fate].add(change.key)
+            if fate in {Fate.ADDED, Fate.REPLACED, Fate.DELETED}:
+                changes.add(change)
+        if self._not_in_backup and not request.deletes:
+            names = printable(b", ".join(sorted(self._not_in_backup)).decode("utf-8", "backslashreplace"))
+            hint = "check the spelling with raftctl backup list FILE, or try another backup"
+            raise CtlError("key_not_found", f"the backup has no key {names}", hint=hint)
+        effect, remarks = self._effect(), self._remarks()
+        parts = [f"write {counted(effect.written, 'key')}"] if effect.written or not effect.deleted else []
+        parts += [f"delete {counted(effect.deleted, 'key')}"] if effect.deleted else []
+        return RestorePlan(
+            name="restore_keys",
+            what=f"{' and '.join(parts)} in cluster {printable(cluster)}, as of {printable(about.taken_at)}",
+            cluster=cluster,
+            tier=effect.tier,
+            findings=self._findings(),
+            steps=[*self._changes_in_words(), *remarks],
+            details={
+                "cluster": cluster,
+                "written": effect.written,
+                "replaced": keys[Fate.REPLACED].count,
+                "deleted": effect.deleted,
+                "newer_left": keys[Fate.LEFT].count if request.after is None else 0,
+                "deletions_left": 0 if request.after is None else keys[Fate.LEFT].count,
+                "skipped": [*keys[Fate.KEPT].names, *keys[Fate.UNCONFIRMED].names],
+                "keys": {fate.value: {"count": some.count, "names": some.names} for fate, some in keys.items()},
+            },
+            changes=changes,
+            keys=keys,
+            remarks=remarks,
+        )
+
+    def _effect(self) -> Effect:
+        request, replaced = self._request, self._keys[Fate.REPLACED].count
+        is_most = replaced >= _MANY_KEYS and 2 * replaced > (self._backup.summary.keys or 0)
+        return Effect(
+            written=self._keys[Fate.ADDED].count + replaced,
+            replaced=replaced if request.after is None or request.unconfirmed else 0,
+            deleted=self._keys[Fate.DELETED].count,
+            is_cluster_wide=is_most or not (request.prefix or request.only),
+        )
+
+    def _findings(self) -> list[Finding]:
+        if self._backup.about.committed is None or self._request.after is not None or not self._request.deletes:
+            return []
+        deleted = self._keys[Fate.DELETED].count
+        return [
+            finding(
+                "disk-deletes",
+                not deleted,
+                f"{counted(deleted, 'key')} would be deleted only because a disk lacks them",
+                "a deletion that the disk's history shows",
+                hint="use --after REVISION --deletions",
+                overridable=True,
+            )
+        ]
+
+    def _changes_in_words(self) -> list[str]:
+        if self._request.after is None:
+            return self._lines(
+                {
+                    Fate.ADDED: "missing from the cluster",
+                    Fate.REPLACED: "written over a newer value (--missing keeps those)",
+                    Fate.DELETED: "deleted",
+                }
+            )
+        return self._lines(
+            {
+                Fate.ADDED: "that the cluster never had, or has deleted since",
+                Fate.REPLACED: "written over an older value",
+                Fate.DELETED: "deleted",
+            }
+        )
+
+    def _remarks(self) -> list[str]:
+        is_replay = self._request.after is not None
+        remarks = [self._history.note] if self._history.note else []
+        if not self._selected and not self._request.only:
+            remarks.append("the backup has none of the chosen keys; see: raftctl backup list FILE")
+        if any(key.startswith(OWN_PREFIX) for key in (self._request.prefix, *self._request.only)):
+            remarks.append("keys below raftctl/ are never restored or deleted")
+        return remarks + self._lines(
+            {
+                Fate.KEPT: "skipped, changed since the backup",
+                Fate.UNCONFIRMED: "skipped, not known to be committed (see --unconfirmed)",
+                Fate.ABANDONED: "left out, from entries that the recovery gave up",
+                Fate.LEFT: "deleted in the backup, left here (see --deletions)"
+                if is_replay
+                else "not in the backup, left here (see --delete-newer)",
+            }
+        )
+
+    def _lines(self, words: Mapping[Fate, str]) -> list[str]:
+        return [self._keys[fate].line(what) for fate, what in words.items() if self._keys[fate].count]
+
+    def _saved(self) -> Iterator[Row]:
+        for row in self._backup.rows():
+            self._not_in_backup.discard(row.key)
+            if self._request.selects(row.key):
+                self._selected += 1
+                yield row
+
+    def _present(self) -> Iterator[Row]:
+        """Yield the chosen keys as the cluster has them now, in order."""
+        rows = self._present_by_name() if self._request.only else self._present_below_prefix()
+        return (row for row in rows if self._request.selects(row.key))
+
+    def _present_by_name(self) -> Iterator[Row]:
+        for key in sorted(self._request.only):
+            self._session.deadline.restart()
+            try:
+                found = self._repeat(partial(self._session.client.kv_get, key, consistency="linearizable"))
+            except CtlError as error:
+                if error.code != "key_not_found":
+                    raise
+            else:
+                yield Row(key, found.value, found.revision)
+
+    def _present_below_prefix(self) -> Iterator[Row]:
+        list_keys = partial(self._session.client.kv_list, self._request.prefix, limit=_PAGE, consistency="linearizable")
+        after: bytes | None = None
+        while True:
+            self._session.deadline.restart()
+            page = self._repeat(partial(list_keys, after=after))
+            yield from (Row(item.key_bytes, item.value_base64, item.revision) for item in page.items)
+            if page.next is None:
+                return
+            after = page.next.encode() if page.next_base64 is None else page.next_base64
+
+
+def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Change]:
+    """Compare two sequences in the order of the keys."""
+    old, now = next(wanted, None), next(present, None)
+    while old is not None or now is not None:
+        if now is None or (old is not None and old.key < now.key):
+            assert old is not None
+            yield Change(old.key, old.value, None, old.revision)
+            old = next(wanted, None)
+        elif old is None or now.key < old.key:
+            yield Change(now.key, None, now.revision)
+            now = next(present, None)
+        else:
+            if old.value != now.value:
+                yield Change(old.key, old.value, now.revision, old.revision)
+            old, now = next(wanted, None), next(present, None)

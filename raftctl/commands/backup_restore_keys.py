@@ -1,0 +1,128 @@
+"""backup restore-keys: puts keys of a backup back into the running cluster."""
+
+from __future__ import annotations
+
+import functools
+import os
+from contextlib import closing
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from raftctl.actions.backup_file import BackupFile, opened
+from raftctl.actions.backup_history import history_of
+from raftctl.actions.perform import approve
+from raftctl.actions.restore_keys import KeyWriter, Repeat
+from raftctl.actions.restore_plan import Changes, Fate, Keys, Planner, Request, RestorePlan
+from raftctl.commands.kv import until_decided
+from raftctl.deadline import timeout_means
+from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.session import Session
+from raftctl.text import counted
+
+_EACH_TRIED_FOR_S: Final = 10.0
+
+
+@timeout_means(_EACH_TRIED_FOR_S, "Time for each request")
+def restore_keys(
+    session: Session,
+    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="Backup; - reads stdin.")],
+    prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Restore the keys with this prefix.")] = None,
+    only: Annotated[list[str] | None, typer.Option("--only", metavar="KEY", help="Restore this key; repeatable.")] = None,
+    every: Annotated[bool, typer.Option("--all", help="Restore all keys.")] = False,
+    delete_newer: Annotated[
+        bool, typer.Option("--delete-newer", help="Delete selected keys that are not in the backup.")
+    ] = False,
+    after: Annotated[
+        int | None,
+        typer.Option("--after", min=0, metavar="REVISION", help="Only keys written after REVISION."),
+    ] = None,
+    missing: Annotated[bool, typer.Option("--missing", help="Only keys that are missing from the cluster.")] = False,
+    deletions: Annotated[
+        bool, typer.Option("--deletions", help="With --after: also replay deletions since that revision.")
+    ] = False,
+    unconfirmed: Annotated[
+        bool, typer.Option("--unconfirmed", help="Include writes of a lost disk that may not be committed.")
+    ] = False,
+) -> None:
+    """Restore keys from a backup into the running cluster.
+
+    Keys that changed since the backup are replaced, too, except with --missing or --after. A key
+    that changes after the plan was made is skipped and listed (exit 10). Keys below raftctl/ are
+    left out.
+    """
+    if (prefix is not None) + bool(only) + every != 1:
+        raise usage("choose the keys: one of --prefix, --only and --all")
+    _refuse_contradictions(after, missing=missing, delete_newer=delete_newer, deletions=deletions)
+    request = Request(
+        prefix=os.fsencode(prefix or ""),
+        only=frozenset(map(os.fsencode, only or ())),
+        after=after,
+        missing=missing,
+        deletes=delete_newer or deletions,
+        unconfirmed=unconfirmed,
+    )
+    repeat = functools.partial(until_decided, session)
+    with closing(Changes()) as changes:
+        plan = _plan(session, file, request, changes, repeat)
+        if approve(session, plan):
+            _carry_out(session, plan, repeat)
+
+
+def _refuse_contradictions(after: int | None, *, missing: bool, delete_newer: bool, deletions: bool) -> None:
+    if after is not None and delete_newer:
+        raise usage("--after keeps newer keys, so it cannot be combined with --delete-newer", "see --deletions")
+    if deletions and after is None:
+        raise usage("--deletions needs --after REVISION")
+    if missing and (delete_newer or deletions):
+        raise usage("--missing only adds keys, so it cannot be combined with an option that deletes some")
+
+
+def _plan(session: Session, file: Path, request: Request, changes: Changes, repeat: Repeat) -> RestorePlan:
+    with opened(file) as (stream, name):
+        with session.deadline.paused():  # a pipe may be slow to begin
+            backup = BackupFile(stream, name)
+        backup.require_keys()
+        observed = session.observe_with_leader()
+        cluster = observed.cluster
+        session.check_name(cluster)
+        if backup.about.cluster != cluster and session.flags.confirm is None:
+            message = f"the backup is of cluster {backup.about.cluster}, and this is {cluster}; nothing was changed"
+            raise CtlError("confirmation_mismatch", message, hint=f"if that is intended, add --confirm {cluster}")
+        history = history_of(backup.about, observed.of_members, replays=request.after is not None)
+        return Planner(session, backup, request, history, repeat).plan(cluster, changes)
+
+
+def _carry_out(session: Session, plan: RestorePlan, repeat: Repeat) -> None:
+    raced = Keys()
+    writer = KeyWriter(session, repeat, raced.add)
+    try:
+        writer.apply(plan.changes)
+    except CtlError as error:
+        error.message += f"; {_progress(plan, writer)}"
+        error.hint = "repeat the command when the cluster takes writes: it does the rest"
+        error.measured |= {"written": writer.written, "deleted": writer.deleted}
+        raise
+    except KeyboardInterrupt:
+        session.output.note(_progress(plan, writer))
+        raise
+    session.changes.seen()
+    skipped = [raced, plan.keys[Fate.KEPT], plan.keys[Fate.UNCONFIRMED]]
+    names = [name for keys in skipped for name in keys.names]
+    count = sum(keys.count for keys in skipped)
+    data = {**plan.details, "written": writer.written, "deleted": writer.deleted, "skipped": names, "skipped_count": count}
+    view = [
+        f"put back: {counted(writer.written, 'key')}{f', deleted: {writer.deleted:,}' if writer.deleted else ''}",
+        *([raced.line("skipped, changed meanwhile")] if raced.count else []),
+        *(plan.remarks if raced.count else plan.steps),
+    ]
+    if count:
+        session.exit_code = ExitCode.DEGRADED
+    prose = session.output.prose
+    session.output.show("backup-restored", data, [view[0], *(prose(f"  {line}", " " * 4) for line in view[1:])], names=names)
+
+
+def _progress(plan: RestorePlan, writer: KeyWriter) -> str:
+    planned = sum(plan.keys[fate].count for fate in (Fate.ADDED, Fate.REPLACED, Fate.DELETED))
+    return f"{writer.written + writer.deleted:,} of {counted(planned, 'key')} are known to be restored"
