@@ -650,3 +650,16 @@ def test_a_node_without_its_peers_is_reported_plainly(cluster, raftctl):
     measured = raftctl(f"{LINE} -o json", code=5).error["measured"]
     assert measured["one-leader"]["measured"].startswith("1 voter reports: no node leads")
     assert "known by no running member" in measured["config-settled"]["measured"]
+
+
+def test_a_rebuilt_node_that_is_elected_is_compared_with_another_voter(cluster, raftctl, monkeypatch):
+    time_goes_by = cluster._time_goes_by
+
+    def elected_when_whole():
+        time_goes_by()
+        if "/v1/node/start-raft" in cluster.levers() and cluster.leader != 3 and not cluster._catching_up:
+            cluster.elect(3, 3)
+
+    monkeypatch.setattr(cluster, "_time_goes_by", elected_when_whole)
+    proof = raftctl(f"{LINE} -o json").data["proof"]
+    assert (proof["leader"], proof["compared_with"]) == (3, 1)

@@ -346,10 +346,12 @@ def proof_lines(data: Mapping[str, Any]) -> list[str]:
     """Return the proof as text, for both kinds of rejoin."""
     proof, catch_up = data["proof"], data["catch_up"]
     shipped = f", snapshot of {human_bytes(catch_up['snapshot_bytes'])}" if catch_up["snapshot_bytes"] else ""
+    other = proof.get("compared_with", proof["leader"])
+    whose, where = ("the leader's", f"leader {other}") if other == proof["leader"] else (f"node {other}'s", f"node {other}")
     return [
-        f"Node {data['node']} of cluster {data['cluster']} has rejoined, and its data equals the leader's.",
+        f"Node {data['node']} of cluster {data['cluster']} has rejoined, and its data equals {whose}.",
         f"  proof:     {proof['algorithm']} {proof['digest']}",
-        f"             at entry {proof['index']} on node {data['node']} and on leader {proof['leader']}",
+        f"             at entry {proof['index']} on node {data['node']} and on {where}",
         f"  catch-up:  to entry {catch_up['matching']} in {human_seconds(catch_up['seconds'])}{shipped}",
     ]
 

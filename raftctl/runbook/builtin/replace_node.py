@@ -197,6 +197,9 @@ class ReplaceNode(Runbook):
             voters = observed.membership.voters
             if new in voters and old not in voters:
                 return
+            if observed.leader is not None and observed.leader.node_id == old:  # it was elected again
+                hand_over(run, old)
+                observed = run.client.observe()
             leader = leader_without(observed, old)
             expect = Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
             wanted = sorted({*voters, new} - {old})

@@ -108,8 +108,10 @@ def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
 def _is_done(observed: Observation, target: int, until: LogId) -> bool:
     status = observed.status(target)
     replication = observed.replication(target)
-    if status is None or replication is None or status.recovering is not None or status.stopped:
+    if status is None or status.recovering is not None or status.stopped:
         return False
+    if replication is None:  # a leader has every committed entry
+        return status.leads and index_of(status.applied) >= until.index
     holds = index_of(replication.matching) >= until.index and index_of(status.applied) >= until.index
     return holds and replication.lag <= LAG_SMALL and replication.state == "replicate"
 

@@ -11,10 +11,11 @@ from typing import Final
 
 import msgspec
 
-from raftctl.cluster.models import DigestReply
+from raftctl.cluster.models import DigestReply, index_of
+from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Facts, Run
-from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, LEADER_CHANGED, leader_without
+from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, LEADER_CHANGED
 
 DIGEST_WAIT_S: Final = 45.0
 """How long to wait for a digest before asking again. Shorter than the lock lasts."""
@@ -27,16 +28,20 @@ MARKS_MAX: Final = 5
 
 
 class Proof(msgspec.Struct, frozen=True):
-    """Two state machines had this digest at this applied index."""
+    """Two state machines had this digest at this applied index. `compared_with` is the leader, or
+    another voter if the node itself leads.
+    """
 
     index: int
     digest: str
     algorithm: str
     leader: int
+    compared_with: int
 
 
 def prove_equal(run: Run, target: int) -> Facts:
-    """Compare the state machine of the target with that of the leader.
+    """Compare the state machine of the target with that of the leader, or of another voter if
+    the target leads.
 
     Raises: CtlError: `digest_mismatch`; `needs_attention`, there was no digest.
     """
@@ -56,22 +61,31 @@ def _compare(run: Run, target: int) -> Proof | None:
     begun = time.monotonic()
     try:
         mark = run.client.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
-        leader = leader_without(run.client.observe(), target)
-        found = _digests_at(run, [leader.node_id, target], mark.log_id.index)
+        leader = mark.log_id.node_id
+        other = leader if leader != target else _furthest_voter(run.client.observe(), target)
+        found = _digests_at(run, [other, target], mark.log_id.index)
     except CtlError as error:
         if error.code not in LEADER_CHANGED | {"digest_not_available", "unreachable"} and not error.outcome_unknown:
             raise
         run.note(f"no proof after {time.monotonic() - begun:.1f} s: {error.message}")
         return None
-    ours, theirs = found[leader.node_id], found[target]
+    ours, theirs = found[other], found[target]
     if ours.digest != theirs.digest:
         message = (
             f"at entry {mark.log_id.index} node {target} has the digest {theirs.digest[:16]}…, "
-            f"but node {leader.node_id} has {ours.digest[:16]}…"
+            f"but node {other} has {ours.digest[:16]}…"
         )
         hint = f"keep clients away from node {target}, and keep its old data; see: raftctl status"
         raise CtlError("digest_mismatch", message, hint=hint, measured={"leader": ours.digest, "target": theirs.digest})
-    return Proof(mark.log_id.index, ours.digest, ours.algorithm, leader.node_id)
+    return Proof(mark.log_id.index, ours.digest, ours.algorithm, leader, other)
+
+
+def _furthest_voter(observed: Observation, target: int) -> int:
+    """Return the running voter, apart from the target, that has applied most."""
+    voters = [status for node in observed.up_without(target) if (status := observed.status(node)) is not None]
+    if not voters:
+        raise CtlError("unreachable", f"node {target} leads, and no other voter answers")
+    return max(voters, key=lambda status: index_of(status.applied)).node_id
 
 
 def _digests_at(run: Run, nodes: list[int], index: int) -> dict[int, DigestReply]:
