@@ -14,7 +14,7 @@ import msgspec
 
 from raftctl.checks.health import EXIT_OF, Condition, Health
 from raftctl.cluster.observation import Observation
-from raftctl.config.environment import variable
+from raftctl.config.environment import SECRETS, variable
 from raftctl.config.file import ConfigFile, read_config
 from raftctl.config.paths import config_path
 from raftctl.errors import CtlError, usage
@@ -66,13 +66,16 @@ def _config_of(session: Session) -> ConfigFile:
     """Return the configuration. Raises: CtlError: it has no context, or a credential would go to
     every cluster.
     """
-    given = [name for name in ("context", "endpoint", "token_file") if getattr(session.flags, name)]
+    given = [name for name in ("context", "endpoint", "token_file", "password_file") if getattr(session.flags, name)]
     if given:
         raise usage(f"--all-contexts cannot be combined with --{given[0].replace('_', '-')}", "it asks every context")
-    if variable("TOKEN") is not None:
-        raise usage(
-            "--all-contexts would send RAFTCTL_TOKEN to every cluster", "unset it, and give each context its token-file"
-        )
+    for secret in SECRETS:
+        for name in (secret, f"{secret}_FILE"):
+            if variable(name) is not None:
+                hint = f"unset it, and give each context its {secret.lower()}-file"
+                raise usage(f"--all-contexts would send the secret of RAFTCTL_{name} to every cluster", hint)
+    if variable("CERT") is not None or session.flags.cert is not None:
+        session.output.warn("the client certificate of --cert or RAFTCTL_CERT replaces that of every context")
     config = read_config()
     if not config.contexts:
         raise CtlError("config", f"{config_path()} has no context", hint="raftctl context add NAME --endpoint URL adds one")

@@ -32,6 +32,8 @@ VARIABLES: Final[Mapping[str, tuple[str, str]]] = {
 }
 """By name, without RAFTCTL_: its default, and what it means."""
 
+SECRETS: Final = ("TOKEN", "PASSWORD")
+"""The variables that hold a secret. Each has a twin, NAME_FILE, that names a file with it."""
 
 _OFF: Final = frozenset({"0", "false", "no", "off"})
 

@@ -36,10 +36,12 @@ def test_a_table_names_the_first_problem(contexts, cluster):
     assert "node 3" in text
 
 
-def test_a_token_goes_to_no_other_cluster(contexts, cluster, monkeypatch):
-    monkeypatch.setenv("RAFTCTL_TOKEN", "secret")
+@pytest.mark.parametrize("name", ["TOKEN", "TOKEN_FILE", "PASSWORD", "PASSWORD_FILE"])
+def test_a_secret_goes_to_no_other_cluster(contexts, cluster, monkeypatch, tmp_path, name):
+    (tmp_path / "file").write_text("hunter2")
+    monkeypatch.setenv(f"RAFTCTL_{name}", str(tmp_path / "file") if "FILE" in name else "hunter2")
     stderr = contexts("status --all-contexts", code=2).err
-    assert "secret" not in stderr
+    assert "hunter2" not in stderr
     assert cluster.requests == []
 
 

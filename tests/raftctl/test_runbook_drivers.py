@@ -273,10 +273,11 @@ def test_a_run_asks_a_node_again_for_no_longer_than_its_timeout(raftctl, monkeyp
 
 
 @pytest.mark.parametrize(("program", "gets_it"), [("raftctl", True), ("systemctl", False)])
-def test_the_token_is_for_raftctl_and_no_other_program(tmp_path, monkeypatch, program, gets_it):
-    monkeypatch.setenv("RAFTCTL_TOKEN", "s3cret")
+@pytest.mark.parametrize("secret", ["RAFTCTL_TOKEN", "RAFTCTL_PASSWORD"])
+def test_secrets_are_for_raftctl_and_no_other_program(tmp_path, monkeypatch, program, gets_it, secret):
+    monkeypatch.setenv(secret, "s3cret")
     script = tmp_path / program
-    script.write_text('#!/bin/sh\necho "$HOME ${RAFTCTL_TOKEN-none}"\n', "utf-8")
+    script.write_text(f'#!/bin/sh\necho "$HOME ${{{secret}-none}}"\n', "utf-8")
     script.chmod(0o755)
     output = run_words([str(script)], "step 1", 5.0, poll_of_run, lambda _line: None)
     assert f"{os.environ['HOME']} {'s3cret' if gets_it else 'none'}" == output

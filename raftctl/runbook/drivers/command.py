@@ -24,6 +24,7 @@ from typing import IO, Final
 
 from raftctl.client.interface import ClusterClient
 from raftctl.config.durations import parse_duration
+from raftctl.config.environment import SECRETS
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.interface import Poll, WipeOrder, status_if_up
@@ -120,9 +121,10 @@ def run_words(words: list[str], where: str, limit_s: float, poll: Poll, report: 
 
 
 def _environment(program: str) -> dict[str, str]:
-    """Return the environment of a command. The token is for raftctl alone."""
+    """Return the environment of a command. Secrets are for raftctl alone."""
     is_ours = os.path.basename(program) == "raftctl"  # noqa: PTH119 (a word of a command)
-    return {name: value for name, value in os.environ.items() if is_ours or name != "RAFTCTL_TOKEN"}
+    hidden = () if is_ours else [f"RAFTCTL_{name}" for name in SECRETS]
+    return {name: value for name, value in os.environ.items() if name not in hidden}
 
 
 def _watch(process: subprocess.Popen[bytes], again: Callable[[], bool], report: Callable[[str], None]) -> tuple[str, bool]:
