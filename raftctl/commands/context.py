@@ -11,6 +11,7 @@ import typer
 from raftctl.commands.completers import complete_contexts
 from raftctl.commands.options import ContextArgument
 from raftctl.config.editing import add_context, remove_context, use_context
+from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, NodeEntry, no_such_context, parse, read_config, text_of
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
@@ -73,6 +74,9 @@ def use(session: Session, name: ContextArgument) -> None:
         session.output.show("plan", {"use": name}, [f"would make {name} the current context"], names=[name])
         return
     use_context(name)
+    for winner in ("ENDPOINT", "CONTEXT"):
+        if variable(winner) not in {None, name}:
+            session.output.warn(f"RAFTCTL_{winner} is set and takes precedence in this shell; run: unset RAFTCTL_{winner}")
     session.output.show("context", {"name": name, "current": True}, [f"current context: {name}"], names=[name])
 
 

@@ -10,7 +10,8 @@ import errno
 import os
 import re
 import tempfile
-from collections.abc import Mapping, MutableMapping
+from collections.abc import Iterator, Mapping, MutableMapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +22,7 @@ import tomlkit.items
 
 from raftctl.config.file import ConfigFile, ContextEntry, no_such_context, parse, text_of
 from raftctl.config.known_clusters import remember
+from raftctl.config.locking import exclusive
 from raftctl.config.paths import config_path
 from raftctl.errors import CtlError
 
@@ -38,70 +40,75 @@ def check_name(name: str) -> str:
     return name
 
 
+@contextmanager
+def _editing(name: str) -> Iterator[tuple[Path, str, ConfigFile]]:
+    """Yield the file's path, text and meaning under its lock; then forget the context's cluster."""
+    path = config_path()
+    with exclusive(path):
+        text = text_of(path)
+        yield path, text, parse(text, path)
+    remember(name, None)
+
+
 def use_context(name: str) -> None:
     """Make `name` the current context, for whichever cluster its endpoints belong to now.
 
     Raises: CtlError: there is no such context.
     """
-    path = config_path()
-    text = text_of(path)
-    config = parse(text, path)
-    if name not in config.contexts:
-        raise no_such_context(name, config)
-    document = tomlkit.parse(text)
-    _set_current(document, name)
-    _replace(path, tomlkit.dumps(document), msgspec.structs.replace(config, current_context=name))
-    remember(name, None)
+    with _editing(name) as (path, text, config):
+        if name not in config.contexts:
+            raise no_such_context(name, config)
+        document = tomlkit.parse(text)
+        _set_current(document, name)
+        _replace(path, tomlkit.dumps(document), msgspec.structs.replace(config, current_context=name))
 
 
 def add_context(name: str, entry: ContextEntry, *, replace: bool = False) -> bool:
     """Add a context. It becomes the current one if there is none; return whether it is."""
-    path = config_path()
-    text = text_of(path)
-    config = parse(text, path)
-    check_name(name)
-    if name in config.contexts and not replace:
-        raise CtlError(
-            "config", f"the context {name!r} exists already", hint=f"raftctl context remove {name}, or choose another name"
-        )
-    current = config.current_context if config.current_context in config.contexts else None
-    current = current or name
-    document = tomlkit.parse(text)
-    contexts: Any = document.setdefault("contexts", tomlkit.table(is_super_table=True))
-    wanted = {
-        key: value for key, value in msgspec.to_builtins(entry, str_keys=True).items() if value is not None and value != {}
-    }
-    for node in wanted.get("nodes", {}).values():
-        for key in [key for key, value in node.items() if value is None]:
-            del node[key]
-    if name in contexts:
-        _change(contexts[name], wanted)
-    else:
-        contexts[name] = _table(wanted, inline=isinstance(contexts, _WITHOUT_HEADERS))
-    _set_current(document, current)
-    _replace(path, tomlkit.dumps(document), ConfigFile(current, {**config.contexts, name: entry}))
-    remember(name, None)
+    with _editing(name) as (path, text, config):
+        check_name(name)
+        if name in config.contexts and not replace:
+            raise CtlError(
+                "config",
+                f"the context {name!r} exists already",
+                hint=f"raftctl context remove {name}, or choose another name",
+            )
+        current = config.current_context if config.current_context in config.contexts else None
+        current = current or name
+        document = tomlkit.parse(text)
+        contexts: Any = document.setdefault("contexts", tomlkit.table(is_super_table=True))
+        wanted = {
+            key: value
+            for key, value in msgspec.to_builtins(entry, str_keys=True).items()
+            if value is not None and value != {}
+        }
+        for node in wanted.get("nodes", {}).values():
+            for key in [key for key, value in node.items() if value is None]:
+                del node[key]
+        if name in contexts:
+            _change(contexts[name], wanted)
+        else:
+            contexts[name] = _table(wanted, inline=isinstance(contexts, _WITHOUT_HEADERS))
+        _set_current(document, current)
+        _replace(path, tomlkit.dumps(document), ConfigFile(current, {**config.contexts, name: entry}))
     return current == name
 
 
 def remove_context(name: str) -> None:
     """Remove a context. If it was the current one, there is none afterwards."""
-    path = config_path()
-    text = text_of(path)
-    config = parse(text, path)
-    if name not in config.contexts:
-        raise no_such_context(name, config)
-    current = config.current_context if config.current_context != name else None
-    rest = {other: entry for other, entry in config.contexts.items() if other != name}
-    document = tomlkit.parse(text)
-    contexts: Any = document["contexts"]
-    _header, end = _last_comments(tomlkit.dumps(document), name)
-    del contexts[name]
-    if not rest:
-        del document["contexts"]
-    _set_current(document, current)
-    _replace(path, _put_back(tomlkit.dumps(document), _header, end), ConfigFile(current, rest))
-    remember(name, None)
+    with _editing(name) as (path, text, config):
+        if name not in config.contexts:
+            raise no_such_context(name, config)
+        current = config.current_context if config.current_context != name else None
+        rest = {other: entry for other, entry in config.contexts.items() if other != name}
+        document = tomlkit.parse(text)
+        contexts: Any = document["contexts"]
+        _header, end = _last_comments(tomlkit.dumps(document), name)
+        del contexts[name]
+        if not rest:
+            del document["contexts"]
+        _set_current(document, current)
+        _replace(path, _put_back(tomlkit.dumps(document), _header, end), ConfigFile(current, rest))
 
 
 def _set_current(document: MutableMapping[str, Any], name: str | None) -> None:

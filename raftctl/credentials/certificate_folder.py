@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificates
 from raft_engine.common.tls import TlsFileError, is_domain, read_credentials
+from raftctl.config.locking import exclusive
 from raftctl.credentials.certificates import Pair, UnusableError, first_of, new_authority, new_certificate
 from raftctl.credentials.renewal import cert_command, renewing
 from raftctl.credentials.secret_files import PUBLIC, NewFile, check_absent, write
@@ -149,10 +150,11 @@ class CertificateFolder:
         path.
         """
         path = self.path / "tokens"
-        text = _read(path).decode("utf-8", "surrogateescape") if path.exists() else ""
-        for client in clients:
-            text = admitting(text, role, client.certificate.stem.removeprefix("client-"), client.about.hosts[0])
-        self._write([NewFile(path, text.encode("utf-8", "surrogateescape"))], renew=True)
+        with exclusive(path):
+            text = _read(path).decode("utf-8", "surrogateescape") if path.exists() else ""
+            for client in clients:
+                text = admitting(text, role, client.certificate.stem.removeprefix("client-"), client.about.hosts[0])
+            self._write([NewFile(path, text.encode("utf-8", "surrogateescape"))], renew=True)
         return path
 
     def _signed(self, authority: Pair, wanted: Wanted, domain: str) -> Pair:

@@ -6,11 +6,15 @@ from __future__ import annotations
 
 import errno
 import random
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 import tomli
 import tomlkit
+
+from raftctl.config.editing import add_context
+from raftctl.config.file import ContextEntry, read_config
 
 USERS = """# Mine, do not touch.
 current-context = 'orders'   # where I work
@@ -131,3 +135,16 @@ def test_any_changes_in_any_order_leave_a_file_that_means_what_was_asked_for(raf
 def test_an_endpoint_beside_a_context_leaves_none_to_refresh(cluster, raftctl):
     stderr = raftctl("-c demo context refresh -e http://127.0.0.1:9101", code=2).err
     assert "--endpoint replaces the context" in stderr
+
+
+def test_contexts_that_are_added_at_once_are_all_kept(raftctl):
+    names = [f"c{number}" for number in range(12)]
+    with ThreadPoolExecutor(len(names)) as threads:
+        list(threads.map(lambda name: add_context(name, ContextEntry(endpoints=("http://127.0.0.1:1",))), names))
+    assert set(read_config().contexts) == {"demo", *names}
+
+
+def test_use_names_a_variable_that_takes_precedence(raftctl, monkeypatch):
+    assert raftctl("context use demo").err == ""
+    monkeypatch.setenv("RAFTCTL_ENDPOINT", "http://127.0.0.1:1")
+    assert "unset RAFTCTL_ENDPOINT" in raftctl("context use demo").err
