@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from raftctl.actions.action import Action, LeftOut, expectation, wait_s
 from raftctl.checks.recovery_advice import no_leader
-from raftctl.checks.trigger_rules import check_member, elect_rules, has_leader, purge_rules, revert_rules, transfer_rules
+from raftctl.checks.trigger_rules import (
+    check_member,
+    elect_rules,
+    has_leader,
+    purge_rules,
+    quorum_warning,
+    revert_rules,
+    transfer_rules,
+)
 from raftctl.cluster.models import ActionReply, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -68,7 +76,7 @@ def heartbeat(session: Session, observed: Observation) -> Action:
             for node_id, target in ((now.replication or {}).items() if now is not None else ())
             if target.last_ack_ms_ago is not None and target.last_ack_ms_ago < since_s * 1000
         ]
-        enough = now is not None and len(acked) + 1 >= after.quorum.needed
+        enough = now is not None and len({*acked, now.node_id} & {*after.membership.voters}) >= after.quorum.needed
         return f"acknowledged by {listed(acked)}" if enough else None
 
     return Action(
@@ -83,7 +91,7 @@ def heartbeat(session: Session, observed: Observation) -> Action:
         steps=[f"node {leader.node_id} sends a heartbeat to {listed(leader.replication or ())}"]
         if leader is not None
         else [],
-        findings=[has_leader(observed)],
+        findings=[has_leader(observed), *quorum_warning(observed)],
     )
 
 
@@ -223,7 +231,7 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
             to, allow=allow, ttl_s=ttl_s if allow else 0.0, expect=expectation(leader)
         ),
         seen=seen,
-        findings=revert_rules(observed, to),
+        findings=revert_rules(observed, to, allow=allow),
         steps=steps if allow else [f"the leader fences node {to} if it returns with less data than it acknowledged"],
     )
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from raftctl.checks.findings import Finding, Verdict, finding
 from raftctl.checks.limits import LAG_MAX
+from raftctl.checks.member_rules import no_other_recovering
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Absence, Observation
@@ -97,7 +100,16 @@ def elect_rules(observed: Observation, node: int) -> list[Finding]:
     if status is not None:
         until = f"until {status.recovering.until}" if status.recovering is not None else "not recovering"
         findings.append(finding("target-whole", status.recovering is None, f"node {node}: {until}", "not recovering"))
-    return findings
+    return findings + quorum_warning(observed)
+
+
+def quorum_warning(observed: Observation) -> list[Finding]:
+    """Warn of a leader without a quorum; one whose timers are off does not step down."""
+    quorum = observed.quorum
+    if observed.leader is None or quorum.reachable >= quorum.needed:
+        return []
+    measured = f"node {observed.leader.node_id} leads, but only {quorum.reachable} of {quorum.voters} voters are up"
+    return [Finding(rule="quorum", verdict=Verdict.WARN, measured=measured, threshold=f"a quorum of {quorum.needed}")]
 
 
 def purge_rules(status: NodeStatus, upto: int, *, strict: bool) -> list[Finding]:
@@ -120,7 +132,7 @@ def purge_rules(status: NodeStatus, upto: int, *, strict: bool) -> list[Finding]
     return [finding("snapshot-covers", end > 0, measured, "a snapshot", hint=hint)]
 
 
-def revert_rules(observed: Observation, to: int) -> list[Finding]:
+def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding]:
     """Whether there is a leader to grant the permission, and a member to receive it."""
     findings = [has_leader(observed)]
     members = sorted({*observed.membership.voters, *observed.membership.learners})
@@ -130,4 +142,7 @@ def revert_rules(observed: Observation, to: int) -> list[Finding]:
         findings.append(
             finding("target-not-leader", not leads, f"node {observed.leader.node_id} leads", f"node {to} does not lead")
         )
+    alone = no_other_recovering(observed, to)
+    if allow and alone.verdict.refuses:
+        findings.append(msgspec.structs.replace(alone, verdict=Verdict.WARN))
     return findings

@@ -13,6 +13,7 @@ from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.completers import complete_nodes
 from raftctl.commands.options import AllOption, NodeOption, ToOption
 from raftctl.config.durations import parse_duration
+from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 
@@ -39,7 +40,9 @@ def elect(
 ) -> None:
     """Make a node start an election."""
     observed = session.observe(full_timeout_for=[node] if node else ())
-    chosen = node or _leader_or_best(observed)
+    chosen = node or _default(session, observed, _leader_or_best(observed))
+    if not pre_vote and observed.leader is not None and observed.leader.node_id == chosen:
+        session.output.warn(f"no election is started, as node {chosen} leads already; --node N names the candidate")
     perform(session, [triggers.elect(session, observed, chosen, pre_vote=pre_vote)])
 
 
@@ -51,7 +54,7 @@ def heartbeat(session: Session) -> None:
 def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = False) -> None:
     """Build a snapshot of everything applied so far."""
     observed = _observe_chosen(session, node, everywhere=everywhere)
-    chosen = _chosen(observed, node, everywhere=everywhere)
+    chosen = _chosen(session, observed, node, everywhere=everywhere)
     perform(
         session,
         [triggers.snapshot(session, observed, one) for one in chosen],
@@ -68,7 +71,7 @@ def purge_log(
 ) -> None:
     """Delete log entries that a snapshot covers."""
     observed = _observe_chosen(session, node, everywhere=everywhere)
-    chosen = _chosen(observed, node, everywhere=everywhere)
+    chosen = _chosen(session, observed, node, everywhere=everywhere)
     later = f"purge-log --upto {upto}{' --strict' if strict else ''} --yes"
     perform(
         session,
@@ -108,7 +111,7 @@ def _observe_chosen(session: Session, node: int | None, *, everywhere: bool) -> 
     return session.observe_with_leader() if node is None else session.observe(full_timeout_for=[node])
 
 
-def _chosen(observed: Observation, node: int | None, *, everywhere: bool) -> Sequence[int]:
+def _chosen(session: Session, observed: Observation, node: int | None, *, everywhere: bool) -> Sequence[int]:
     """Return the chosen nodes that can be asked.
 
     Raises: CtlError: both options were given; there is no leader to default to; no engine runs.
@@ -120,7 +123,16 @@ def _chosen(observed: Observation, node: int | None, *, everywhere: bool) -> Seq
         if not running:
             raise CtlError("raft_stopped", "the engine is stopped on every node that answers", hint="see: raftctl status")
         return running
-    return [node or _leader(observed)]
+    return [node or _default(session, observed, _leader(observed))]
+
+
+def _default(session: Session, observed: Observation, chosen: int) -> int:
+    """Return the node for a command without `--node`; say so if the one endpoint is another."""
+    endpoints = session.settings.endpoints
+    report = observed.report(chosen)
+    if len(endpoints) == 1 and report is not None and host_and_port(report.management) != host_and_port(endpoints[0]):
+        session.output.warn(f"this is for node {chosen}: an endpoint only leads to the cluster, --node N chooses the node")
+    return chosen
 
 
 def _leader(observed: Observation) -> int:

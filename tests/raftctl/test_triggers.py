@@ -460,3 +460,26 @@ def test_a_refused_pre_vote_suggests_a_transfer_if_there_is_a_leader(cluster, ra
 @pytest.mark.usefixtures("cluster")
 def test_a_change_of_leader_names_only_the_new_leader(raftctl, command, prefix):
     assert raftctl(LINES[command]).out == f"{prefix}node 2 leads term 3\n"
+
+
+@pytest.mark.parametrize("line", ["snapshot", "elect --yes"])
+def test_one_endpoint_does_not_choose_the_node_silently(cluster, raftctl, line):
+    assert "this is for node 1" in raftctl(f"{line} -e {url(2)}").err
+    assert "--node" not in raftctl(f"{line} -e {url(1)}").err
+
+
+def test_a_forced_election_that_does_not_start_is_named(cluster, raftctl):
+    assert "no election is started" in raftctl("elect --no-pre-vote --yes").err
+
+
+@pytest.mark.parametrize("line", ["heartbeat", "elect --node 1"])
+def test_a_leader_without_a_quorum_is_warned_of(cluster, raftctl, line):
+    cluster.down |= dict.fromkeys((2, 3), httpx.ConnectError("refused"))
+    for node in (2, 3):
+        cluster.target(node).update(state="unreachable", last_ack_ms_ago=60_000.0)
+    assert "only 1 of 3 voters are up" in raftctl(line).err
+
+
+def test_a_second_permission_to_revert_is_warned_of(cluster, raftctl):
+    assert "may revert" not in raftctl("allow-next-revert --to 2 --yes --confirm demo").err
+    assert "node 2 may revert" in raftctl("allow-next-revert --to 3 --yes --confirm demo").err
