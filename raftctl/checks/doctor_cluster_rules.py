@@ -8,7 +8,6 @@ from shlex import quote
 from typing import Final
 
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
-from raftctl.checks.findings import Verdict
 from raftctl.checks.health import QUORUM_SILENT_MS_MAX
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
@@ -134,12 +133,20 @@ def _odd_voters(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _config_settled(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Reported only if both polls show it: a change in progress is not stuck."""
-    polls = [config_settled(observed, None) for observed in (facts.before, facts.now)]
-    if facts.has_two_polls and facts.now.leader is not None and all(poll.verdict is not Verdict.OK for poll in polls):
+    """Reported only if both polls show it: a change in progress is not stuck. A node that catches
+    up learns of a finished change late, which is no fault of the change.
+    """
+    polls = (facts.before.membership, facts.now.membership)
+    if (
+        facts.has_two_polls
+        and facts.now.leader is not None
+        and all(len(one.configs) > 1 or not one.committed for one in polls)
+    ):
         fix = "raftctl status; the leader finishes the change when a quorum of both voter sets is up"
         yield Diagnosis(
-            severity=Severity.WARN, evidence=f"a membership change has not finished: {polls[1].measured}", fix=fix
+            severity=Severity.WARN,
+            evidence=f"a membership change has not finished: {config_settled(facts.now, None).measured}",
+            fix=fix,
         )
 
 

@@ -24,7 +24,7 @@ from raftctl.credentials.renewal import folder_of
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
-from raftctl.runbook.journal import RESUMABLE, read_runs
+from raftctl.runbook.journal import RESUMABLE, is_running, read_runs
 from raftctl.session import Session
 from raftctl.text import printable
 from raftctl.views import cluster
@@ -160,7 +160,9 @@ def _authorities(session: Session) -> Sequence[Certificate]:
 
 def _unfinished(cluster: str) -> dict[str, list[str]]:
     runs = [run for run in read_runs() if run.records and run.outcome in RESUMABLE]
-    return {run.run_id: run.next_commands for run in runs if run.began.get("cluster") == cluster}
+    return {
+        run.run_id: run.next_commands for run in runs if run.began.get("cluster") == cluster and not is_running(run.path)
+    }
 
 
 def _item(one: Diagnosis) -> dict[str, object]:

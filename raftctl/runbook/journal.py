@@ -232,12 +232,12 @@ def unfinished_run(cluster: str) -> str | None:
     running.
     """
     for run in read_runs():
-        if run.began.get("cluster") == cluster and run.next_commands and not _is_running(run.path):
+        if run.began.get("cluster") == cluster and run.next_commands and not is_running(run.path):
             return run.run_id
     return None
 
 
-def _is_running(path: Path) -> bool:
+def is_running(path: Path) -> bool:
     """Whether a process of this machine is running it."""
     with path.open("rb") as file:
         try:

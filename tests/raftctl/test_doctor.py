@@ -15,6 +15,7 @@ from raftctl.checks.doctor_node_rules import _to_reach
 from raftctl.cluster.models import Address, Membership, NodeStatus
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor as command
+from raftctl.runbook.journal import Journal
 from tests.raftctl.fake_cluster import log_id, problem
 
 REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
@@ -499,3 +500,16 @@ def test_a_node_that_may_have_moved_is_looked_for_with_its_own_scheme(scheme):
     assert f"raftctl -e {scheme}://ITS-ADDRESS -e {other.management} doctor" in _to_reach(
         Mock(now=Mock(nodes=[other])), node
     )
+
+
+def test_a_node_that_has_yet_to_learn_of_a_finished_change_is_no_stuck_change(cluster, raftctl):
+    cluster.nodes[3]["membership"] = {**cluster.membership(), "log_id": None}
+    assert "membership change" not in raftctl("doctor", code=None).out
+
+
+def test_a_run_that_is_at_work_is_not_unfinished(cluster, raftctl):
+    journal = Journal.begin("drain-3")
+    journal.write("began", cluster="demo", runbook="drain")
+    assert "is unfinished" not in raftctl("doctor").out
+    journal.close()
+    assert "is unfinished" in raftctl("doctor", code=10).out
