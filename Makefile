@@ -108,7 +108,7 @@ simulate: $(TOOLS) $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new se
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --hours $(HOURS) --jobs 2
 
 simulate-slice: $(TOOLS) $(NEEDED_BY_BUILD) ## What each change must pass: SEEDS=300 clusters, every kind and pair of faults, 20 seeds run twice
-	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..$(SEEDS) --seconds 57 --jobs 2 --weather mixed --every-kind --virtual-hours $$(($(SEEDS) / 50)) --twice 20
+	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --seeds 1..$(SEEDS) --seconds 57 --jobs 2 --profile mixed --every-kind --virtual-hours $$(($(SEEDS) / 50)) --twice 20
 
 simulate-rejoins: $(TOOLS) $(NEEDED_BY_BUILD) ## Nodes wiped, lost and put back under all other faults, until REJOINS=50 of them are whole again
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --rejoins $(REJOINS) --seconds 40 --jobs 2

@@ -7,8 +7,8 @@
     raft-engine wipe DIR --recover-until …       remove log and snapshots of a stopped node, keep its vote
     raft-engine restore DIR --retired …          undo a wipe, unless entries were acknowledged since
     raft-engine new-cluster --config node.toml … start a new cluster from old data, or join one
-    raft-engine set-address --config node.toml … tell a stopped node where members have moved
-    raft-engine accept-copy DIR                  let a node take part on a copied directory that cannot be confirmed
+    raft-engine set-address --config node.toml … give a stopped node the new addresses of members
+    raft-engine accept-copy DIR                  accept a copied directory that cannot be confirmed
 
 Logs go to stderr. Exit codes: 0 success; 1 a bug; 2 wrong usage; 3 the settings cannot be used; 4
 the data directory cannot be used; 5 refused, nothing was changed; 6 an address or the data

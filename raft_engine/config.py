@@ -192,7 +192,7 @@ _FRACTIONS: Final = frozenset({"api_batch_linger_ms"})
 
 
 def _check_kind(name: str, value: object, kind: type) -> None:
-    """Raises: ConfigError: the value has another type than the default; the message says what is
+    """Raise ConfigError if the value has another type than the default; the message says what is
     allowed.
     """
     is_number = isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
@@ -210,7 +210,7 @@ def _check_kind(name: str, value: object, kind: type) -> None:
 
 
 def _check_bounds(config: Config) -> None:
-    """Raises: ConfigError: a number is out of its bounds."""
+    """Raise ConfigError if a number is out of its bounds."""
     for name, least in _LEAST.items():
         if getattr(config, name) < least:
             raise ConfigError(f"raft.{name} is {getattr(config, name)}; it must be at least {least}")
@@ -225,7 +225,7 @@ def _in_toml(value: object) -> str:
 
 
 OTHER_NAMES: Final[Mapping[str, str]] = {
-    "cluster_name": "it stands at the top of node.toml, as cluster",
+    "cluster_name": "set it at the top of node.toml, as cluster",
     "election_timeout_min": "durations carry their unit: raft.election_timeout_min_ms",
     "election_timeout_max": "durations carry their unit: raft.election_timeout_max_ms",
     "heartbeat_interval": "durations carry their unit: raft.heartbeat_interval_ms",
@@ -238,9 +238,9 @@ OTHER_NAMES: Final[Mapping[str, str]] = {
     "backoff": "raft.reconnect_backoff_min_ms doubles up to raft.reconnect_backoff_max_ms",
     "api_batch_capacity": "raft.max_append_entries bounds how many writes share a batch",
     "api_batch_linger": "durations carry their unit: raft.api_batch_linger_ms",
-    "notification_channel_size": "what peers, disk and state machine report is read on the engine's own thread, so nothing gathers",
-    "log_stage_capacity": "writes, syncs and answers are told apart by number, so there are no stages to size",
-    "enable_leader_restore": "a restarted leader stands for election again: what it sent before it was durable may exist elsewhere",
+    "notification_channel_size": "notifications are handled on the engine's own thread, so there is no queue to size",
+    "log_stage_capacity": "log writes are tracked by sequence number, so there are no stages to size",
+    "enable_leader_restore": "a restarted leader must be elected again, because others may hold entries that it had not synced",
 }
 """Settings of openraft that have another name or no meaning here, with an explanation."""
 
@@ -254,8 +254,9 @@ def nearest(key: str, known: list[str]) -> str:
 def config_from_mapping(values: Mapping[str, object]) -> Config:
     """Return the config with these settings; the others have their defaults.
 
-    Raises: ConfigError: an unknown key (with the most similar known one), a wrong type, or a
-    contradiction.
+    Raises:
+        ConfigError: An unknown key (with the most similar known one), a wrong type, or a
+            contradiction.
     """
     for key in values:
         if key not in Config.__struct_fields__:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 
 class Setting(NamedTuple):
-    """`default`: as written in the file, or a rule in words. Empty: the setting is required."""
+    """One setting. Its `default` is TOML or a rule in words, and empty if it is required."""
 
     meaning: str
     default: str = ""
@@ -58,7 +58,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "tls.refuse": Setting("Certificates that are no longer accepted: `sha256:HEX`, as `raftctl cert show` prints it.", "[]"),
     "tls.accept_expired": Setting("Accept certificates whatever their dates are. For repairs, on every node.", "false"),
 }
-"""Settings by full name. ID stands for any node id."""
+"""Settings by full name. ID means any node id."""
 
 
 def keys_of(table: str) -> list[str]:

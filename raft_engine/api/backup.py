@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import Final, NamedTuple, Self
 
 from raft_engine import __version__
-from raft_engine.common.throttle import Rests
+from raft_engine.common.throttle import Throttle
 from raft_engine.errors import Refused, Stopped, StorageError
 from raft_engine.storage.backup_format import BackupChecksum, BackupDescription, encode_header
 from raft_engine.storage.files import Files
@@ -72,14 +72,14 @@ class Backup:
         self._end_at = len(self._header) + size_bytes
         checksum = BackupChecksum()
         checksum.update(self._header)
-        rests = Rests()
+        throttle = Throttle()
 
         def read_at(offset: int, count: int) -> bytes:
             if abandoned.is_set():
                 raise Stopped("the backup was abandoned")
             piece = snapshot.read(offset, count)
             checksum.update(piece)
-            rests.after(len(piece))
+            throttle.after(len(piece))
             return piece
 
         for _chunk in read_chunks(read_at, size_bytes, "the snapshot"):

@@ -50,7 +50,7 @@ class Expired(msgspec.Struct, frozen=True):
 
 
 class _Client(msgspec.Struct):
-    """`floor`: the client has received the results of all numbers below it."""
+    """One session. The client has received the results of all writes below `floor`."""
 
     floor: int = 1
     results: dict[int, object] = msgspec.field(default_factory=dict)
@@ -137,7 +137,7 @@ class SessionTable:
         try:
             stored = msgspec.msgpack.decode(data, type=list[tuple[int, int, dict[int, object]]])
         except msgspec.MsgspecError as error:
-            raise ValueError(f"these are no sessions: {error}") from error
+            raise ValueError(f"invalid session table: {error}") from error
         self._clients = OrderedDict((session, _Client(floor, results)) for session, floor, results in stored)
 
 
@@ -161,7 +161,7 @@ class ExactlyOnce:
             self.check = self._check
 
     def _check(self, data: bytes) -> None:
-        """Let the wrapped machine check the data that it will get. Raises: its exception."""
+        """Let the wrapped machine check the data that it will get."""
         assert isinstance(self.inner, ChecksWrites), "otherwise this is no method"
         if data != OPEN:
             numbered = split_data(data)
@@ -304,11 +304,12 @@ def _blank(entry: Entry) -> Entry:
 def _read(chunks: Iterator[bytes], head: bytes, size: int, last_log_id: LogId) -> bytes:
     """Return `head` and as many chunks as are needed for `size` bytes.
 
-    Raises: Damaged: the chunks end before.
+    Raises:
+        Damaged: The chunks end before.
     """
     while len(head) < size:
         chunk = next(chunks, None)
         if chunk is None:
-            raise Damaged("it ends before the sessions do", path=f"snapshot {last_log_id}")
+            raise Damaged("the snapshot ends inside its session table", path=f"snapshot {last_log_id}")
         head += chunk
     return head

@@ -91,10 +91,7 @@ class Writes(Requests):
         return self._loop.mark(marker, done)
 
     def _check_data(self, data: bytes) -> None:
-        """Refuse data that must not enter the log, as every node would have to apply it.
-
-        Raises: TypeError, ValueError: it is not bytes, or too long. Rejected: by the state machine.
-        """
+        """Refuse data that must not enter the log, with the errors that `write` documents."""
         if not isinstance(data, bytes):
             raise TypeError(f"a write's data must be bytes, not {type(data).__name__}; encode it first")
         if len(data) > DATA_BYTES_MAX:

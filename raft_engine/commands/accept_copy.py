@@ -73,7 +73,7 @@ def run(options: argparse.Namespace) -> int:
         note_change(path, node_id, "accept-copy")
     finally:
         data_dir.close()
-    _say(f"node {node_id} takes part when it is started")
+    _say(f"node {node_id} participates when it is started")
     return DONE
 
 

@@ -12,7 +12,7 @@ _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOTSUP})
 
 
 def sync(descriptor: int) -> None:
-    """Wait until the file is on the disk, where the file system supports that. Raises: OSError."""
+    """Wait until the file is on the disk, where the file system supports that. May raise OSError."""
     try:
         os.fsync(descriptor)
     except OSError as error:
@@ -23,7 +23,7 @@ def sync(descriptor: int) -> None:
 def sync_directory(path: Path) -> None:
     """Wait until new, renamed and removed names in the directory are on the disk.
 
-    Raises: OSError.
+    May raise OSError.
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

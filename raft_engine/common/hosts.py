@@ -10,7 +10,8 @@ def host_named(text: str) -> str:
     """Return the host as clients send it: without scheme, port and path, in lower case, umlauts as
     `xn--…`, IPv6 in brackets.
 
-    Raises: ValueError: it is not exactly one host.
+    Raises:
+        ValueError: It is not exactly one host.
     """
     written = text.strip()
     if "*" in written:

@@ -22,7 +22,8 @@ DURATION_HINT: Final = "write 500ms, 30s, 5m, 1h30m, or seconds as a plain numbe
 def seconds(value: str | float) -> float:
     """Return a duration in seconds; a plain number is seconds.
 
-    Raises: ValueError: it is not a duration, or is negative.
+    Raises:
+        ValueError: It is not a duration, or is negative.
     """
     if isinstance(value, bool):
         raise ValueError(f"{value} is not a duration; {DURATION_HINT}")  # noqa: TRY004 (readers of a file catch one kind)
@@ -45,8 +46,9 @@ def seconds(value: str | float) -> float:
 def whole_number(text: str) -> int:
     """Return a whole number, at least 0; underscores may group its digits.
 
-    Raises: ValueError: it is not a whole number. Points, commas and spaces between digits are
-    refused, as their meaning differs between countries.
+    Raises:
+        ValueError: It is not a whole number. Points, commas and spaces between digits are refused,
+            as their meaning differs between countries.
     """
     written = text.strip()
     if re.fullmatch(r"[0-9]{1,19}|[0-9]{1,3}(?:_[0-9]{3}){1,6}", written):

@@ -9,10 +9,10 @@ from typing import Final
 
 STEP_BYTES: Final = 512 * 1024
 """The number of bytes that are processed, or written and synced, between two pauses."""
-REST_MAX_S: Final = 0.005
+PAUSE_MAX_S: Final = 0.005
 
 
-class Rests:
+class Throttle:
     """Counts processed bytes and pauses after each step for as long as the step took: the work has
     half of a core.
     """
@@ -25,5 +25,5 @@ class Rests:
         """Count these bytes, and pause if a step is complete. Blocks."""
         self._size += size
         if self._size >= STEP_BYTES:
-            time.sleep(min(time.monotonic() - self._begun, REST_MAX_S))
+            time.sleep(min(time.monotonic() - self._begun, PAUSE_MAX_S))
             self._size, self._begun = 0, time.monotonic()

@@ -36,7 +36,7 @@ class SaveHardState(msgspec.Struct, frozen=True):
 
 @final
 class AppendEntries(msgspec.Struct, frozen=True):
-    """`entries` directly follow the last entry of the log."""
+    """Write `entries`, which directly follow the last entry of the log."""
 
     io_id: IoId
     entries: tuple[Entry, ...]

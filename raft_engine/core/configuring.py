@@ -27,7 +27,8 @@ def adopt(state: RaftState, entries: Sequence[Entry], out: Outbox) -> bool:
     """Put the configurations among newly appended `entries` into effect. Return whether there were
     any.
 
-    Raises: ValueError: an entry of that kind does not hold a configuration.
+    Raises:
+        ValueError: An entry of that kind does not hold a configuration.
     """
     found = False
     for entry in entries:

@@ -1,4 +1,4 @@
-"""Decide whether a node on a copied data directory may take part: docs/decisions, 17.
+"""Decide whether a node on a copied data directory may participate: docs/decisions, 17.
 
 The copy may lack votes that were granted and entries that were acknowledged after it was taken. A
 candidate that got such a vote has been in that term; an entry that such an acknowledgement helped
@@ -26,8 +26,8 @@ Known = tuple[StoredMembership, StoredMembership]
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The result of one round. The node may take part with `hard_state`; or it must wait, for what
-    `waits_for` describes; or it is `outdated` and must never take part.
+    """The result of one round. The node may participate with `hard_state`; or it must wait, for
+    what `waits_for` describes; or it is `outdated` and must never participate.
     """
 
     hard_state: HardState | None = None
@@ -48,7 +48,7 @@ def voters_to_ask(me: PeerId, known: Known, answers: Mapping[PeerId, Recollectio
 
 def others_to_tell(me: PeerId, known: Known) -> set[PeerId]:
     """Return the learners of the known configurations: they may become voters, so they must know
-    which start of this node takes part. Their answers are not needed.
+    which start of this node participates. Their answers are not needed.
     """
     members = {peer for stored in known for peer in stored.membership.members() - stored.membership.voters()}
     return {peer for peer in members if peer.node_id != me.node_id}

@@ -237,7 +237,9 @@ def _count(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox
         state.seen_greater_log = False
         if state.is_removed:
             penalty = state.config.election_timeout_max_ms * REMOVED_FACTOR
-            out.report("removed", "the other voters know this node as no member any more", state.me.node_id, warning=True)
+            out.report(
+                "removed", "the other voters report that this node is no longer a member", state.me.node_id, warning=True
+            )
         state.election_deadline = now + state.election_timeout() + penalty
     elif "lease" in candidate.refused.values() and candidate.ask_at is None:
         _ask_again(state, candidate, now)

@@ -63,8 +63,9 @@ class PeerReplaced(msgspec.Struct, frozen=True):
 
 
 class PeerRolledBack(msgspec.Struct, frozen=True):
-    """`peer` runs on an older copy of its data directory and does not know it. Votes and entries it
-    acknowledged since are lost. May come repeatedly.
+    """A peer runs on an older copy of its data directory and does not know it.
+
+    The votes and entries that it acknowledged since are lost. The event may come repeatedly.
     """
 
     peer: PeerId
@@ -192,7 +193,7 @@ class SnapshotRequested(msgspec.Struct, frozen=True):
 
 
 class PurgeLogRequested(msgspec.Struct, frozen=True):
-    """`upto` is inclusive. `strict`: refuse instead of clamping to the snapshot."""
+    """A request to purge through `upto`. With `strict` it is refused, not clamped to the snapshot."""
 
     ticket: Ticket
     upto: LogIndex
@@ -217,7 +218,10 @@ class StepDownRequested(msgspec.Struct, frozen=True):
 
 
 class AllowNextRevertRequested(msgspec.Struct, frozen=True):
-    """`ttl_ms` 0: valid until used, withdrawn, or leadership is lost."""
+    """A request to give or withdraw the permission to revert.
+
+    With a `ttl_ms` of 0 it is valid until it is used or withdrawn, or leadership is lost.
+    """
 
     ticket: Ticket
     to: NodeId
@@ -262,14 +266,14 @@ class MembershipChangeRequested(msgspec.Struct, frozen=True):
 
 
 class Excluded(msgspec.Struct, frozen=True):
-    """This node runs on an older copy of its data directory: it must not take part."""
+    """This node runs on an older copy of its data directory: it must not participate."""
 
     why: str
 
 
 class CopyConfirmed(msgspec.Struct, frozen=True):
     """The other voters have confirmed what a copied directory must contain (`copy_confirmation`):
-    the node takes part with this hard state.
+    the node participates with this hard state.
     """
 
     ticket: Ticket

@@ -83,7 +83,7 @@ class LeaderState:
     next_heartbeat: Millis
     progress: dict[PeerId, Progress] = field(default_factory=dict)
     voter_sets: list[list[Progress | None]] = field(default_factory=list)
-    """The voters among which a quorum is counted. None stands for this node, whose own state holds
+    """The voters among which a quorum is counted. None means this node, whose own state holds
     its progress."""
     is_settled: bool = False
     """The members need no further step (`membership_change.on_progress`). Invariant: true only if

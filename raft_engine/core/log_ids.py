@@ -19,7 +19,7 @@ from raft_engine.types.log_id import LogId
 
 
 class LogIdList:
-    """Ids of the entries after `purged` up to `last`."""
+    """The ids of the entries after `purged` up to `last`. For `stretches`, see `LogSizes`."""
 
     __slots__ = ("_first", "_nodes", "_terms", "last", "purged", "sizes")
 
@@ -30,7 +30,6 @@ class LogIdList:
         runs: Sequence[tuple[LogIndex, Term, NodeId]],
         stretches: Sequence[tuple[int, int]] = (),
     ) -> None:
-        """Args: stretches: see `LogSizes`."""
         self.purged = purged
         self.last = last
         self.sizes = LogSizes(stretches)

@@ -1,8 +1,7 @@
 """The size of the log in bytes up to each index, in steps of about 1 MiB. The log is bounded in
 bytes because bytes fill a disk.
 
-Source: own design; etcd and openraft count entries, PostgreSQL bounds its write-ahead log by bytes
-(`max_wal_size`).
+etcd and openraft count entries, PostgreSQL bounds its write-ahead log by bytes (`max_wal_size`).
 """
 
 from __future__ import annotations
@@ -25,16 +24,17 @@ def bytes_of(entries: Sequence[Entry]) -> int:
 
 
 class LogSizes:
-    """`total` does not decrease when entries are purged. `total - total_at(index)` is the size of
-    the entries after `index`.
+    """The running size of the log, which does not decrease when entries are purged.
+
+    The entries after `index` have `total - total_at(index)` bytes.
+
+    Args:
+        stretches: Consecutive parts of the log, each as its last index and its size in bytes.
     """
 
     __slots__ = ("_last", "_purged", "_upto", "total")
 
     def __init__(self, stretches: Iterable[tuple[int, int]] = ()) -> None:
-        """Args: stretches: consecutive parts of the log, each as its last index and its size in
-        bytes.
-        """
         self.total = 0
         self._purged = 0
         """The value of `total` at the purge point."""

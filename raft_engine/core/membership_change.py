@@ -151,7 +151,7 @@ def _what_it_lacks(state: RaftState, progress: Progress | None) -> str:
     so a quorum that needs it could elect no leader.
     """
     if progress is None or not progress.matching:
-        return "has nothing of the log yet"
+        return "has no entries yet"
     lag = state.log.last.index - progress.matching
     if progress.mode is Mode.REVERTED or lag > state.config.replication_lag_threshold:
         return f"is {lag} entries behind, more than {state.config.replication_lag_threshold}"

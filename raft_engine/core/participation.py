@@ -7,7 +7,7 @@ Rules:
    are ignored, and its earlier answers no longer count. Every node keeps track of this, not only
    the leader.
 3. A node excludes itself if a peer reported this about it, or if it cannot know whether its
-   directory is a copy. It then takes part in nothing.
+   directory is a copy. It then does not participate.
 4. A node that lost entries or votes it had acknowledged is recovering: it votes only for candidates
    that hold them, and neither leads nor serves reads before it holds them again. Its new
    acknowledgements count.

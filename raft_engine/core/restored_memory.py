@@ -18,7 +18,8 @@ from raft_engine.types.log_id import LogId
 def check_own_entries(state: RaftState, holder: PeerId, held: LogId) -> None:
     """Stop if `holder` has an entry of this node that this node never wrote.
 
-    Raises: RolledBack: the disk or memory of this node was restored from an older state.
+    Raises:
+        RolledBack: The disk or memory of this node was restored from an older state.
     """
     led = state.log.last if state.leader is not None else state.led_upto
     if held.node_id != state.me.node_id or held.term != led.term or held.node_id != led.node_id or held.index <= led.index:

@@ -3,7 +3,7 @@
 Rules:
 1. From the moment it is excluded, the node sends no vote or acknowledgement that is still pending,
    and answers every caller that waits.
-2. It takes part again with the hard state that the other voters have confirmed. That state is
+2. It participates again with the hard state that the other voters have confirmed. That state is
    durable before the node acts on it.
 `participation` defines what exclusion means; `copy_confirmation` decides when a copy is confirmed.
 """
@@ -38,7 +38,7 @@ def on_excluded(state: RaftState, event: Excluded, now: Millis, out: Outbox) -> 
 
 
 def on_copy_confirmed(state: RaftState, event: CopyConfirmed, now: Millis, out: Outbox) -> None:
-    """Let this node take part again with the confirmed hard state."""
+    """Let this node participate again with the confirmed hard state."""
     was_excluded = state.excluded.pop(state.me, None) is not None
     if was_excluded:
         state.recovery = event.hard_state.recovery
@@ -48,5 +48,5 @@ def on_copy_confirmed(state: RaftState, event: CopyConfirmed, now: Millis, out: 
         state.promised_until = now + state.config.leader_lease_ms
         state.election_deadline = now + state.election_timeout()
         end_recovery(state, out)
-    detail = f"node {state.me.node_id} takes part"
+    detail = f"node {state.me.node_id} participates"
     state.when_flushed(RespondWhenFlushed(event.ticket, TriggerOutcome(was_excluded, True, detail)))

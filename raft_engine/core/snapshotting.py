@@ -24,7 +24,7 @@ from raft_engine.core.state import RaftState, SnapshotWaiter
 from raft_engine.types.ids import Millis
 from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 
-REST_PER_BUILD = 19
+PAUSE_PER_BUILD = 19
 """The pause after a build by policy, in multiples of its duration: builds take at most 5 % of the
 time."""
 
@@ -55,7 +55,7 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
     bytes_max = max(config.snapshot_log_bytes_since_last, state.snapshot.size_bytes)
     grown = state.log.sizes.total - state.snapshot_tried_total
     is_due = applied >= state.snapshot_tried + config.snapshot_logs_since_last or grown >= bytes_max
-    if (is_due and now >= state.snapshot_rest_until) or grown >= 2 * bytes_max:
+    if (is_due and now >= state.snapshot_pause_until) or grown >= 2 * bytes_max:
         _build(state, now, out)
 
 
@@ -71,10 +71,10 @@ def _build(state: RaftState, now: Millis, out: Outbox) -> None:
 def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: Outbox) -> None:
     """Use a finished snapshot, or report that the state machine deferred it."""
     state.building_snapshot = False
-    state.snapshot_rest_until = now + REST_PER_BUILD * (now - state.snapshot_begun_at)
+    state.snapshot_pause_until = now + PAUSE_PER_BUILD * (now - state.snapshot_begun_at)
     if event.meta is None:
         for waiter in state.snapshot_waiters:
-            detail = "the state machine put the snapshot off"
+            detail = "the state machine deferred the snapshot"
             out.respond(waiter.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint="ask again later"))
         state.snapshot_waiters.clear()
         return

@@ -46,7 +46,7 @@ class Restored(msgspec.Struct, frozen=True):
     snapshot: SnapshotMeta = NO_SNAPSHOT
     applied: LogId = BEFORE_LOG
     excluded: str = ""
-    """Why this node must not take part; empty: it may."""
+    """Why this node must not participate; empty: it may."""
     stretches: tuple[tuple[int, int], ...] = ()
     """The size of the log: see `LogSizes`."""
 
@@ -227,7 +227,7 @@ class RaftState:
     snapshot_tried_total: int = 0
     """The value of `log.sizes.total` at the last build, or attempt, by the policy."""
     snapshot_begun_at: Millis = 0.0
-    snapshot_rest_until: Millis = 0.0
+    snapshot_pause_until: Millis = 0.0
     """The policy builds no snapshot before this time (`snapshotting`, rule 4)."""
     snapshot_waiters: list[SnapshotWaiter] = field(default_factory=list)
     installing: SnapshotMeta | None = None

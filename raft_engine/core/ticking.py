@@ -78,8 +78,10 @@ def _after_suspension(state: RaftState, now: Millis) -> None:
 
 
 def _lead(state: RaftState, leader: LeaderState, now: Millis, late: Millis, out: Outbox) -> None:
-    """Args: late: how much this tick was delayed. The next one may be as late, so a heartbeat that
-    would be due before it is sent now.
+    """Do the leader's timed work.
+
+    The next tick may be as `late` as this one, so a heartbeat that would be due before it is sent
+    now.
     """
     silence = min(quorum_silence(leader, now), now - state.woke_at)
     if silence >= state.config.election_timeout_max_ms * QUORUM_SILENCE_FACTOR:

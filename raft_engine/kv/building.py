@@ -32,7 +32,7 @@ from raft_engine.kv.views import Remembered
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.types.log_id import LogId
 
-BUILD_RESTS: Final = 1
+BUILD_PAUSE_FACTOR: Final = 1
 """The pause after each statement, in multiples of its duration. A new database is filled half of
 the time, as other nodes that serve clients may share the cores and the disk."""
 BUILD_REST_MAX_S: Final = 0.01
@@ -44,7 +44,7 @@ running one: 3 to 13 ms with 8 MiB."""
 def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> None:
     """Build a database from a snapshot. The file is durable, but not yet renamed.
 
-    Raises: Damaged, NewerFormat, StorageFailed, OSError.
+    May raise Damaged, NewerFormat, StorageFailed or OSError.
     """
     descriptor = files.open(path, create=True)
     try:
@@ -89,7 +89,7 @@ class Builder:
         return self._data_bytes
 
     def add_items(self, rows: Sequence[tuple[bytes, bytes, int]]) -> None:
-        """Add rows with new keys, and pause between statements. Raises: sqlite3.Error."""
+        """Add rows with new keys, and pause between statements. May raise sqlite3.Error."""
         for start in range(0, len(rows), ROWS_PER_STATEMENT):
             begun = time.monotonic()
             part = rows[start : start + ROWS_PER_STATEMENT]
@@ -99,7 +99,7 @@ class Builder:
                 for field in (bound(key), bound(value), revision, item_crc(key, value, revision))
             ]
             self._connection.execute(insert(len(part)), values)
-            time.sleep(min(BUILD_RESTS * (time.monotonic() - begun), BUILD_REST_MAX_S))
+            time.sleep(min(BUILD_PAUSE_FACTOR * (time.monotonic() - begun), BUILD_REST_MAX_S))
         self._key_count += len(rows)
         self._data_bytes += sum(len(key) + len(value) for key, value, _ in rows)
 

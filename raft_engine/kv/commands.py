@@ -244,7 +244,7 @@ def encode_operations(operations: Sequence[Operation], idempotency_key: bytes | 
             raise ValueError(f"operation {number}: {error}") from error
     data = _encode((COMMAND_VERSION, _checked(idempotency_key), wire_operations))
     if len(data) > DATA_BYTES_MAX:
-        raise ValueError(f"the operations have {len(data)} bytes together; an entry has room for {DATA_BYTES_MAX}")
+        raise ValueError(f"the operations have {len(data)} bytes together; an entry holds at most {DATA_BYTES_MAX}")
     return data
 
 

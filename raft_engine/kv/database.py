@@ -104,7 +104,7 @@ class Database:
     def __init__(self, path: Path) -> None:
         """Open the file, or create it.
 
-        Raises: Damaged, NewerFormat, StorageFailed.
+        May raise Damaged, NewerFormat or StorageFailed.
         """
         self.path = path
         self._reading = threading.Lock()
@@ -162,7 +162,8 @@ class Database:
     ) -> None:
         """Write changes (None: delete) and the applied log id in one transaction.
 
-        Raises: StorageFailed, Damaged: nothing was changed.
+        Raises:
+            StorageFailed, Damaged: Nothing was changed.
         """
         try:
             self._writer.execute("BEGIN IMMEDIATE")
@@ -235,7 +236,9 @@ class Database:
     # --- reading ----------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Item | None:
-        """Raises: Damaged, StorageFailed; sqlite3.ProgrammingError: the database is closed."""
+        """May raise Damaged or StorageFailed. Raise sqlite3.ProgrammingError if the database is
+        closed.
+        """
         try:
             with self._reading:
                 row = self._reader.execute("SELECT value, revision, crc FROM items WHERE key = ?", (key,)).fetchone()
@@ -249,7 +252,7 @@ class Database:
         return checked_item(key, value, revision, crc, self.path)
 
     def recall(self, key: bytes) -> Numbered | None:
-        """Return the stored result for an idempotency key. Raises: as `get`."""
+        """Return the stored result for an idempotency key. Fails as `get`."""
         try:
             with self._reading:
                 row = self._reader.execute(f"{_SELECT_REMEMBERED} WHERE key = ?", (key,)).fetchone()
@@ -268,15 +271,15 @@ class Database:
 
 
 class Pinned:
-    """A read transaction on a connection of its own."""
+    """A read transaction on a connection of its own.
+
+    Args:
+        uri: Opened by SQLite instead of `path`, with its options.
+
+    May raise Damaged, NewerFormat or sqlite3.Error.
+    """
 
     def __init__(self, path: Path, uri: str | None = None) -> None:
-        """
-        Args:
-            uri: opened by SQLite instead of `path`, with its options.
-
-        Raises: Damaged, NewerFormat, sqlite3.Error.
-        """
         self._path = path
         with SPARES.lent():
             self._connection = connect(path if uri is None else uri, _VIEW_CACHE_KIB)
@@ -288,7 +291,7 @@ class Pinned:
                 raise
 
     def rows(self) -> Iterator[tuple[bytes, bytes, int]]:
-        """Yield (key, value, revision) in order of the keys. Raises: Damaged, StorageFailed."""
+        """Yield (key, value, revision) in order of the keys. May raise Damaged or StorageFailed."""
         count = 0
         try:
             cursor = self._connection.execute("SELECT key, value, revision, crc FROM items ORDER BY key")
@@ -300,7 +303,7 @@ class Pinned:
             raise Damaged(f"it has {count} of {self.meta.key_count} keys", path=str(self._path), hint=REBUILD_HINT)
 
     def remembered(self) -> Iterator[Remembered]:
-        """Yield the stored results in order. Raises: Damaged, StorageFailed."""
+        """Yield the stored results in order. May raise Damaged or StorageFailed."""
         expected = self.meta.window_from
         try:
             cursor = self._connection.execute(f"{_SELECT_REMEMBERED} ORDER BY number")
@@ -324,7 +327,7 @@ class Pinned:
 
 
 def connect(path: Path | str, cache_kib: int) -> sqlite3.Connection:
-    """Args: path: a string is a URI."""
+    """Return a connection to the database at `path`; a string is taken as a URI."""
     is_uri = isinstance(path, str)
     connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=10, uri=is_uri)
     try:
@@ -373,7 +376,7 @@ def size_of(connection: sqlite3.Connection, keys: Sequence[Field]) -> tuple[int,
 
 
 def read_meta(connection: sqlite3.Connection, path: Path) -> Meta:
-    """Raises: Damaged, NewerFormat, sqlite3.Error."""
+    """Raise Damaged, NewerFormat or sqlite3.Error on failure."""
     row = connection.execute(_SELECT_META).fetchone()
     if row is None:
         raise Damaged("the applied log id is missing", path=str(path), hint=REBUILD_HINT)
@@ -413,7 +416,7 @@ def _fields_crc(fields: Sequence[int]) -> int:
 
 
 def checked_item(key: bytes, value: bytes, revision: int, crc: int, path: Path) -> Item:
-    """Return the item of a row. Raises: Damaged."""
+    """Return the item of a row. May raise Damaged."""
     try:
         if crc == item_crc(key, value, revision):
             return value, revision

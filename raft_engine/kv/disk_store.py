@@ -121,7 +121,7 @@ class DiskStore(KeyValueStore):
     def __init__(self, directory: Path, *, files: Files | None = None, write_after_s: float = WRITE_AFTER_S) -> None:
         """Open the store in the directory, or create an empty one.
 
-        Raises: Damaged, NewerFormat, StorageFailed.
+        May raise Damaged, NewerFormat or StorageFailed.
         """
         super().__init__()
         self._directory = directory
@@ -240,7 +240,7 @@ class DiskStore(KeyValueStore):
             raise storage_failed(error, "removing the replaced state machine", self._directory) from error
 
     def flush(self) -> None:
-        """Return when everything applied so far is in the database. Raises: StorageFailed,
+        """Return when everything applied so far is in the database. May raise StorageFailed or
         Damaged.
         """
         with self._gate:
@@ -422,8 +422,10 @@ class DiskStore(KeyValueStore):
         self._now = msgspec.structs.replace(self._now, layers=(_Layer(), *self._now.layers))
 
     def _wait_for_writer(self) -> None:
-        """Return when more entries may be applied. Raises: StorageFailed, Damaged: writing has
-        failed.
+        """Return when more entries may be applied.
+
+        Raises:
+            StorageFailed, Damaged: Writing has failed.
         """
         until = time.monotonic() + self._delay_s
         with self._gate:

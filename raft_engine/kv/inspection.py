@@ -67,9 +67,7 @@ def describe_command(data: bytes) -> Report | None:
 
 
 def _operation(operation: WireOperation) -> Report:
-    """`key` is readable text with other bytes escaped. `condition`: what the command requires of
-    the key.
-    """
+    """Describe an operation: its key as escaped text, and the condition on that key."""
     report: Report = {
         "op": _OPERATIONS[operation.kind],
         "key": operation.key.decode("utf-8", "backslashreplace"),

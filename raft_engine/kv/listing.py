@@ -2,7 +2,7 @@
 
 Changes that are not in the database yet are merged with its rows, which are read in one transaction
 on a separate connection.
-Source: own design; sqlite.org/isolation.html.
+Source: sqlite.org/isolation.html.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ class Lister:
         """Yield the last entry in the database and its rows from `start`, both from the same
         moment.
 
-        Raises: Damaged, StorageFailed; sqlite3.ProgrammingError: it is closed.
+        Raises:
+            Damaged: Stored data is corrupt.
+            StorageFailed: The disk failed.
+            sqlite3.ProgrammingError: It is closed.
         """
         with self._transaction() as connection:
             cursor = connection.execute(_FROM if inclusive else _AFTER, (bytearray(start),))
@@ -50,7 +53,7 @@ class Lister:
     def counts_after(self, changes: Mapping[bytes, Item | None]) -> tuple[LogId, int, int]:
         """Return the last entry in the database, and number and size of the keys after `changes`.
 
-        The database may already contain some of the changes. Raises: as `rows`.
+        The database may already contain some of the changes. Fails as `rows`.
         """
         keys = [*map(bytearray, changes)]
         with self._transaction() as connection:

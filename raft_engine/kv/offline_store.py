@@ -17,7 +17,7 @@ class OfflineStore(DiskStore):
     def snapshot(self) -> Iterator[bytes]:
         with self._gate:
             view = self._view(self.last_applied)
-        return encode_state(view, rests=False)
+        return encode_state(view, pauses=False)
 
 
 KEY_VALUE_STATE: Final = StateKind(STATE_MACHINE, lambda directory: closing(OfflineStore(directory)), as_of)

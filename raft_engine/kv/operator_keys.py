@@ -35,14 +35,14 @@ def is_operators(key: bytes) -> bool:
 
 
 class OperatorKeys(MemoryStore):
-    """The keys, and digests of the application's state."""
+    """The keys, and digests of the application's state.
+
+    Args:
+        take_snapshot: Returns the application's current state, to be consumed in another thread,
+            and the last entry that it has.
+    """
 
     def __init__(self, take_snapshot: Callable[[], tuple[LogId, Iterator[bytes]]], *, views_in_thread: bool = False) -> None:
-        """
-        Args:
-            take_snapshot: returns the application's current state, to be consumed in another
-                thread, and the last entry that it has.
-        """
         super().__init__()
         self.views_in_thread = views_in_thread
         self._take_snapshot = take_snapshot
@@ -66,7 +66,8 @@ class OperatorKeys(MemoryStore):
         """Replace the keys by those in the return value of `to_bytes`. They have not changed up to
         `applied`.
 
-        Raises: ValueError, StorageError: the data is invalid.
+        Raises:
+            ValueError, StorageError: The data is invalid.
         """
         log_id, stream = _decoder.decode(data)
         self.restore(iter([stream]), log_id)

@@ -52,8 +52,9 @@ Row = tuple[bytes, bytes, int]
 
 
 class KeyValueStore(ABC):
-    """`StateMachine` over byte keys and values. Private abstract methods are called with `_gate`
-    held.
+    """A `StateMachine` over byte keys and values.
+
+    Private abstract methods are called with `_gate` held.
     """
 
     is_on_disk: ClassVar[bool] = False
@@ -112,7 +113,8 @@ class KeyValueStore(ABC):
         """Replace the whole state by that of a snapshot. May be called in any thread, concurrently
         with readers.
 
-        Raises: NewerFormat, Damaged: the snapshot is unreadable; nothing has changed.
+        Raises:
+            NewerFormat, Damaged: The snapshot is unreadable; nothing has changed.
         """
 
     @abstractmethod
@@ -138,7 +140,8 @@ class KeyValueStore(ABC):
             after: exclusive; empty: from the first key.
             limit: at least 1.
 
-        Returns: the items, and the key to continue after (None: no more).
+        Returns:
+            The items, and the key to continue after (None: no more).
         """
 
     @property

@@ -10,7 +10,6 @@ chunks anywhere.
 The digest is the SHA-256 of the body. The body does not depend on the log, so replaying entries and
 restoring a snapshot give the same digest. The size of blocks depends only on the rows, so equal
 states have equal blocks.
-Source: own format.
 """
 
 from __future__ import annotations
@@ -70,31 +69,32 @@ class Restored(msgspec.Struct, frozen=True):
     """Oldest first."""
 
 
-ROWS_PER_REST: Final = 64
-BYTES_PER_REST: Final = 64 * 1024
-RESTS: Final = 3
+ROWS_PER_PAUSE: Final = 64
+BYTES_PER_PAUSE: Final = 64 * 1024
+PAUSE_FACTOR: Final = 3
 """The pause after each batch of rows, in multiples of its duration: rows take a quarter of one
 core, as other work has priority."""
-REST_MAX_S: Final = 0.005
+PAUSE_MAX_S: Final = 0.005
 """The consumer of the rows may be slow, which must not lengthen the pause."""
 _encode = msgspec.msgpack.Encoder().encode
 _decode_version = msgspec.msgpack.Decoder(tuple[Literal[0], int, msgspec.Raw, msgspec.Raw, msgspec.Raw]).decode
 _decode = msgspec.msgpack.Decoder(Head | KeyBlock | RememberedBlock).decode
 
 
-def encode_state(view: View, *, rests: bool = True) -> Iterator[bytes]:
-    """Yield the whole stream, one block at a time. Without `rests` there are no pauses: for use
+def encode_state(view: View, *, pauses: bool = True) -> Iterator[bytes]:
+    """Yield the whole stream, one block at a time. Without `pauses` there are no pauses: for use
     when no requests are served.
     """
     yield _framed(Head(STREAM_VERSION, view.last_applied, view.key_count, view.remembered_count))
-    yield from _encode_body(view, rests=rests)
+    yield from _encode_body(view, pauses=pauses)
     view.close()
 
 
 def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield a stream with another last log id, as the first state of another cluster.
 
-    Raises: Damaged, NewerFormat: it does not begin like a stream.
+    Raises:
+        Damaged, NewerFormat: It does not begin like a stream.
     """
     where = f"state for {last_log_id}"
     following = iter(chunks)
@@ -102,7 +102,7 @@ def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
     while len(begun) < _LENGTH.size or len(begun) < _LENGTH.size + _LENGTH.unpack_from(begun)[0]:
         chunk = next(following, None)
         if chunk is None or len(begun) > BLOCK_BYTES_MAX:
-            raise Damaged("it is cut short in its head", path=where)
+            raise Damaged("its header is incomplete", path=where)
         begun += chunk
     end = _LENGTH.size + _LENGTH.unpack_from(begun)[0]
     try:
@@ -123,10 +123,10 @@ def digest_steps(view: View) -> Generator[None, None, str]:
     return digest.hexdigest()
 
 
-def _encode_body(view: View, *, rests: bool = True) -> Iterator[bytes]:
+def _encode_body(view: View, *, pauses: bool = True) -> Iterator[bytes]:
     rows: list[Row] = []
     rows_bytes = 0
-    for row in _with_pauses(view.rows()) if rests else view.rows():
+    for row in _with_pauses(view.rows()) if pauses else view.rows():
         rows.append(row)
         rows_bytes += _ROW_BYTES + len(row[0]) + len(row[1])
         if rows_bytes >= BLOCK_BYTES or len(rows) == BLOCK_ROWS_MAX:
@@ -153,8 +153,8 @@ def _with_pauses(rows: Iterator[Row]) -> Iterator[Row]:
         yield row
         count += 1
         size += len(row[1])
-        if count == ROWS_PER_REST or size >= BYTES_PER_REST:
-            time.sleep(min(RESTS * (time.monotonic() - begun), REST_MAX_S))
+        if count == ROWS_PER_PAUSE or size >= BYTES_PER_PAUSE:
+            time.sleep(min(PAUSE_FACTOR * (time.monotonic() - begun), PAUSE_MAX_S))
             begun = time.monotonic()
             count = size = 0
 
@@ -167,7 +167,7 @@ def _framed(block: Head | KeyBlock | RememberedBlock) -> bytes:
 def decode_state(chunks: Iterable[bytes], last_log_id: LogId) -> Restored:
     """Return the state in a stream.
 
-    Raises: as `decode_blocks`.
+    Fails as `decode_blocks`.
     """
     state = Restored({}, [], [])
     for block in decode_blocks(chunks, last_log_id):
@@ -210,7 +210,7 @@ def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> 
         elif isinstance(block, RememberedBlock):
             remembered_count += len(block.rows)
         else:
-            raise Damaged("it has a second head", path=where)
+            raise Damaged("it has a second header", path=where)
         yield block
     if (key_count, remembered_count) != (head.key_count, head.remembered_count):
         keys_found = f"{key_count} of {head.key_count} keys"
@@ -230,7 +230,8 @@ def _decode_head(block: bytes, where: str) -> Head:
 def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the blocks of a stream that may be cut anywhere.
 
-    Raises: ValueError: it ends within a block, or a length is impossible.
+    Raises:
+        ValueError: It ends within a block, or a length is impossible.
     """
     buffer = bytearray()
     for chunk in chunks:

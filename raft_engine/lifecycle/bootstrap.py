@@ -51,17 +51,16 @@ Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]
 class BootstrapResponder:
     """Answers bootstrap requests for one data directory; every change is durable before the
     answer.
+
+    Args:
+        identity: Returns the identity stored in the directory.
+        save: Replaces it, durably.
+        started: Called once when this node is asked to start.
     """
 
     def __init__(
         self, identity: Callable[[], Identity], save: Callable[[Identity], None], started: Callable[[], None]
     ) -> None:
-        """
-        Args:
-            identity: returns the identity stored in the directory.
-            save: replaces it, durably.
-            started: called once when this node is asked to start.
-        """
         self._identity = identity
         self._save = save
         self._started = started
@@ -164,8 +163,9 @@ async def initialise(
         data_elsewhere: describes where data of this node is, if it has some outside its empty
             directory.
 
-    Raises: InitializeError: the cluster exists already, or a member cannot take part. The attempt
-    is then undone, except for what the message names.
+    Raises:
+        InitializeError: The cluster exists already, or a member cannot participate. The attempt is
+            then undone, except for what the message names.
     """
     if me not in members:
         raise NotInMembers(f"node {me} is not among the members {sorted(members)}")
@@ -199,7 +199,8 @@ def started_without(me: BootstrapReply, replies: Mapping[NodeId, BootstrapReply]
 async def abort(cluster: str, identity: Identity, ask: Ask) -> None:
     """Discard the preparation on all members that prepared together with `identity`.
 
-    Raises: InitializeError: a member has started.
+    Raises:
+        InitializeError: A member has started.
     """
     if bootstrap_state(identity) is BootstrapState.STARTED:
         raise NotAllowed(f"node {identity.node_id} belongs to a started cluster")
@@ -224,7 +225,8 @@ async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str,
     """Return the incarnation of `node_id` that answers at this raft address, if it may become a
     member.
 
-    Raises: InitializeError: no node answers, another one does, or it belongs to another cluster.
+    Raises:
+        InitializeError: No node answers, another one does, or it belongs to another cluster.
     """
     try:
         reply = await ask(address, BootstrapQuery(cluster))
@@ -247,7 +249,7 @@ async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str,
 def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, NodeAddress]) -> tuple[str, Membership]:
     """Return cluster id and first configuration: new ones, or those of an unfinished attempt.
 
-    Raises: InitializeError.
+    May raise InitializeError.
     """
     begun = {node_id: reply for node_id, reply in replies.items() if reply.state is not BootstrapState.BLANK}
     if not begun:

@@ -1,7 +1,7 @@
-"""Keeps a node on a copied data directory from taking part until the other voters have confirmed
+"""Keeps a node on a copied data directory from participating until the other voters have confirmed
 its state.
 
-    moved or copied        it asks the other voters (`core/copy_confirmation`), then takes part
+    moved or copied        it asks the other voters (`core/copy_confirmation`), then participates
     an older copy          it is fenced permanently: only a new incarnation can rejoin
     the cluster was replaced by another one: the same
 
@@ -63,8 +63,8 @@ class CopiedDirectory:
         self._boots = boots
         self._ask = ask
         self._waits_for = ""
-        self._greeted_by: set[PeerId] = set()
-        self._greeted = asyncio.Event()
+        self._contacted_by: set[PeerId] = set()
+        self._contacted = asyncio.Event()
 
     @property
     def me(self) -> PeerId:
@@ -73,7 +73,7 @@ class CopiedDirectory:
 
     @property
     def excluded(self) -> str:
-        """Why the node is excluded; empty: it takes part."""
+        """Why the node is excluded; empty: it participates."""
         identity = self._data_dir.identity
         if identity.superseded_by:
             return identity.fenced
@@ -105,10 +105,10 @@ class CopiedDirectory:
             )
         return alarms
 
-    def greeted(self, peer: PeerId) -> None:
+    def contacted(self, peer: PeerId) -> None:
         """Record that a member has connected to this node."""
-        self._greeted_by.add(peer)
-        self._greeted.set()
+        self._contacted_by.add(peer)
+        self._contacted.set()
 
     def recollect(self, asker: PeerId, seen: RaftMetrics) -> Recollection:
         """Return what this node knows for a voter on a copied directory."""
@@ -161,7 +161,7 @@ class CopiedDirectory:
         if not voters_to_ask(self.me, self.known(seen), {}):
             if await self._is_alone():
                 return self.judge(seen, {})
-            members = ", ".join(str(peer.node_id) for peer in sorted(self._greeted_by))
+            members = ", ".join(str(peer.node_id) for peer in sorted(self._contacted_by))
             return Verdict(waits_for=f"an operator: this copy does not know the membership of node {members}")
         verdict = self.judge(seen, await self._answers(seen, None))
         if verdict.hard_state is not None:
@@ -222,7 +222,7 @@ class CopiedDirectory:
         was taken.
         """
         try:
-            await asyncio.wait_for(self._greeted.wait(), ALONE_S)
+            await asyncio.wait_for(self._contacted.wait(), ALONE_S)
         except TimeoutError:
             return True
         return False

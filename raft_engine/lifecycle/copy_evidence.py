@@ -39,9 +39,13 @@ class OtherDirectory(msgspec.Struct, frozen=True):
 
 
 class Evidence(msgspec.Struct, frozen=True):
-    """`last`: the end of the log in the copy. `silent`: voters that did not answer. `runs_at`:
-    where another process runs as this node. `outdated`: why this is not the newest directory of the
-    node; empty: unknown.
+    """What is known about whether a copied data directory is the node's newest.
+
+    Attributes:
+        last: The end of the log in the copy.
+        silent: The voters that did not answer.
+        runs_at: Where another process runs as this node.
+        outdated: Why this is not the newest directory of the node, or "" if no reason is known.
     """
 
     last: LogId
@@ -60,7 +64,7 @@ class Evidence(msgspec.Struct, frozen=True):
 async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
     """Ask every voter that the directory or an answering node names, once.
 
-    Raises: Damaged, NewerFormat, StorageFailed, OSError.
+    May raise Damaged, NewerFormat, StorageFailed or OSError.
     """
     newest, last = await asyncio.to_thread(_end_of_log, path, identity)
     moved = await asyncio.to_thread(read_moved, path, Files())

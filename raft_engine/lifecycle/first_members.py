@@ -33,6 +33,12 @@ LATER_S = 2.0
 class FirstMembers:
     """Call `begin` once. `settled` is set when the cluster is formed, or is found to have started
     without this node; `alarm` says why the node waits.
+
+    Args:
+        answer: What this node answers to requests of others.
+        init: Forms the cluster, or raises InitializeError.
+        restarted: Returns when the engine runs with the first configuration.
+        run: Starts a task, and keeps it.
     """
 
     def __init__(
@@ -45,13 +51,6 @@ class FirstMembers:
         restarted: Callable[[], Awaitable[None]],
         run: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
-        """
-        Args:
-            answer: what this node answers to requests of others.
-            init: forms the cluster. Raises: InitializeError.
-            restarted: returns when the engine runs with the first configuration.
-            run: starts a task, and keeps it.
-        """
         self.alarm: Alarm | None = None
         self.settled = asyncio.Event()
         self.start_requested = asyncio.Event()
@@ -69,7 +68,7 @@ class FirstMembers:
         return self._data_dir.identity
 
     def begin(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        """Take part in forming a cluster with exactly these members, unless this node belongs to
+        """Participate in forming a cluster with exactly these members, unless this node belongs to
         one. The lowest id initiates it.
         """
         if bootstrap_state(self._identity) is BootstrapState.STARTED or bootstrap.waits_to_join(self._identity):

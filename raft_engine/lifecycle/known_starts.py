@@ -18,10 +18,13 @@ Run = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
 
 
 class KnownStarts:
-    """`boots` has the known starts. Changes are written by one task at a time."""
+    """Stores the known starts of peers (`boots`), with one writing task at a time.
+
+    Args:
+        run: Starts a task that its owner awaits at the end.
+    """
 
     def __init__(self, data_dir: DataDir, run: Run) -> None:
-        """Args: run: starts a task that its owner awaits at the end."""
         self._data_dir = data_dir
         self._run = run
         self._keeping: asyncio.Task[None] | None = None

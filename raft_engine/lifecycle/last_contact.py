@@ -41,7 +41,7 @@ async def note_contacts(raft: Raft, data_dir: DataDir, ask: Ask) -> None:
                 if contact is not None:
                     await asyncio.to_thread(save_contact, data_dir.path, contact, Files())
             except (RaftError, OSError) as error:
-                logger.debug("no note of the last contact: %s", error)
+                logger.debug("the last contact could not be recorded: %s", error)
     finally:
         over.cancel()
 

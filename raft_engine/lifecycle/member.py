@@ -125,7 +125,7 @@ class Member:
                 self._listen_raft,
                 status=self._status,
                 tls=self._tls,
-                tells_only_status=True,
+                status_only=True,
             )
         )
         self._responder = BootstrapResponder(lambda: data_dir.identity, data_dir.save_identity, self._on_start_request)
@@ -434,7 +434,7 @@ class Member:
     # -- joining -----------------------------------------------------------------------------------
 
     def _on_hello(self, peer: PeerId, cluster_id: str) -> None:
-        self._copy.greeted(peer)
+        self._copy.contacted(peer)
         if cluster_id and not self.identity.cluster_id:
             self._cluster_ids[peer.node_id] = cluster_id
 
@@ -470,7 +470,7 @@ class Member:
         return await bootstrap.identify(self.identity.cluster, self.identity.cluster_id, node_id, address, self._ask)
 
     def begin_bootstrap(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        """Take part in forming a cluster with exactly these members, unless this node belongs to
+        """Participate in forming a cluster with exactly these members, unless this node belongs to
         one. The lowest id initiates it.
         """
         self._first.begin(members)

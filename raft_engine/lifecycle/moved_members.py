@@ -26,7 +26,7 @@ RETRY_S = 1.0
 async def write_down(raft: Raft, directory: Path, moved: Mapping[NodeId, NodeAddress]) -> None:
     """Return when the committed configuration has all new addresses. The file is then removed.
 
-    Raises: Fatal.
+    May raise Fatal.
     """
     while True:
         version, seen = raft.version, raft.metrics()

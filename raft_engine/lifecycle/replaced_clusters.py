@@ -21,16 +21,16 @@ logger = logging.getLogger("raft_engine.node")
 
 
 class ReplacedClusters:
-    """Connects `succession`, which the transport uses, with the data directory."""
+    """Connects `succession`, which the transport uses, with the data directory.
+
+    Args:
+        run: Starts a task that the member awaits when it closes.
+        superseded: As in `Succession`.
+    """
 
     def __init__(
         self, data_dir: DataDir, run: Callable[[Coroutine[Any, Any, None]], object], superseded: Callable[[str, str], None]
     ) -> None:
-        """
-        Args:
-            run: starts a task that the member awaits when it closes.
-            superseded: as in `Succession`.
-        """
         self._data_dir = data_dir
         self._run = run
         self._reported: dict[str, Replaced] = {}

@@ -18,7 +18,7 @@ logger = logging.getLogger("raft_engine.node")
 
 
 class StoppedStatus:
-    """`make` returns a transport that only reports the status."""
+    """Serves the status while the engine is stopped, on a transport that `make` returns."""
 
     def __init__(self, make: Callable[[], TcpTransport]) -> None:
         self._make = make
@@ -44,7 +44,7 @@ class StoppedStatus:
 
 
 class _NoEvents:
-    """`TransportEvents` of a transport without peers."""
+    """The `TransportEvents` of a transport without peers."""
 
     def message_received(self, sender: PeerId, message: Message) -> None: ...
 

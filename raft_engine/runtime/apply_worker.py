@@ -127,8 +127,10 @@ class ApplyWorker:
         self._is_abandoned = True
 
     def _until_abandoned(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
-        """Yield the chunks of a snapshot, in a thread. Raises: Stopped: the snapshot was
-        abandoned.
+        """Yield the chunks of a snapshot, in a thread.
+
+        Raises:
+            Stopped: The snapshot was abandoned.
         """
         for chunk in chunks:
             if self._is_abandoned:

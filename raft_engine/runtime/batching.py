@@ -6,7 +6,7 @@ two batches then alternate, one being synced while the other fills. Without writ
 nothing is delayed, and the delay never exceeds `GATHERING_MAX_S`, so that a distant follower or a
 slow disk does not hold up other writes. The configured linger (`api_batch_linger_ms`) applies in
 any case.
-Source: own design; group commit as in Gray and Reuter 1992, 9.4.
+Source: group commit as in Gray and Reuter 1992, 9.4.
 """
 
 from __future__ import annotations

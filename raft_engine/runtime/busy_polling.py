@@ -6,8 +6,7 @@ processor, and more in a virtual machine. So for a moment after each step the ev
 without sleeping. In every round without an event it yields the processor to other processes. With
 many writes in a batch there is nothing to gain, so the leader's loop sleeps then. It also sleeps if
 another process computes continuously on the processor, as yielding would then take milliseconds.
-Source: own design; the kernel does the same for network cards (`busy_poll`) and for guests
-(`haltpoll`).
+The kernel does the same for network cards (`busy_poll`) and for guests (`haltpoll`).
 """
 
 from __future__ import annotations
@@ -33,6 +32,12 @@ PAUSE_MS: Final[Millis] = 1000.0
 class BusyPolling:
     """Keeps an event loop from sleeping for `poll_us` after each `step`, while entries are
     appended. 0: never.
+
+    Args:
+        call_soon: Of the event loop, which polls its sockets without sleeping before it calls.
+        clock: The clock of `step`.
+        has_work: Returns whether an event waits to be handled in this round. The processor is not
+            yielded then: that event would wait for every other process.
     """
 
     def __init__(
@@ -43,13 +48,6 @@ class BusyPolling:
         *,
         has_work: Callable[[], bool] = lambda: False,
     ) -> None:
-        """
-        Args:
-            call_soon: of the event loop, which polls its sockets without sleeping before it calls.
-            clock: the clock of `step`.
-            has_work: returns whether an event waits to be handled in this round. The processor is
-                not yielded then: that event would wait for every other process.
-        """
         self._has_work = has_work
         self._poll_ms: Millis = poll_us / 1000
         self._call_soon = call_soon

@@ -53,14 +53,15 @@ class Home:
         return asyncio.get_running_loop() is self.loop
 
     def check(self, instead: str) -> None:
-        """Raises: RuntimeError: this is another thread."""
+        """Raise RuntimeError if this is another thread."""
         if get_ident() != self.thread:
             raise RuntimeError(f"the engine runs on the event loop of another thread; from here, use {instead}")
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Return the result of `work`, which runs on the engine's event loop.
 
-        Raises: Stopped: that loop no longer runs.
+        Raises:
+            Stopped: That loop no longer runs.
         """
         check_process(self.process)
         if not self.loop.is_running():
@@ -71,7 +72,8 @@ class Home:
         """Return the result of `look`, which runs on the engine's event loop. Call it from another
         thread; it blocks for one turn of that loop.
 
-        Raises: Stopped: that loop no longer runs.
+        Raises:
+            Stopped: That loop no longer runs.
         """
         check_process(self.process)
         if not self.loop.is_running():
@@ -91,13 +93,17 @@ class Home:
 
 
 def check_process(process: int) -> None:
-    """Raises: RuntimeError: this is a child of `process`, in which no event loop of it runs."""
+    """Raise RuntimeError if this is a child of `process`, in which no event loop of it runs."""
     if os.getpid() != process:
         raise RuntimeError(_FORKED)
 
 
 def submit(work: Callable[[], Coroutine[Any, Any, T]], loop: asyncio.AbstractEventLoop) -> Future[T]:
-    """Start `work` on the loop of another thread. Raises: Stopped: that loop is closed."""
+    """Start `work` on the loop of another thread.
+
+    Raises:
+        Stopped: That loop is closed.
+    """
 
     async def run() -> T:
         return await work()
@@ -145,7 +151,8 @@ def _result(future: Future[T]) -> T:
 def result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
     """Wait for work that was passed to an event loop. A loop that ends drops such work silently.
 
-    Raises: Stopped: the loop has ended without doing it.
+    Raises:
+        Stopped: The loop has ended without doing it.
     """
     while not future.done():
         try:

@@ -2,7 +2,7 @@
 
 They go on when the main thread of a program has ended and others have not, which shuts down the
 threads of the standard library.
-Source: own design; `concurrent.futures.thread`.
+See `concurrent.futures.thread`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Workers(ThreadPoolExecutor):
     """An executor that works until `shutdown`, or until the process ends."""
 
     def __init__(self, count: int, name: str) -> None:
-        """`count`: the most threads; they are started when they are needed."""
+        """Prepare for at most `count` threads, which are started when they are needed."""
         super().__init__(count, thread_name_prefix=name)
         self._count = count
         self._name = name
@@ -89,6 +89,7 @@ class IoThreads:
     """
 
     def __init__(self, failed: Callable[[BaseException], None]) -> None:
+        """Prepare for at most `count` threads, which are started when they are needed."""
         self._failed = failed
         self._loop = asyncio.get_running_loop()
         self._executor = Workers(THREADS, "raft-io")

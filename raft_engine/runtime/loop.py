@@ -358,7 +358,7 @@ class EngineLoop:
     # -- processing events -------------------------------------------------------------------------
 
     def _drain(self, *, quiet: bool = False) -> None:
-        """`quiet`: see `DirectLogWorker.may_be_quiet`."""
+        """Handle the waiting events. For `quiet`, see `DirectLogWorker.may_be_quiet`."""
         log_worker = self._log_worker
         if isinstance(log_worker, DirectLogWorker):
             self._scheduled = True  # its report belongs to this pass

@@ -43,13 +43,12 @@ class Watch(Protocol):
 class MetricsWatch:
     """The latest metrics and their version. `current` and `wait_change` may be called in any
     thread.
+
+    Args:
+        home: The event loop on which metrics are computed; None: that of the caller.
     """
 
     def __init__(self, metrics: ReadMetrics, home: Home | None = None) -> None:
-        """
-        Args:
-            home: the event loop on which metrics are computed; None: that of the caller.
-        """
         self._read = metrics
         self._home = home
         self.latest = metrics()

@@ -7,7 +7,7 @@ connection that small ones would leave idle.
 With a limit, an average in bytes per second, a chunk is sent when the time for the previous ones
 has passed. Chunks are smaller at lower rates, so that each is sent well before the leader would
 treat it as lost.
-Source: own design; etcd and openraft leave this to the application.
+etcd and openraft leave this to the application.
 """
 
 from __future__ import annotations

@@ -22,7 +22,8 @@ def restore_node(log: LogStorage, snapshots: SnapshotStorage, state_machine: Sta
     """Return the state that the engine starts with. State machine and log are updated to match the
     newest snapshot.
 
-    Raises: Damaged: entries are missing.
+    Raises:
+        Damaged: Entries are missing.
     """
     snapshot = snapshots.newest() or NO_SNAPSHOT
     applied = state_machine.applied()

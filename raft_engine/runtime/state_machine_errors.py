@@ -17,7 +17,7 @@ def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None
     """Raise `error` as an exception of the state machine during `what`. Errors of storage are left
     to the caller.
 
-    Raises: Panicked.
+    May raise Panicked.
     """
     if not isinstance(error, (Fatal, StorageError, OSError, SnapshotDeferred, NeedsThread)):
         message = f"the state machine raised {type(error).__name__} on {what()}: {error}"
@@ -26,7 +26,7 @@ def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None
 
 @contextlib.contextmanager
 def state_machine_errors(what: Callable[[], str]) -> Iterator[None]:
-    """Do the same for several calls. Raises: Panicked."""
+    """Do the same for several calls. May raise Panicked."""
     try:
         yield
     except Exception as error:

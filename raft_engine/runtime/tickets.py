@@ -3,7 +3,7 @@
 A ticket refers to a plain callable, so a write costs one dictionary entry and no future. A caller
 that stops waiting drops its ticket; an answer to an unknown ticket is ignored. When the engine
 ends, every open ticket is answered.
-Source: own design; openraft answers through oneshot channels.
+openraft answers through oneshot channels.
 """
 
 from __future__ import annotations

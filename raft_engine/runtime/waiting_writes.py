@@ -4,7 +4,7 @@ The bytes that a leader has appended and not applied are limited. Further writes
 callers are slowed down to the speed of disks, followers and the state machine. A write whose time
 is up while it waits here was not accepted, and its caller is informed.
 The limit also shortens the sync that a vote or an acknowledgement may have to wait for.
-Source: own design; PostgreSQL and RocksDB also slow down their writers.
+PostgreSQL and RocksDB also slow down their writers.
 """
 
 from __future__ import annotations

@@ -2,7 +2,6 @@
 
 Several long steps in a row, such as large bodies that arrived together, would delay heartbeats by
 their total duration. Shorter ones share a round, so that their writes share a batch.
-Source: own design.
 """
 
 from __future__ import annotations

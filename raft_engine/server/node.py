@@ -174,7 +174,7 @@ class Node(OperatedNode):
         return (*super().alarms, *(self._file.alarms if self._file is not None else ()))
 
     async def start_raft(self) -> None:
-        """Take up the settings that stand in the file now, and start the engine."""
+        """Reload node.toml and start the engine."""
         if self._file is not None and self._member.raft is None:
             await self._use_security(await self._file.take_up(self._config))
             config = self._config

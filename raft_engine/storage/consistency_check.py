@@ -32,7 +32,7 @@ def check_agreement(found: LogState, applied: LogId, path: str) -> None:
         found: the log, which was reset to the newest snapshot if it did not reach that.
         applied: the last entry of the state machine, or of the snapshot if that is newer.
 
-    Raises: Damaged.
+    May raise Damaged.
     """
     if found.purged.index > applied.index:
         raise Damaged(

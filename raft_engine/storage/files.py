@@ -3,8 +3,7 @@
 Stores access the disk only through this class, so a test can replace it with one that records,
 delays, truncates or fails calls. Files are private to their owner and never opened through a
 symbolic link.
-Source: own; what must be synced when: Pillai et al., "All File Systems Are Not Created Equal" (OSDI
-2014).
+Source: Pillai et al., "All File Systems Are Not Created Equal" (OSDI 2014).
 """
 
 from __future__ import annotations

@@ -81,7 +81,9 @@ def claim_log(path: Path, files: Files) -> None:
     The log retired by the last wipe may have been moved back by hand. The node then continues with
     it and keeps recovering, and the log that was in its place may be restored in the same way.
 
-    Raises: Damaged: it is another log; StorageFailed.
+    Raises:
+        Damaged: It is another log.
+        StorageFailed: The disk failed.
     """
     try:
         if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
@@ -114,7 +116,7 @@ def claim_log(path: Path, files: Files) -> None:
 def check_generation(path: Path, files: Files) -> None:
     """Check the same as `claim_log`, without changing anything.
 
-    Raises: Damaged, NewerFormat, OSError.
+    May raise Damaged, NewerFormat or OSError.
     """
     found = _misplaced(path, files)
     if found is not None and not belongs(*found):

@@ -4,7 +4,6 @@ Deleting a file frees all its blocks at once. With `mount -o discard` the system
 MiB of free blocks to the disk, and every sync waits meanwhile: 53 ms for a snapshot of 278 MB,
 measured. So the name is removed first, and the file, which only the open descriptor reaches then,
 is truncated in steps. After a crash the system frees such a file by itself.
-Source: own design.
 """
 
 from __future__ import annotations
@@ -16,13 +15,13 @@ from typing import Final
 from raft_engine.storage.files import Files
 
 STEP_BYTES: Final = 8 * 1024 * 1024
-REST_S: Final = 0.005
+PAUSE_S: Final = 0.005
 """The pause between two steps, in which other users of the disk have priority."""
 
 
 def unname(files: Files, path: Path) -> int:
-    """Remove the name of a file and return a descriptor that keeps its content, for `free`. Raises:
-    OSError.
+    """Remove the name of a file and return a descriptor that keeps its content, for `free`. May
+    raise OSError.
     """
     descriptor = files.open(path)
     try:
@@ -35,13 +34,13 @@ def unname(files: Files, path: Path) -> int:
 
 def free(files: Files, descriptor: int) -> None:
     """Truncate an unnamed file in steps, and close it. One that an operator has linked to another
-    name stays whole. Blocks. Raises: OSError.
+    name stays whole. Blocks. May raise OSError.
     """
     try:
         if files.has_name(descriptor):
             return
         for size in reversed(range(STEP_BYTES, files.size(descriptor), STEP_BYTES)):
             files.cut(descriptor, size)
-            time.sleep(REST_S)
+            time.sleep(PAUSE_S)
     finally:
         files.close(descriptor)

@@ -55,7 +55,7 @@ class HardStateFile:
     def __init__(self, directory: Path, files: Files) -> None:
         """Open the file. A missing one is created with the default hard state.
 
-        Raises: Damaged, NewerFormat.
+        May raise Damaged or NewerFormat.
         """
         self._path = directory / FILE_NAME
         self._slots = TwoSlots(files, self._path, HARD_STATE_MAGIC, _encoder.encode(HardState()), NEW_INCARNATION_HINT)
@@ -98,7 +98,7 @@ def read_hard_state(directory: Path, files: Files) -> tuple[HardState, bool]:
     """Return the hard state without changing anything, and whether both of its copies are
     undamaged.
 
-    Raises: Damaged, NewerFormat, OSError.
+    May raise Damaged, NewerFormat or OSError.
     """
     value, is_whole = _read(directory / FILE_NAME, files)
     return _decode(value, directory / FILE_NAME)[0], is_whole
@@ -107,7 +107,7 @@ def read_hard_state(directory: Path, files: Files) -> tuple[HardState, bool]:
 def read_generations(directory: Path, files: Files) -> Generations:
     """Return the generations stored beside the vote, without changing anything.
 
-    Raises: Damaged, NewerFormat, OSError.
+    May raise Damaged, NewerFormat or OSError.
     """
     return _decode(_read(directory / FILE_NAME, files)[0], directory / FILE_NAME)[1]
 

@@ -1,8 +1,8 @@
 """The identity of a data directory: its cluster, node and incarnation, its starts, and its
 bootstrap state.
 
-The incarnation is random and drawn once, when the directory is created, so that a wiped node never
-gets its old one again. The boot counter rises durably with every start, so that a directory
+The incarnation is random and generated once, when the directory is created, so that a wiped node
+never gets its old one again. The boot counter rises durably with every start, so that a directory
 restored from an older copy can be distinguished from the one that ran last. The creation time of
 the hard state's file shows whether the directory was copied since its last start.
 Source: docs/decisions/0009-incarnations-and-bootstrap.md, 0017-which-process-counts.md.
@@ -47,10 +47,13 @@ class Copied(enum.StrEnum):
 
 
 class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"}):
-    """`membership` (the first configuration) and `cluster_id` are set when the node has prepared.
+    """The identity of a data directory.
 
-    `boot_count` is the number of starts. `log_created`: entries may have been acknowledged, so a
-    missing log is a loss. The file calls `bootstrap_state` `birth`.
+    Attributes:
+        membership: The first configuration. It and `cluster_id` are set once the node has prepared.
+        boot_count: The number of starts.
+        log_created: Whether entries may have been acknowledged, so that a missing log is a loss.
+        bootstrap_state: How far the node is in forming its cluster. The file calls it `birth`.
     """
 
     cluster: str
@@ -87,7 +90,7 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
 
 
 class _IdentityFile(msgspec.Struct, frozen=True):
-    """`checksum` is the CRC-32 of the identity's bytes in the file."""
+    """The identity as stored, with the CRC-32 of its bytes in the file."""
 
     format: int
     checksum: str
@@ -97,7 +100,7 @@ class _IdentityFile(msgspec.Struct, frozen=True):
 def load_identity(directory: Path, files: Files) -> Identity | None:
     """Return the identity in `directory`, or None if it has none.
 
-    Raises: Damaged, NewerFormat, OSError.
+    May raise Damaged, NewerFormat or OSError.
     """
     path = directory / FILE_NAME
     try:
@@ -110,7 +113,7 @@ def load_identity(directory: Path, files: Files) -> Identity | None:
 def decode_identity(data: bytes, path: str) -> Identity:
     """Return the identity in the content of a file.
 
-    Raises: Damaged, NewerFormat.
+    May raise Damaged or NewerFormat.
     """
     try:
         outer = msgspec.json.decode(data, type=_IdentityFile)
@@ -154,7 +157,10 @@ def open_or_create(directory: Path, cluster: str, node_id: NodeId, files: Files,
         starts: whether the node is going to run. A tool that only repairs the directory keeps the
             counter, which thus shows whether the node ran meanwhile.
 
-    Raises: WrongDirectory: it belongs to another cluster or node; Damaged, NewerFormat.
+    Raises:
+        WrongDirectory: It belongs to another cluster or node.
+        Damaged: Stored data is corrupt.
+        NewerFormat: A later version wrote the data.
     """
     identity = load_identity(directory, files)
     if identity is None:
@@ -188,7 +194,7 @@ def _copied(identity: Identity, created_at: str) -> Copied:
 
 
 def check_belongs(identity: Identity, directory: Path, cluster: str, node_id: NodeId) -> None:
-    """Raises: WrongDirectory: the identity in `directory` is that of another node."""
+    """Raise WrongDirectory if the identity in `directory` is that of another node."""
     if (identity.cluster, identity.node_id) != (cluster, node_id):
         raise WrongDirectory(
             f"this directory belongs to node {identity.node_id} of cluster {identity.cluster!r}, "
@@ -206,7 +212,8 @@ class DirectoryLock:
     def __init__(self, directory: Path, files: Files) -> None:
         """Take the lock.
 
-        Raises: DirectoryLocked: another process has it; the message contains its id.
+        Raises:
+            DirectoryLocked: Another process has it; the message contains its id.
         """
         self._files = files
         self._path = path = directory / LOCK_NAME
@@ -231,7 +238,9 @@ class DirectoryLock:
     def check_in_place(self) -> None:
         """Check that the directory is still at its path.
 
-        Raises: StorageFailed: it was moved, removed or replaced; OSError: the disk does not answer.
+        Raises:
+            StorageFailed: It was moved, removed or replaced.
+            OSError: The disk does not answer.
         """
         if not self._files.is_still_at(self._descriptor, self._path):
             raise StorageFailed(

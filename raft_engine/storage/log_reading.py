@@ -34,7 +34,7 @@ LAST: Final = LogIndex(2**63 - 1)
 def read_marks(path: Path, files: Files) -> Marks:
     """Return the marks of the log in a data directory.
 
-    Raises: Damaged, NewerFormat, OSError.
+    May raise Damaged, NewerFormat or OSError.
     """
     marks_path = path / LOG_DIRECTORY / MARKS_NAME
     descriptor = files.open(marks_path, write=False)
@@ -48,7 +48,7 @@ def read_marks(path: Path, files: Files) -> Marks:
 def last_log_id(path: Path, files: Files) -> LogId:
     """Return the last entry of the log in a data directory, or the purged one if the log is empty.
 
-    Raises: Damaged, NewerFormat, OSError.
+    May raise Damaged, NewerFormat or OSError.
     """
     marks = read_marks(path, files)
     newest = segment_paths(path / LOG_DIRECTORY, files).get(marks.newest)
@@ -60,7 +60,9 @@ def last_log_id(path: Path, files: Files) -> LogId:
 def last_readable(path: Path, files: Files | None = None) -> LogId:
     """Return the last entry before the first damaged one, or the purged one if there is none.
 
-    Raises: Damaged, NewerFormat: the marks are unreadable; OSError.
+    Raises:
+        Damaged, NewerFormat: The marks are unreadable.
+        OSError: A system call failed.
     """
     last = read_marks(path, files or Files()).purged
     with suppress(Damaged):
@@ -72,8 +74,10 @@ def last_readable(path: Path, files: Files | None = None) -> LogId:
 def entries_in(path: Path, since: LogIndex = FIRST, upto: LogIndex = LAST, *, files: Files | None = None) -> Iterator[Entry]:
     """Yield the entries from `since` to `upto`, both included, in the log of a data directory.
 
-    Raises: Damaged: an entry is damaged, after all entries before it were yielded; NewerFormat,
-    OSError.
+    Raises:
+        Damaged: An entry is damaged, after all entries before it were yielded.
+        NewerFormat: A later version wrote the data.
+        OSError: A system call failed.
     """
     files = files or Files()
     marks = read_marks(path, files)
@@ -110,7 +114,7 @@ def newest_snapshot(path: Path, files: Files | None = None) -> tuple[SnapshotMet
     """Return the newest snapshot of a data directory and its chunks, each verified when it is read;
     None: there is none.
 
-    Raises: Damaged, NewerFormat, OSError; also while the chunks are read.
+    May raise Damaged, NewerFormat or OSError. also while the chunks are read.
     """
     files = files or Files()
     newest: tuple[SnapshotMeta, Path] | None = None

@@ -117,7 +117,10 @@ class SnapshotFiles:
         Args:
             keep: how many snapshots stay on disk, at least 1.
 
-        Raises: Damaged: a header or end is damaged; NewerFormat; StorageFailed.
+        Raises:
+            Damaged: A header or end is damaged.
+            NewerFormat: A later version wrote the data.
+            StorageFailed: The disk failed.
         """
         assert keep >= 1, "the newest snapshot always stays"
         self._keep = keep
@@ -190,7 +193,7 @@ class SnapshotFiles:
         return HeldFile(self._files, descriptor, path, partial(self._release, meta))
 
     def _release(self, meta: SnapshotMeta, descriptor: int) -> None:
-        """Close a held file. Raises: StorageError."""
+        """Close a held file. May raise StorageError."""
         with self._lock:
             self._readers.discard((meta.snapshot_id, descriptor))
             is_wanted = meta in self._kept or self._is_read(meta.snapshot_id)
@@ -381,7 +384,7 @@ def read_snapshot_metas(directory: Path, files: Files) -> list[SnapshotMeta]:
     """Return the metadata of the complete snapshots in a directory, after checking their headers
     and ends.
 
-    Raises: Damaged, NewerFormat, OSError.
+    May raise Damaged, NewerFormat or OSError.
     """
     metas: list[SnapshotMeta] = []
     for name in files.names(directory):

@@ -6,7 +6,7 @@
 
 The metadata in the header has `size_bytes` 0, as it is written before the size is known; the
 trailer has the size.
-Source: own format; the double checksum follows LevelDB's blocks and etcd's snapshot hash.
+The double checksum follows LevelDB's blocks and etcd's snapshot hash.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def read_meta(read_at: ReadAt, size: int, path: str) -> SnapshotMeta:
     """Return the metadata of a snapshot of `size` bytes, after checking its header and that it ends
     with its trailer.
 
-    Raises: Damaged, NewerFormat.
+    May raise Damaged or NewerFormat.
     """
     meta, _header = _read_header(read_at, size, path)
     trailer = read_at(size - _TRAILER.size, _TRAILER.size)
@@ -121,7 +121,7 @@ def read_embedded(read_at: ReadAt, path: str) -> tuple[SnapshotMeta, Iterator[by
 
     `read_at` is called for ascending offsets, except that the prefix of the trailer is read twice.
 
-    Raises: Damaged, NewerFormat; the iterator too.
+    May raise Damaged or NewerFormat. the iterator too.
     """
     meta, header = _read_header(read_at, _SIZE_UNKNOWN, path)
     return msgspec.structs.replace(meta, size_bytes=0), _chunks(read_at, header, None, path)
@@ -177,7 +177,7 @@ def check_snapshot(read_at: ReadAt, meta: SnapshotMeta, path: str) -> None:
 def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, bytes]:
     """Return the metadata and the header's bytes."""
     if size < _HEADER.size + _TRAILER.size:
-        raise Damaged("the snapshot is too short to be one", path=path, offset=0)
+        raise Damaged("the snapshot is shorter than its header", path=path, offset=0)
     fixed = read_at(0, _HEADER.size)
     if len(fixed) != _HEADER.size:
         raise Damaged("the snapshot is cut short", path=path, offset=0)

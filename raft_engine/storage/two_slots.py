@@ -7,7 +7,7 @@ on a file that never grows, whereas writing and renaming a new file takes two sy
 the directory. A durable value is also copied into the other slot, without waiting, so that a page
 that becomes unreadable does no harm. Opening the file makes one slot durable before the other is
 overwritten.
-Source: own; the idea is that of SQLite's and LMDB's double meta pages.
+The idea is that of SQLite's and LMDB's double meta pages.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ class Slot(msgspec.Struct, frozen=True):
 def encode_slot(magic: bytes, slot: Slot) -> bytes:
     """Return the page for `slot`.
 
-    Raises: ValueError: the value does not fit.
+    Raises:
+        ValueError: The value does not fit.
     """
     if len(slot.value) > VALUE_BYTES_MAX:
         raise ValueError(f"a value of {len(slot.value)} bytes does not fit into a slot ({VALUE_BYTES_MAX})")
@@ -52,7 +53,7 @@ def encode_slot(magic: bytes, slot: Slot) -> bytes:
 def decode_slot(magic: bytes, page: bytes, path: str) -> Slot | None:
     """Return the content of a page; None: it is damaged or was never written.
 
-    Raises: NewerFormat.
+    May raise NewerFormat.
     """
     if len(page) < _HEADER.size:
         return None
@@ -74,7 +75,8 @@ def read_slots(files: Files, descriptor: int, magic: bytes, path: str) -> tuple[
 def newest_slot(slots: tuple[Slot | None, Slot | None], path: str, hint: str = REBUILD_NODE_HINT) -> Slot:
     """Return the slot that counts.
 
-    Raises: Damaged: neither is valid.
+    Raises:
+        Damaged: Neither is valid.
     """
     valid = [slot for slot in slots if slot is not None]
     if not valid:

@@ -18,13 +18,13 @@ from raft_engine.testing.sim.rejoin_tracking import COPIED, WAYS
 @dataclass(frozen=True)
 class Setting:
     """What is the same for every seed.
-    `seconds`: virtual time with faults. `nodes`: None: drawn from the seed. `weather`: see
-    `sim/weather`.
+    `seconds`: virtual time with faults. `nodes`: None: chosen from the seed. `profile`: see
+    `fault_profile`.
     """
 
     seconds: float
     nodes: int | None = None
-    weather: str = "any"
+    profile: str = "any"
 
 
 @dataclass
@@ -61,7 +61,7 @@ class Tally:
 def tally_of(seed: int, setting: Setting) -> Tally:
     """Run one seed."""
     try:
-        simulation = simulate(seed, setting.seconds, setting.nodes, weather=setting.weather)
+        simulation = simulate(seed, setting.seconds, setting.nodes, profile=setting.profile)
     except SimulationFailed as failure:
         return Tally(1, failed=[seed], failure=f"seed {seed}: {failure.what}")
     return Tally(

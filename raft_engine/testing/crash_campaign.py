@@ -49,7 +49,7 @@ _MIXED: Final = "log: mixed "
 def explored(name: str, effort: Effort) -> Report:
     """Check one script, given its name. The name of a random script contains its seed.
 
-    Raises: CrashPointFailure.
+    May raise CrashPointFailure.
     """
     if name in SCRIPTS:
         subject, script = SCRIPTS[name]

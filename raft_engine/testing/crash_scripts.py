@@ -1,6 +1,6 @@
 """The parts of a crash test: a kind of store, a script of calls on it, and the states it may hold
 at each moment.
-Source: own; `crash_points` runs them.
+`crash_points` runs them.
 """
 
 from __future__ import annotations

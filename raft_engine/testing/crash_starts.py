@@ -4,7 +4,7 @@ A store learns about its disk only through `Files`. Two disks are therefore the 
 have the same names and differ only in files that it does not read: a torn temporary file that it
 removes, for example.
 
-Source: own; `crash_points` uses it.
+`crash_points` uses it.
 """
 
 from __future__ import annotations

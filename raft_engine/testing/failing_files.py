@@ -4,8 +4,8 @@
     half done   the first half of a write, or of the data of a sync, is on the disk
     done        the call took effect, but reported a failure
 
-Source: own; the kinds of failing syncs are those of Rebello et al., "Can Applications Recover from
-fsync Failures?" (ATC 2020).
+The kinds of failing syncs are those of Rebello et al., "Can Applications Recover from fsync
+Failures?" (ATC 2020).
 """
 
 from __future__ import annotations

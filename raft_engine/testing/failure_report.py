@@ -158,7 +158,11 @@ def numbers(serials: Iterable[int]) -> str:
 
 
 def parse_numbers(text: str) -> frozenset[int]:
-    """Return the serials that `numbers` wrote. Raises: ValueError: the text has another format."""
+    """Return the serials that `numbers` wrote.
+
+    Raises:
+        ValueError: The text has another format.
+    """
     found: set[int] = set()
     for part in text.split(",") if text != "none" else ():
         first, _, last = part.partition("..")

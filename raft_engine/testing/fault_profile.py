@@ -1,6 +1,6 @@
-"""The weather of a seed: the size and settings of its cluster, and the rates of its faults.
-Each seed has its own weather, so a campaign covers combinations that fixed settings would not: a
-fault that always happens hides bugs that appear only without it.
+"""The fault profile of a seed: the size and settings of its cluster, and the rates of its faults.
+Each seed has its own fault profile, so a campaign covers combinations that fixed settings would
+not: a fault that always happens hides bugs that appear only without it.
 Source: "Swarm testing" (Groce et al., ISSTA 2012).
 """
 
@@ -20,7 +20,7 @@ from raft_engine.testing.simulator import CALM, Faults, Simulation
 
 
 @dataclass(frozen=True)
-class Weather:
+class FaultProfile:
     """The cluster of one seed, with its faults."""
 
     nodes: int
@@ -65,7 +65,7 @@ _COPY_KINDS: dict[str, Sequence[float]] = {
 """What operators do to directories and machines."""
 
 _RESETS = (0.0, 0.3, 1.5)
-"""How often connections end. Drawn separately, for all but focused weather."""
+"""How often connections end. Chosen separately, for all but focused fault profile."""
 _MEMBERSHIP = {"losses_per_s", "changes_per_s"}
 _TARGETED = [
     "contests_per_s",
@@ -85,27 +85,27 @@ _TIMEOUTS = [(150, 300, 50), (150, 200, 50), (1000, 2000, 100)]
 doubled as etcd spreads them."""
 
 
-def weather_of(seed: int, nodes: int | None = None) -> Weather:
-    """Return the weather of `seed`. `nodes` fixes the size of the cluster.
+def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return the fault profile of `seed`. `nodes` fixes the size of the cluster.
     Some seeds have most kinds of faults at once, and some have a few. Some have a single kind,
     often, and no others, because other faults can hide its effects.
     """
     chance = random.Random(f"weather {seed}")  # noqa: S311 (a simulation must be repeatable)
-    draw = chance.choice
-    mode = draw(["storm", "storm", "mixed", "focus", "focus"])
+    choose = chance.choice
+    mode = choose(["storm", "storm", "mixed", "focus", "focus"])
     kinds = sorted(_KINDS.keys() - (_MEMBERSHIP if chance.random() < 0.5 else set()))
     if mode == "storm":
         happening = [kind for kind in kinds if chance.random() < 0.7]
     else:
-        happening = chance.sample(kinds, 4) if mode == "mixed" else [draw(_TARGETED)]
-    shortest, longest, heartbeat = draw(_TIMEOUTS)
+        happening = chance.sample(kinds, 4) if mode == "mixed" else [choose(_TARGETED)]
+    shortest, longest, heartbeat = choose(_TIMEOUTS)
     faults = replace(
         CALM,
-        **{kind: draw(_KINDS[kind] if mode == "storm" else _KINDS[kind][-2:]) for kind in happening},
-        delay_ms_max=3.0 if mode == "focus" else draw([3.0, 20.0, 60.0]),
-        fsync_ms_max=draw([1.0, 8.0, 40.0, 150.0]),
-        writes_per_s=draw([5.0, 20.0, 60.0]),
-        reads_per_s=draw([5.0, 30.0]),
+        **{kind: choose(_KINDS[kind] if mode == "storm" else _KINDS[kind][-2:]) for kind in happening},
+        delay_ms_max=3.0 if mode == "focus" else choose([3.0, 20.0, 60.0]),
+        fsync_ms_max=choose([1.0, 8.0, 40.0, 150.0]),
+        writes_per_s=choose([5.0, 20.0, 60.0]),
+        reads_per_s=choose([5.0, 30.0]),
         resets_per_s=0.0 if mode == "focus" else _resets_of(seed),
         starvations_per_s=_starvations_of(seed),
     )
@@ -114,21 +114,21 @@ def weather_of(seed: int, nodes: int | None = None) -> Weather:
         election_timeout_min_ms=shortest,
         election_timeout_max_ms=longest,
         heartbeat_interval_ms=heartbeat,
-        enable_pre_vote=draw([True, True, False]),
-        max_payload_entries=draw([1, 3, 7, 300]),
-        max_inflight_requests=draw([1, 4, 64]),
-        snapshot_logs_since_last=draw([0, 20, 60, 200]),
-        max_in_snapshot_log_to_keep=draw([0, 10]),
-        snapshot_max_chunk_size_bytes=draw([500, 4000, 1 << 20]),
+        enable_pre_vote=choose([True, True, False]),
+        max_payload_entries=choose([1, 3, 7, 300]),
+        max_inflight_requests=choose([1, 4, 64]),
+        snapshot_logs_since_last=choose([0, 20, 60, 200]),
+        max_in_snapshot_log_to_keep=choose([0, 10]),
+        snapshot_max_chunk_size_bytes=choose([500, 4000, 1 << 20]),
         snapshot_log_bytes_since_last=built_after,
         max_in_snapshot_log_bytes_to_keep=kept,
         replication_linger_ms=_linger_of(seed),
     )
     spares = 2 if "changes_per_s" in happening else 0
-    size = nodes or draw([3, 3, 3, 4, 5])
+    size = nodes or choose([3, 3, 3, 4, 5])
     if nodes is None and seed % 10 == 2:
         size = 6 + seed // 10 % 2  # larger clusters cost more time than they are worth
-    return Weather(size, spares, faults, config)
+    return FaultProfile(size, spares, faults, config)
 
 
 def _log_bounds_of(seed: int) -> tuple[int, int]:
@@ -154,53 +154,53 @@ def _starvations_of(seed: int) -> float:
     return random.Random(f"starvations {seed}").choice([0.0, 0.0, 0.0, 1.0])  # noqa: S311 (as above)
 
 
-def rejoin_weather_of(seed: int, nodes: int | None = None) -> Weather:
-    """Return a weather in which nodes are constantly wiped, lost and set back, with many other
-    faults.
+def rejoin_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return a fault profile in which nodes are constantly wiped, lost and set back, with many
+    other faults.
     """
-    weather = weather_of(seed, nodes)
+    profile = profile_of(seed, nodes)
     chance = random.Random(f"rejoin weather {seed}")  # noqa: S311 (a simulation must be repeatable)
     rates = {kind: chance.choice(_KINDS[kind][:2]) if chance.random() < 0.5 else 0.0 for kind in sorted(_KINDS)}
     # No node is wiped during a membership change, so changes are rare.
     rates |= {"rejoins_per_s": 1.0, "losses_per_s": 0.7, "rollbacks_per_s": 2.0, "changes_per_s": rates["changes_per_s"] / 3}
     spares = 2 if rates["changes_per_s"] > 0 else 0
-    return replace(weather, spares=spares, faults=replace(weather.faults, **rates))
+    return replace(profile, spares=spares, faults=replace(profile.faults, **rates))
 
 
-def copies_weather_of(seed: int, nodes: int | None = None) -> Weather:
-    """Return a weather in which directories are copied and restored, and machines are cloned, moved
-    and suspended.
+def copies_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return a fault profile in which directories are copied and restored, and machines are cloned,
+    moved and suspended.
     Other faults are rare and the cluster is fast, because a copy is harmless unless something was
     written since.
     """
-    weather = weather_of(seed, nodes)
+    profile = profile_of(seed, nodes)
     chance = random.Random(f"copies weather {seed}")  # noqa: S311 (a simulation must be repeatable)
     rates = {kind: _KINDS[kind][0] if chance.random() < 0.25 else 0.0 for kind in sorted(_KINDS)}
     rates |= {kind: chance.choice(also) if chance.random() < 0.7 else 0.0 for kind, also in sorted(_COPY_KINDS.items())}
     rates |= {"rejoins_per_s": 0.5 if rates["undone_wipes_per_s"] else 0.0, "changes_per_s": rates["changes_per_s"] / 3}
     rates["resumes_per_s"] = random.Random(f"resumes {seed}").choice([0.0, 0.5])  # noqa: S311 (as above)
-    rates |= {"writes_per_s": 30.0, "fsync_ms_max": 8.0, "delay_ms_max": min(weather.faults.delay_ms_max, 20.0)}
+    rates |= {"writes_per_s": 30.0, "fsync_ms_max": 8.0, "delay_ms_max": min(profile.faults.delay_ms_max, 20.0)}
     shortest, longest, heartbeat = _TIMEOUTS[0]
     config = msgspec.structs.replace(
-        weather.config,
+        profile.config,
         election_timeout_min_ms=shortest,
         election_timeout_max_ms=longest,
         heartbeat_interval_ms=heartbeat,
     )
     spares = 2 if rates["changes_per_s"] > 0 else 0
-    return Weather(weather.nodes, spares, replace(weather.faults, **rates), config)
+    return FaultProfile(profile.nodes, spares, replace(profile.faults, **rates), config)
 
 
-def mixed_weather_of(seed: int, nodes: int | None = None) -> Weather:
-    """Return any weather, and for some seeds one with many rejoins or copies, which are rare
+def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return any fault profile, and for some seeds one with many rejoins or copies, which are rare
     otherwise.
     """
-    drawn = {0: rejoin_weather_of, 5: copies_weather_of}.get(seed % 10, weather_of)
-    return drawn(seed, nodes)
+    chosen = {0: rejoin_profile_of, 5: copies_profile_of}.get(seed % 10, profile_of)
+    return chosen(seed, nodes)
 
 
-WEATHERS = {"any": weather_of, "rejoins": rejoin_weather_of, "copies": copies_weather_of, "mixed": mixed_weather_of}
-"""The values of `--weather`."""
+FAULT_PROFILES = {"any": profile_of, "rejoins": rejoin_profile_of, "copies": copies_profile_of, "mixed": mixed_profile_of}
+"""The values of `--profile`."""
 
 
 def simulate(
@@ -208,19 +208,21 @@ def simulate(
     seconds: float,
     nodes: int | None = None,
     *,
-    weather: str = "any",
+    profile: str = "any",
     heal: bool = True,
     watch: Watch | None = None,
     without: Container[int] = frozenset(),
 ) -> Simulation:
-    """Run `seconds` of virtual time in the weather of `seed`. Return the simulation.
+    """Run `seconds` of virtual time with the fault profile of `seed`. Return the simulation.
 
     Args:
-        weather: a key of `WEATHERS`.
-    Raises: SimulationFailed: a guarantee is broken; the message has the seed and the last steps.
+        profile: a key of `FAULT_PROFILES`.
+
+    Raises:
+        SimulationFailed: A guarantee is broken; the message has the seed and the last steps.
     """
-    drawn = WEATHERS[weather](seed, nodes)
-    simulation = Simulation(seed, drawn.nodes, drawn.config, drawn.faults, drawn.spares, watch=watch, without=without)
+    chosen = FAULT_PROFILES[profile](seed, nodes)
+    simulation = Simulation(seed, chosen.nodes, chosen.config, chosen.faults, chosen.spares, watch=watch, without=without)
     with quiet():
         simulation.run(seconds, heal=heal)
     return simulation

@@ -12,7 +12,7 @@ Input number n of a target is the same on every machine.
     python -m raft_engine.testing.fuzz_campaign --inputs 1000000 --jobs 2
     python -m raft_engine.testing.fuzz_campaign --only frame --first 4711 --inputs 1
 
-Source: own; "The Fuzzing Book" (Zeller et al.), chapters on mutation and grammars; the interesting
+Source: "The Fuzzing Book" (Zeller et al.), chapters on mutation and grammars; the interesting
 numbers are AFL's.
 """
 
@@ -104,7 +104,7 @@ class _HangError(BaseException):
 def fuzz(target: Target, first: int, count: int) -> int:
     """Give inputs `first` … `first + count - 1` to a decoder. Return how many of them it accepted.
 
-    Raises: FuzzFailure.
+    May raise FuzzFailure.
     """
     understood = 0
     for start in range(first, first + count, BATCH):

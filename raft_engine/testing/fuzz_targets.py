@@ -57,7 +57,7 @@ from raft_engine.transport.handshake import (
     Welcome,
     decode_hello,
     decode_reply,
-    encode_greeting,
+    encode_handshake,
 )
 from raft_engine.types.bootstrap import BootstrapPrepare, BootstrapQuery, BootstrapReply, BootstrapState
 from raft_engine.types.entry import HEADER_BYTES, Entry, EntryKind, RecordError, decode_record, make_entry
@@ -381,7 +381,7 @@ _REPLIES: Final = (
 )
 
 
-def _with_greeting_length(data: bytes, _chance: random.Random) -> bytes:
+def _with_handshake_length(data: bytes, _chance: random.Random) -> bytes:
     return len(data).to_bytes(4, "little") + b"raft" + data[8:]
 
 
@@ -538,10 +538,10 @@ TARGETS: Final = {
         Target("membership", [encode_membership(membership(1, 2, 3))], decode_membership, (msgspec.MsgspecError,)),
         Target("frame", _FRAMES, _READER.decode, (TransportError,), _with_frame_crc),
         Target(
-            "hello", [encode_greeting(hello) for hello in _HELLOS], decode_hello, (TransportError,), _with_greeting_length
+            "hello", [encode_handshake(hello) for hello in _HELLOS], decode_hello, (TransportError,), _with_handshake_length
         ),
         Target(
-            "reply", [encode_greeting(reply) for reply in _REPLIES], decode_reply, (TransportError,), _with_greeting_length
+            "reply", [encode_handshake(reply) for reply in _REPLIES], decode_reply, (TransportError,), _with_handshake_length
         ),
         Target("key-value command", _COMMANDS, _apply_command, ()),
         Target("key-value state", [_state()], _read_state, (StorageError,), _with_block_lengths),

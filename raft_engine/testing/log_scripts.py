@@ -1,7 +1,7 @@
 """The scripts of calls with which `crash_points` tests a `LogStorage`.
 A log may lose what was not synced, but only from the end. After a crash it holds what some prefix
 of the calls would have left, hard state included. The last append may be there in part.
-Source: own; the durability contract of `storage/interface`.
+See the durability contract of `storage/interface`.
 """
 
 from __future__ import annotations

@@ -45,10 +45,10 @@ class Schedule:
 
 
 class Runner(Protocol):
-    """Runs a schedule, with the weather, state machine and settings that belong to it."""
+    """Runs a schedule, with the fault profile, state machine and settings that belong to it."""
 
     def __call__(self, schedule: Schedule, watch: Watch | None, /) -> object:
-        """Run the schedule. Raises: SimulationFailed."""
+        """Run the schedule. May raise SimulationFailed."""
 
 
 @dataclass(frozen=True)
@@ -150,8 +150,10 @@ class _Search:
         return self._try(replace(self.best, without=AllBut(frozenset(serials))))
 
     def _try(self, schedule: Schedule) -> bool:
-        """Run a schedule. Keep it if it breaks the same guarantee. Raises: TimeoutError: time is
-        up.
+        """Run a schedule. Keep it if it breaks the same guarantee.
+
+        Raises:
+            TimeoutError: Time is up.
         """
         if self._clock() >= self._deadline:
             raise TimeoutError

@@ -46,7 +46,8 @@ class Step:
 def parse(text: str) -> list[Step]:
     """Return the steps of a scenario.
 
-    Raises: ScenarioError: a command is not followed by `----`.
+    Raises:
+        ScenarioError: A command is not followed by `----`.
     """
     steps: list[Step] = []
     lines = text.splitlines()
@@ -78,7 +79,8 @@ def _is_prose(line: str) -> bool:
 def replay(text: str) -> str:
     """Return the scenario with the actual output after every command.
 
-    Raises: ScenarioError: a line is invalid or cannot be done.
+    Raises:
+        ScenarioError: A line is invalid or cannot be done.
     """
     cluster = new_cluster()
     result: list[str] = []

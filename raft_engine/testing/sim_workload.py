@@ -79,7 +79,7 @@ class WorkloadUsers:
             self._floor = max(self._floor, outcome.log_id.index)
             if outcome.log_id.index <= floor:
                 self._simulation.violated(
-                    f"client history: write {number} stands at {outcome.log_id}, {floor} was acknowledged before it was asked for"
+                    f"client history: write {number} is at {outcome.log_id}, {floor} was acknowledged before it was asked for"
                 )
 
         node.feed(ClientWritesRequested([ClientWrite(node.tickets.open_write(answered), self._data[number])]))
@@ -102,7 +102,7 @@ class WorkloadUsers:
         for number, log_id in self.acknowledged.items():
             entry = committed[log_id.index - 1]
             is_there = entry.term == log_id.term and entry.data == self._data[number]
-            assert is_there, f"no lost write: write {number} was acknowledged at {log_id}, where {entry} stands"
+            assert is_there, f"no lost write: write {number} was acknowledged at {log_id}, but the log has {entry} there"
 
     def _whom(self, chance: random.Random) -> SimNode:
         """Choose the last known leader or a random node."""

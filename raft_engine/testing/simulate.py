@@ -3,7 +3,7 @@
     python -m raft_engine.testing.simulate --seeds 1..500 --seconds 20
     python -m raft_engine.testing.simulate --hours 2 --jobs 2
 
-Each seed determines its own faults (`sim/weather`).
+Each seed determines its own faults (`fault_profile`).
 The report of a failure has the broken guarantee, the shortest schedule of faults that breaks it, a
 chart of the last steps, and the command that repeats exactly this run (`failure_report`).
 
@@ -24,7 +24,7 @@ from itertools import count
 
 from raft_engine.testing.campaign import Setting, Tally, missing, progress, repeat, report, tallies, tally_of
 from raft_engine.testing.failure_report import BUDGET_S, explain, parse_numbers, selection
-from raft_engine.testing.fault_profile import WEATHERS, simulate
+from raft_engine.testing.fault_profile import FAULT_PROFILES, simulate
 from raft_engine.testing.minimising import Runner, Schedule
 from raft_engine.testing.sim.failure import SimulationFailed
 from raft_engine.testing.sim.faults import AllBut
@@ -63,10 +63,11 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--seeds", type=parse_seeds, default=None, metavar="A..B", help="inclusive; default 1..100")
     add("--seconds", type=float, default=20.0, help="virtual seconds of faults per seed (default 20)")
-    add("--nodes", type=int, default=None, help="size of every cluster; default: drawn per seed")
+    add("--nodes", type=int, default=None, help="size of every cluster; default: chosen per seed")
     add(
+        "--profile",
         "--weather",
-        choices=WEATHERS,
+        choices=FAULT_PROFILES,
         default="any",
         help="rejoins: nodes are constantly wiped, lost and set back; mixed: rejoins or copies for every fifth seed",
     )
@@ -75,7 +76,7 @@ def _parser() -> argparse.ArgumentParser:
         type=int,
         default=0,
         metavar="N",
-        help="use the weather `rejoins` until N nodes have returned, some in each way",
+        help="use the fault profile `rejoins` until N nodes have returned, some in each way",
     )
     add("--hours", type=float, default=None, help="run new seeds for this many hours of real time")
     add("--jobs", type=int, default=1, help="processes that run seeds (default 1)")
@@ -121,18 +122,18 @@ def _explained(schedule: Schedule, options: argparse.Namespace, budget_s: float)
 
 
 def _setting(options: argparse.Namespace) -> Setting:
-    return Setting(options.seconds, options.nodes, "rejoins" if options.rejoins else options.weather)
+    return Setting(options.seconds, options.nodes, "rejoins" if options.rejoins else options.profile)
 
 
 def runner(setting: Setting) -> Runner:
-    """Return a function that runs a schedule with the weather of its seed."""
+    """Return a function that runs a schedule with the fault profile of its seed."""
 
     def run(schedule: Schedule, watch: Watch | None) -> Simulation:
         return simulate(
             schedule.seed,
             schedule.seconds,
             setting.nodes,
-            weather=setting.weather,
+            profile=setting.profile,
             heal=schedule.heal,
             watch=watch,
             without=schedule.without,
@@ -145,7 +146,7 @@ def command_line(setting: Setting, schedule: Schedule, failure: SimulationFailed
     """Return the command line that repeats exactly `schedule`, which failed."""
     parts = [_PROGRAM, f"--seed {schedule.seed}", f"--seconds {schedule.seconds!r}"]
     parts += [f"--nodes {setting.nodes}"] if setting.nodes else []
-    parts += [f"--weather {setting.weather}"] if setting.weather != "any" else []
+    parts += [f"--profile {setting.profile}"] if setting.profile != "any" else []
     parts += [] if schedule.heal else ["--no-heal"]
     return " ".join([*parts, selection(schedule, failure)]).rstrip()
 

@@ -191,7 +191,7 @@ class Simulation(SimCluster):
         assert leader is not None, "progress: no leader after all faults were healed"
         assert leader.engine is not None
         membership = leader.engine.state.membership
-        assert not membership.is_joint, "progress: a joint configuration was left standing"
+        assert not membership.is_joint, "progress: a joint configuration was never completed"
         members = self._members()
         states = {node.me.node_id: node.engine.state.server_state() if node.engine else node.broken for node in members}
         applied = {node.machine.last_applied.index for node in members}
@@ -216,6 +216,6 @@ class Simulation(SimCluster):
 
     def boot(self, node: SimNode) -> None:
         """Start a process on the node's disk."""
-        if node.is_put_back and self.faults.tells_starts:
+        if node.is_put_back and self.faults.exchanges_starts:
             self.copies.fence_put_back(node)
         super().boot(node)

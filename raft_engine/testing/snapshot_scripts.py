@@ -1,7 +1,7 @@
 """The scripts of calls with which `crash_points` tests a `SnapshotStorage`.
 After a crash there must be a complete snapshot: the previous one, or the one that was being built
 or adopted. A snapshot that was built or adopted is never lost, and no partial files remain.
-Source: own; the contract of `storage/interface`.
+See the contract of `storage/interface`.
 """
 
 from __future__ import annotations

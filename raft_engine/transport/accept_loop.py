@@ -38,7 +38,8 @@ class Acceptor:
     async def start(self, host: str, port: int) -> tuple[str, int]:
         """Listen; return the real host and port.
 
-        Raises: OSError: it is not possible to listen on the address.
+        Raises:
+            OSError: It is not possible to listen on the address.
         """
         self._loop = asyncio.get_running_loop()
         found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)

@@ -21,7 +21,7 @@ from raft_engine.transport.handshake import (
     Reply,
     Welcome,
     decode_reply,
-    encode_greeting,
+    encode_handshake,
 )
 from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest
 from raft_engine.types.ids import UNKNOWN_INCARNATION, NodeId, PeerId
@@ -36,20 +36,22 @@ async def bootstrap_call(
 ) -> BootstrapReply:
     """Return the answer of the node at the raft address `address`.
 
-    Raises: TransportError: no node answers in time, or it refuses, or its certificate is that of
-    another node.
+    Raises:
+        TransportError: No node answers in time, or it refuses, or its certificate is that of
+            another node.
     """
-    greeting = encode_greeting(BootstrapHello(WIRE_VERSION, cluster, request))
-    reply = await ask_once(address, greeting, timeout_s, tls or NodeTls())
+    handshake = encode_handshake(BootstrapHello(WIRE_VERSION, cluster, request))
+    reply = await ask_once(address, handshake, timeout_s, tls or NodeTls())
     if isinstance(reply, Answer):
         return reply.reply
     raise _unexpected(address, reply)
 
 
 async def identify_peer(address: str, identity: Identity, node_id: NodeId, timeout_s: float) -> Welcome:
-    """Return the greeting of the process at a member's raft address.
+    """Return the handshake of the process at a member's raft address.
 
-    Raises: TransportError: no process answers in time, or it refuses.
+    Raises:
+        TransportError: No process answers in time, or it refuses.
     """
     reply = await introduce(address, identity, node_id, timeout_s)
     if isinstance(reply, Welcome):
@@ -63,32 +65,33 @@ async def introduce(address: str, identity: Identity, node_id: NodeId, timeout_s
     The request names an incarnation that does not exist, so the receiver reports its own and ends
     the connection.
 
-    Raises: TransportError: no process answers in time.
+    Raises:
+        TransportError: No process answers in time.
     """
-    greeting = encode_greeting(identity.hello(PeerId(node_id, UNKNOWN_INCARNATION)))
-    return await ask_once(address, greeting, timeout_s, identity.tls, node_id)
+    handshake = encode_handshake(identity.hello(PeerId(node_id, UNKNOWN_INCARNATION)))
+    return await ask_once(address, handshake, timeout_s, identity.tls, node_id)
 
 
 def _unexpected(address: str, reply: Reply) -> TransportError:
     if isinstance(reply, Refused):
         return TransportError(f"{address} refused: {reply.reason}")
-    return TransportError(f"{address} answered with another kind of greeting")
+    return TransportError(f"{address} answered with an unexpected handshake message")
 
 
 async def ask_once(
     address: str,
-    greeting: bytes,
+    handshake: bytes,
     timeout_s: float,
     tls: NodeTls,
     node_id: NodeId | None = None,
     reply_bytes_max: int = HELLO_BYTES_MAX,
 ) -> Reply:
-    """Send a greeting on a connection of its own, and return the reply.
+    """Send a handshake on a connection of its own, and return the reply.
 
     Args:
         node_id: the node that the certificate must name, if that is known.
 
-    Raises: TransportError, ClosedError.
+    May raise TransportError or ClosedError.
     """
     loop = asyncio.get_running_loop()
     answered: asyncio.Future[Reply] = loop.create_future()
@@ -111,7 +114,7 @@ async def ask_once(
         async with asyncio.timeout(timeout_s):
             connection = await connect(make, address, tls, node_id)
             try:
-                connection.send(greeting)
+                connection.send(handshake)
                 reply = await answered
             finally:
                 connection.abort("done")

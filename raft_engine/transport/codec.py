@@ -18,7 +18,7 @@ Sender and receiver are constant on a connection, so they are encoded once and c
 Entries are not encoded again: a record is copied from the log to the wire and to the other log.
 Messages are maps, not arrays, so that an older node ignores an unknown field. A malformed frame
 raises TransportError, and nothing of it is processed.
-Source: own format; etcd `rafthttp/message_codec.go` (length in front, bound before allocation).
+Source: etcd `rafthttp/message_codec.go` (length in front, bound before allocation).
 """
 
 from __future__ import annotations
@@ -88,8 +88,9 @@ class Misaddressed(TransportError):
 def pack_peer(peer: PeerId) -> bytes:
     """Return a peer as 24 bytes.
 
-    Raises: TransportError: the incarnation is not 32 hex digits, or the id not an unsigned 64-bit
-    number.
+    Raises:
+        TransportError: The incarnation is not 32 hex digits, or the id not an unsigned 64-bit
+            number.
     """
     try:
         incarnation = bytes.fromhex(peer.incarnation)
@@ -109,7 +110,8 @@ class FrameWriter:
     def encode(self, message: Message) -> bytes:
         """Return the frame.
 
-        Raises: TransportError: it would be larger than a receiver accepts.
+        Raises:
+            TransportError: It would be larger than a receiver accepts.
         """
         if type(message) is AppendRequest and message.entries:
             return self.encode_append(message, message.entries)
@@ -121,7 +123,8 @@ class FrameWriter:
         Entries beyond the largest frame are left out; the receiver's answer reports how many it
         got.
 
-        Raises: TransportError: not even the first entry fits.
+        Raises:
+            TransportError: Not even the first entry fits.
         """
         if request.entries:
             request = msgspec.structs.replace(request, entries=())

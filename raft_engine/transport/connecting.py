@@ -39,8 +39,9 @@ async def connect(
         in_plaintext_too: connect in plaintext if the other side speaks no TLS and the settings
             allow it.
 
-    Raises: OSError: it cannot be reached. NoTlsError, DistrustError, TransportError: the handshake
-    failed.
+    Raises:
+        OSError: It cannot be reached.
+        NoTlsError, DistrustError, TransportError: The handshake failed.
     """
     loaded = tls.loaded
     if loaded is not None:
@@ -126,7 +127,7 @@ async def _explained(
         theirs = await _presented(address)
         return DistrustError(_text(note(explain(error, address, own=loaded.own, theirs=theirs))))
     if not has_answered:
-        return NoTlsError(f"{address} closed the connection at the first byte of TLS; it may speak none")
+        return NoTlsError(f"{address} closed the connection at the first byte of TLS; it may not have TLS enabled")
     why = note(explain(error, address, own=loaded.own))
     return (NoTlsError if why.reason == "plaintext" else TransportError)(_text(why))
 
@@ -141,7 +142,7 @@ class _SeenError(Exception):
 
 async def _presented(address: str) -> Certificate | None:
     """Return the certificate of the process at `address` without trusting it, for the error about
-    it: OpenSSL does not tell what it has refused.
+    it: OpenSSL does not report what it has refused.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

@@ -32,7 +32,7 @@ _TLS_HANDSHAKE: Final = b"\x16\x03"
 class Connection(asyncio.Protocol):
     """A stream of length-prefixed frames.
 
-    `on_frame` receives each whole frame, first the greeting. If it raises TransportError, or a
+    `on_frame` receives each whole frame, first the handshake. If it raises TransportError, or a
     length is above `frame_bytes_max`, the connection ends. `on_open` is called when it is
     established, `on_lost` once, with the reason.
     """
@@ -57,7 +57,7 @@ class Connection(asyncio.Protocol):
         self._outgoing: list[bytes] = []
         self._outgoing_bytes = 0
         self._reason = ""
-        self.is_greeted = False
+        self.is_established = False
         self.host = ""
         """The address of the other side."""
         self.is_open = False
@@ -67,13 +67,13 @@ class Connection(asyncio.Protocol):
         """That of the other side. None: the connection is not open yet, or is in plaintext."""
 
     def frames_from_now_on(self, on_frame: Callable[[bytes], None], frame_bytes_max: int) -> None:
-        """Finish the greeting: later frames go to `on_frame`."""
+        """Finish the handshake: later frames go to `on_frame`."""
         self._on_frame = on_frame
         self._frame_bytes_max = frame_bytes_max
-        self.is_greeted = True
+        self.is_established = True
 
-    def abort_unless_greeted(self, reason: str) -> None:
-        if not self.is_greeted:
+    def abort_unless_established(self, reason: str) -> None:
+        if not self.is_established:
             self.abort(reason)
 
     # --- sending ----------------------------------------------------------------------------------
@@ -237,7 +237,8 @@ def _tune(sock: socket.socket | None) -> None:
 def split_address(address: str) -> tuple[str, int]:
     """Return host and port of `host:port` or `[v6]:port`.
 
-    Raises: TransportError: it is neither.
+    Raises:
+        TransportError: It is neither.
     """
     host, colon, port = address.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")

@@ -1,4 +1,4 @@
-"""One outgoing connection to a peer: dial, greet, send requests, and reconnect.
+"""One outgoing connection to a peer: dial, handshake, send requests, and reconnect.
 
 A lost connection is reported at once, so that a dead leader is noticed before any timeout. The
 delay before the next attempt doubles after each failure. If another node, cluster or incarnation
@@ -19,18 +19,18 @@ from raft_engine.transport.codec import FRAME_BYTES_MAX, FrameWriter
 from raft_engine.transport.connecting import DistrustError, NoTlsError, connect
 from raft_engine.transport.connection import Connection
 from raft_engine.transport.credentials import LoadedTls
-from raft_engine.transport.handshake import HELLO_BYTES_MAX, Identity, Refused, Welcome, decode_reply, encode_greeting
+from raft_engine.transport.handshake import HELLO_BYTES_MAX, Identity, Refused, Welcome, decode_reply, encode_handshake
 from raft_engine.transport.interface import TransportEvents
 from raft_engine.transport.replaced_cluster import Succession
 from raft_engine.types.ids import Boot, PeerId
 
 CONNECT_TIMEOUT_S: Final = 2.0
 """For hosts that do not even refuse. Longer than the first retransmission of a lost SYN (1 s)."""
-GREETING_TIMEOUT_S: Final = 2.0
+HELLO_TIMEOUT_S: Final = 2.0
 RETIRES_WITHIN_S: Final = 2.0
 """How long messages may still arrive over a connection that was replaced."""
 STALE_COUNT: Final = 2
-"""The number of consecutive greetings from an outdated run before it is reported."""
+"""The number of consecutive handshakes from an outdated run before it is reported."""
 
 
 class Backoff(msgspec.Struct, frozen=True):
@@ -85,7 +85,7 @@ class Link:
         self._over: asyncio.Future[str]
         """Has the reason when the current connection has ended."""
         self._has_ended = False
-        self._greeted = False
+        self._established = False
         self._is_other_peer = False
         self._is_replaced = False
         self._stale_count = 0
@@ -94,11 +94,11 @@ class Link:
         """Connect and reconnect until cancelled."""
         delay_ms = self._backoff.min_ms
         while True:
-            self._greeted = self._is_other_peer = self._is_replaced = False
+            self._established = self._is_other_peer = self._is_replaced = False
             reason = await self._connect()
             if not self._is_replaced:
                 self._events.peer_lost(self.peer, reason)
-            if self._greeted:
+            if self._established:
                 delay_ms = self._backoff.min_ms
             elif self._is_other_peer:
                 delay_ms = self._backoff.max_ms
@@ -121,9 +121,10 @@ class Link:
             await asyncio.gather(*closed)
 
     async def _dial(self, *, in_plaintext_too: bool = True) -> _Dialed:
-        """Open a connection and send the greeting.
+        """Open a connection and send the handshake.
 
-        Raises: TransportError: the peer cannot be reached.
+        Raises:
+            TransportError: The peer cannot be reached.
         """
         loop = asyncio.get_running_loop()
         dialed = _Dialed(self._identity.tls.loaded, loop.create_future(), loop.create_future())
@@ -140,7 +141,7 @@ class Link:
                 connection.abort("no longer needed")
             return connection
 
-        greeting = encode_greeting(self._identity.hello(self.peer))
+        handshake = encode_handshake(self._identity.hello(self.peer))
         try:
             connection = await self._open(make, in_plaintext_too=in_plaintext_too)
         except (TransportError, asyncio.CancelledError):
@@ -148,16 +149,16 @@ class Link:
                 del self._dialed[failed]  # the event loop makes protocols that are never connected
             raise
         timer = loop.call_later(
-            GREETING_TIMEOUT_S,
-            connection.abort_unless_greeted,
-            f"{self.address} did not greet within {GREETING_TIMEOUT_S:g} s",
+            HELLO_TIMEOUT_S,
+            connection.abort_unless_established,
+            f"{self.address} did not complete the handshake within {HELLO_TIMEOUT_S:g} s",
         )
         dialed.settled.add_done_callback(lambda _: timer.cancel())
-        connection.send(greeting)
+        connection.send(handshake)
         return dialed
 
     async def _open(self, make: Callable[[], Connection], *, in_plaintext_too: bool) -> Connection:
-        """Raises: TransportError, which names the address."""
+        """Raise TransportError, which names the address."""
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 return await connect(
@@ -243,7 +244,8 @@ class Link:
     def _on_reply(self, connection: Connection, frame: bytes) -> None:
         """Check the identity of the answering process.
 
-        Raises: TransportError: it is not the peer that was dialed.
+        Raises:
+            TransportError: It is not the peer that was dialed.
         """
         reply = decode_reply(frame)
         if isinstance(reply, Refused):
@@ -255,7 +257,7 @@ class Link:
             self._succession.refused(self.peer, reply)
             raise TransportError(f"{self.address} refused: {reply.reason}")
         if not isinstance(reply, Welcome):
-            raise TransportError(f"{self.address} answered with another kind of greeting")
+            raise TransportError(f"{self.address} answered with an unexpected handshake message")
         foreign = self._identity.why_foreign(reply)
         if not foreign and reply.node_id != self.peer.node_id:
             foreign = f"it is node {reply.node_id}, not node {self.peer.node_id}; check the addresses in the membership"
@@ -274,7 +276,7 @@ class Link:
         self._succession.accepted(reply)
         self._identity.tls.failures.pop(self.peer.node_id, None)
         self.start = reply.boots[0] if reply.boots else None
-        self._greeted = True
+        self._established = True
         connection.frames_from_now_on(self._deliver, FRAME_BYTES_MAX)
         dialed = self._dialed[connection]
         older, self.connection, self._made_with = self.connection, connection, dialed.tls
@@ -290,7 +292,7 @@ class Link:
         It is reported only on repetition: the first time it may be a late answer of an old process
         whose successor is already known here.
 
-        Raises: TransportError.
+        May raise TransportError.
         """
         self._is_other_peer = True
         self._stale_count += 1

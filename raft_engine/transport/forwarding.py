@@ -5,7 +5,7 @@
 A connection that begins with a `ForwardHello` has `ForwardedWrite` in one direction and
 `ForwardedReply` in the other, in any order.
 
-A node of an earlier version closes the connection after the greeting. The writer then gets the
+A node of an earlier version closes the connection after the handshake. The writer then gets the
 answer that nothing was done.
 """
 
@@ -24,7 +24,7 @@ from raft_engine.transport.codec import FRAME_BYTES_MAX, WIRE_VERSION
 from raft_engine.transport.connecting import connect
 from raft_engine.transport.connection import Connection
 from raft_engine.transport.credentials import NodeTls
-from raft_engine.transport.handshake import HELLO_BYTES_MAX, ForwardHello, Refused, Welcome, decode_reply, encode_greeting
+from raft_engine.transport.handshake import HELLO_BYTES_MAX, ForwardHello, Refused, Welcome, decode_reply, encode_handshake
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
@@ -38,15 +38,16 @@ _encoder: Final = msgspec.msgpack.Encoder()
 
 
 class ForwardedWrite(msgspec.Struct, frozen=True, array_like=True):
-    """`number` identifies the write on this connection."""
+    """A write that is passed to the leader, identified by its `number` on this connection."""
 
     number: int
     data: bytes
 
 
 class ForwardedReply(msgspec.Struct, frozen=True, array_like=True):
-    """`log_id`: the entry, which the leader has applied. None: the write was not done or its
-    outcome is unknown; `code` and `detail` have the reason.
+    """The answer to a forwarded write, with the `log_id` of the entry that the leader applied.
+
+    Without one, the write was not done or its outcome is unknown; `code` and `detail` say why.
     """
 
     number: int
@@ -69,12 +70,12 @@ def encode_frame(message: ForwardedWrite | ForwardedReply) -> bytes:
 
 
 def decode_write(frame: bytes) -> ForwardedWrite:
-    """Raises: TransportError: the frame is damaged, or has another format."""
+    """Raise TransportError if the frame is damaged, or has another format."""
     return _decode(_write_decoder, frame)
 
 
 def decode_forwarded_reply(frame: bytes) -> ForwardedReply:
-    """Raises: TransportError: the frame is damaged, or has another format."""
+    """Raise TransportError if the frame is damaged, or has another format."""
     return _decode(_reply_decoder, frame)
 
 
@@ -89,7 +90,7 @@ def _decode(decoder: msgspec.msgpack.Decoder[T], frame: bytes) -> T:
 
 
 def serve_writes(connection: Connection, submit: Submit) -> None:
-    """Carry out the writes that arrive on a connection after its greeting."""
+    """Carry out the writes that arrive on a connection after its handshake."""
 
     def on_frame(frame: bytes) -> None:
         write = decode_write(frame)
@@ -114,7 +115,7 @@ class ForwardingConnection:
         self._tls = tls or NodeTls()
         self._made_with = self._tls.loaded
         self._connection: Connection | None = None
-        self._greeted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._established: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting: dict[int, asyncio.Future[ForwardedReply]] = {}
         self._last = 0
         self._closes_when_answered = False
@@ -129,18 +130,22 @@ class ForwardingConnection:
         return self._made_with is self._tls.loaded
 
     async def open(self, cluster: str, cluster_id: str) -> None:
-        """Connect. Raises: TransportError: the node does not answer or does not accept writes."""
+        """Connect.
+
+        Raises:
+            TransportError: The node does not answer or does not accept writes.
+        """
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 self._connection = await connect(
                     lambda: Connection(
-                        self._on_greeting, self._on_lost, frame_bytes_max=HELLO_BYTES_MAX, queue_bytes_max=FRAME_BYTES_MAX
+                        self._on_handshake, self._on_lost, frame_bytes_max=HELLO_BYTES_MAX, queue_bytes_max=FRAME_BYTES_MAX
                     ),
                     self.address,
                     self._tls,
                 )
-                self._connection.send(encode_greeting(ForwardHello(WIRE_VERSION, cluster, cluster_id)))
-                await self._greeted
+                self._connection.send(encode_handshake(ForwardHello(WIRE_VERSION, cluster, cluster_id)))
+                await self._established
         except TimeoutError as error:
             self.close()
             raise TransportError(f"{self.address} did not answer within {CONNECT_TIMEOUT_S:g} s") from error
@@ -175,18 +180,18 @@ class ForwardingConnection:
             if self._closes_when_answered and not self._waiting:
                 self.close()
 
-    def _on_greeting(self, frame: bytes) -> None:
+    def _on_handshake(self, frame: bytes) -> None:
         reply = decode_reply(frame)
         if isinstance(reply, Welcome):
             assert self._connection is not None, "a reply comes over a connection"
             if why := self._tls.why_no_peer(self._connection.certificate, reply.node_id):
                 raise TransportError(f"{self.address} answers as node {reply.node_id}, but {why}")
             self._connection.frames_from_now_on(self._on_reply, FRAME_BYTES_MAX)
-            if not self._greeted.done():
-                self._greeted.set_result(None)
+            if not self._established.done():
+                self._established.set_result(None)
             return
-        reason = reply.reason if isinstance(reply, Refused) else "another kind of greeting"
-        raise TransportError(f"{self.address} takes no forwarded writes: {reason}")
+        reason = reply.reason if isinstance(reply, Refused) else "an unexpected handshake message"
+        raise TransportError(f"{self.address} does not accept forwarded writes: {reason}")
 
     def _on_reply(self, frame: bytes) -> None:
         reply = decode_forwarded_reply(frame)
@@ -195,8 +200,8 @@ class ForwardingConnection:
             waiting.set_result(reply)
 
     def _on_lost(self, reason: str) -> None:
-        if not self._greeted.done():
-            self._greeted.set_exception(TransportError(f"{self.address} takes no forwarded writes: {reason}"))
+        if not self._established.done():
+            self._established.set_exception(TransportError(f"{self.address} does not accept forwarded writes: {reason}"))
         detail = f"the connection to {self.address} broke: {reason}; the write may or may not be committed"
         for number, waiting in self._waiting.items():
             if not waiting.done():

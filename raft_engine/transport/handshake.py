@@ -1,4 +1,4 @@
-"""The greeting on a new connection: both sides identify themselves.
+"""The handshake on a new connection: both sides identify themselves.
 
     dialer                              acceptor
     PeerHello (identity, wanted   ──►
@@ -12,11 +12,10 @@
                                   ◄──   StatusReply, or Refused; then the connection ends
 
 The acceptor identifies itself also to a dialer that wants another incarnation of this node, so that
-the dialer learns that the node was replaced; then it ends the connection. Greetings are JSON after
-a length and a magic word, so that any version can read them. They are small, and nothing else is
-read before them.
-Source: own protocol; etcd `rafthttp` compares cluster id, server version and receiver id on each
-new stream.
+the dialer learns that the node was replaced; then it ends the connection. Handshake messages are
+JSON after a length and a magic word, so that any version can read them. They are small, and nothing
+else is read before them.
+etcd `rafthttp` compares cluster id, server version and receiver id on each new stream.
 """
 
 from __future__ import annotations
@@ -137,22 +136,24 @@ _hello_decoder: Final = msgspec.json.Decoder(Hello)
 _reply_decoder: Final = msgspec.json.Decoder(Reply)
 
 
-def encode_greeting(greeting: Hello | Reply, bytes_max: int = HELLO_BYTES_MAX) -> bytes:
+def encode_handshake(handshake: Hello | Reply, bytes_max: int = HELLO_BYTES_MAX) -> bytes:
     """Return the frame of a hello or of its reply.
 
-    Raises: TransportError: it is too long.
+    Raises:
+        TransportError: It is too long.
     """
-    body = _encoder.encode(greeting)
+    body = _encoder.encode(handshake)
     length = LENGTH.size + len(_MAGIC) + len(body)
     if length > bytes_max:
-        raise TransportError(f"a greeting of {length} bytes exceeds the bound of {bytes_max} bytes")
+        raise TransportError(f"a handshake message of {length} bytes exceeds the bound of {bytes_max} bytes")
     return LENGTH.pack(length) + _MAGIC + body
 
 
 def decode_hello(frame: bytes) -> Hello:
-    """Return the greeting of a dialer.
+    """Return the handshake of a dialer.
 
-    Raises: TransportError: it is not a hello.
+    Raises:
+        TransportError: It is not a hello.
     """
     hello: Hello = _decode(_hello_decoder, frame)
     if isinstance(hello, PeerHello):
@@ -163,7 +164,8 @@ def decode_hello(frame: bytes) -> Hello:
 def decode_reply(frame: bytes) -> Reply:
     """Return the reply of an acceptor.
 
-    Raises: TransportError: it is not a reply to a hello.
+    Raises:
+        TransportError: It is not a reply to a hello.
     """
     reply: Reply = _decode(_reply_decoder, frame)
     if isinstance(reply, Welcome):
@@ -180,7 +182,7 @@ def _decode(decoder: msgspec.json.Decoder[Any], frame: bytes) -> Any:
     try:
         return decoder.decode(frame[body_from:])
     except UNREADABLE as error:
-        raise TransportError(f"greeting cannot be decoded: {error}") from error
+        raise TransportError(f"handshake cannot be decoded: {error}") from error
 
 
 class Identity:

@@ -15,7 +15,7 @@ from raft_engine.transport.accept_loop import Acceptor
 from raft_engine.transport.bootstrap import identify_peer
 from raft_engine.transport.codec import FRAME_BYTES_MAX, WIRE_VERSION, FrameReader, FrameWriter
 from raft_engine.transport.connection import Connection, split_address
-from raft_engine.transport.dialing import GREETING_TIMEOUT_S, RETIRES_WITHIN_S
+from raft_engine.transport.dialing import HELLO_TIMEOUT_S, RETIRES_WITHIN_S
 from raft_engine.transport.forwarding import Submit, serve_writes
 from raft_engine.transport.handshake import (
     HELLO_BYTES_MAX,
@@ -29,9 +29,9 @@ from raft_engine.transport.handshake import (
     StatusHello,
     StatusReply,
     decode_hello,
-    encode_greeting,
+    encode_handshake,
 )
-from raft_engine.transport.member_status import STATUS_BYTES_MAX, StatusSource, why_not_told
+from raft_engine.transport.member_status import STATUS_BYTES_MAX, StatusSource, why_status_refused
 from raft_engine.transport.replaced_cluster import Succession
 from raft_engine.transport.reporting import LogOnce, Reporter
 from raft_engine.transport.tls_port import TlsPort
@@ -40,12 +40,12 @@ from raft_engine.types.ids import Boot, Lineage, PeerId
 from raft_engine.types.messages import Message, VoteRequest
 
 VERIFY_TIMEOUT_S: Final = 1.5
-"""Shorter than the time allowed for the greeting."""
+"""Shorter than the time allowed for the handshake."""
 INBOUND_COUNT_MAX: Final = 256
 """The maximum number of incoming connections, which limits the memory that unknown peers can
 occupy."""
 SILENT_OF_HOST_MAX: Final = 64
-"""The number of them that one address may have without a greeting."""
+"""The number of them that one address may have without a handshake."""
 
 BootstrapHandler = Callable[[BootstrapRequest], BootstrapReply | Awaitable[BootstrapReply]]
 HelloWatcher = Callable[[PeerId, str], None]
@@ -53,7 +53,13 @@ HelloWatcher = Callable[[PeerId, str], None]
 
 
 class Listener:
-    """The listening socket and all its connections."""
+    """The listening socket and all its connections.
+
+    Args: address_of: returns the address of a member; None: the configuration does not name it.
+    knows_members: whether the log of this node names others. After a wipe it does not. An unknown
+    start is then accepted, since it may be the leader at a new address, but its requests for votes
+    are ignored until it is verified.
+    """
 
     def __init__(
         self,
@@ -69,14 +75,8 @@ class Listener:
         forwarded: Submit | None = None,
         status: StatusSource | None = None,
         *,
-        tells_only_status: bool = False,
+        status_only: bool = False,
     ) -> None:
-        """Args: address_of: returns the address of a member; None: the configuration does not name
-        it.
-        knows_members: whether the log of this node names others. After a wipe it does not. An
-            unknown start is then accepted, since it may be the leader at a new address, but its
-            requests for votes are ignored until it is verified.
-        """
         self._identity = identity
         self._bootstrap = bootstrap
         self._on_hello_seen = on_hello
@@ -85,7 +85,7 @@ class Listener:
         self._succession = succession or Succession()
         self._forwarded = forwarded
         self._status = status
-        self._tells_only_status = tells_only_status
+        self._tells_only_status = status_only
         self._reporter = reporter
         self._log = log
         self._queue_bytes_max = queue_bytes_max
@@ -103,7 +103,8 @@ class Listener:
     async def start(self, address: str) -> str:
         """Listen; return the real address (the port may have been given as 0).
 
-        Raises: TransportError: it is not possible to listen on the address.
+        Raises:
+            TransportError: It is not possible to listen on the address.
         """
         host, port = split_address(address)
         try:
@@ -163,15 +164,15 @@ class Listener:
         self._open[connection] = None
         loop = asyncio.get_running_loop()
         loop.call_later(
-            max(0.0, begun + GREETING_TIMEOUT_S - loop.time()), connection.abort_unless_greeted, "no greeting in time"
+            max(0.0, begun + HELLO_TIMEOUT_S - loop.time()), connection.abort_unless_established, "no handshake in time"
         )
         return connection
 
     def _make_room(self, host: str) -> None:
-        """Close the connection that is without a greeting for longest, if there are too many since
+        """Close the connection that is without a handshake for longest, if there are too many since
         one came from `host`: silent strangers must not keep members out.
         """
-        silent = [connection for connection in self._open if connection.is_open and not connection.is_greeted]
+        silent = [connection for connection in self._open if connection.is_open and not connection.is_established]
         of_host = [connection for connection in silent if connection.host == host]
         if len(of_host) > SILENT_OF_HOST_MAX:
             oldest = of_host[0]
@@ -179,7 +180,7 @@ class Listener:
             oldest = silent[0]  # at least the new one
         else:
             return
-        self._log.warn("too many inbound connections", f"those without a greeting are closed, as one from {oldest.host}")
+        self._log.warn("too many inbound connections", f"those without a handshake are closed, as one from {oldest.host}")
         oldest.abort("too many connections")
 
     def _on_lost(self, connection: Connection, reason: str) -> None:
@@ -297,20 +298,20 @@ class Listener:
 
             receive = functools.partial(receive, counts=counts)
         connection.frames_from_now_on(receive, FRAME_BYTES_MAX)
-        connection.send(encode_greeting(self._identity.welcome()))
+        connection.send(encode_handshake(self._identity.welcome()))
 
     def _on_forward(self, connection: Connection, hello: ForwardHello) -> None:
         me = self._identity
         if self._forwarded is None:
-            self._reply_and_end(connection, Refused("this node takes no forwarded writes"))
+            self._reply_and_end(connection, Refused("this node does not accept forwarded writes"))
         elif (hello.version, hello.cluster, hello.cluster_id) != (WIRE_VERSION, me.cluster, me.cluster_id()):
             self._reply_and_end(connection, Refused(f"{me.me} belongs to another cluster, or speaks another wire version"))
         else:
             serve_writes(connection, self._forwarded)
-            connection.send(encode_greeting(me.welcome()))
+            connection.send(encode_handshake(me.welcome()))
 
     def _on_status(self, connection: Connection, hello: StatusHello) -> None:
-        refusal = why_not_told(hello, self._identity) if self._status else "this node tells no status"
+        refusal = why_status_refused(hello, self._identity) if self._status else "this node does not serve status requests"
         if self._status is None or refusal:
             self._reply_and_end(connection, Refused(refusal))
             return
@@ -319,10 +320,10 @@ class Listener:
 
     async def _tell_status(self, connection: Connection, status: StatusSource) -> None:
         try:
-            reply = encode_greeting(StatusReply(msgspec.Raw(await status())), STATUS_BYTES_MAX)
+            reply = encode_handshake(StatusReply(msgspec.Raw(await status())), STATUS_BYTES_MAX)
         except Exception as error:  # noqa: BLE001 (whatever the source raises, the asker gets an answer)
-            self._log.warn("telling the status to a member failed", repr(error), error=error)
-            reply = encode_greeting(Refused(f"the request failed: {error}"))
+            self._log.warn("sending the status to a member failed", repr(error), error=error)
+            reply = encode_handshake(Refused(f"the request failed: {error}"))
         connection.send(reply)
         connection.finish()
 
@@ -354,12 +355,12 @@ class Listener:
         self._reply_and_end(connection, reply)
 
     def _reply_and_end(self, connection: Connection, reply: Reply) -> None:
-        connection.send(encode_greeting(reply))
+        connection.send(encode_handshake(reply))
         connection.finish()
 
 
 def _refusal_of_plaintext() -> bytes:
-    return encode_greeting(Refused("this node accepts only TLS; set [tls] in node.toml of the other one"))
+    return encode_handshake(Refused("this node accepts only TLS; set [tls] in node.toml of the other one"))
 
 
 def _refuse_more(_frame: bytes) -> None:

@@ -107,7 +107,8 @@ class LocalTransport:
     async def start(self, events: TransportEvents) -> None:
         """Begin to listen and to report.
 
-        Raises: TransportError: the address is taken.
+        Raises:
+            TransportError: The address is taken.
         """
         self._reporter = Reporter(events, LogOnce())
         self._network.add(self._listen, self)

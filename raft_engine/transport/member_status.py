@@ -2,7 +2,7 @@
 between nodes.
 
 The status is the JSON that its management endpoint sends. A node of an earlier version closes the
-connection after the greeting.
+connection after the handshake.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from raft_engine.errors import TransportError
 from raft_engine.transport.bootstrap import ask_once
 from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.credentials import NodeTls
-from raft_engine.transport.handshake import Identity, Refused, StatusHello, StatusReply, encode_greeting
+from raft_engine.transport.handshake import Identity, Refused, StatusHello, StatusReply, encode_handshake
 from raft_engine.types.ids import NodeId
 
 STATUS_BYTES_MAX: Final = 1024 * 1024
@@ -22,7 +22,7 @@ StatusSource = Callable[[], Awaitable[bytes]]
 """Returns the status of this node, as JSON."""
 
 
-def why_not_told(hello: StatusHello, identity: Identity) -> str:
+def why_status_refused(hello: StatusHello, identity: Identity) -> str:
     """Return why the dialer gets no status; empty if it does."""
     me = identity
     if (hello.version, hello.cluster, hello.cluster_id) != (WIRE_VERSION, me.cluster, me.cluster_id()):
@@ -36,11 +36,12 @@ async def member_status(
     """Return the status of the member at a raft address. With TLS, its certificate must name
     `node_id`.
 
-    Raises: TransportError: it does not answer in time, or refuses. ClosedError: it closed the
-    connection instead, as an earlier version does.
+    Raises:
+        TransportError: It does not answer in time, or refuses.
+        ClosedError: It closed the connection instead, as an earlier version does.
     """
-    reply = await ask_once(address, encode_greeting(hello), timeout_s, tls or NodeTls(), node_id, STATUS_BYTES_MAX)
+    reply = await ask_once(address, encode_handshake(hello), timeout_s, tls or NodeTls(), node_id, STATUS_BYTES_MAX)
     if isinstance(reply, StatusReply):
         return bytes(reply.status)
-    reason = reply.reason if isinstance(reply, Refused) else "another kind of greeting"
+    reason = reply.reason if isinstance(reply, Refused) else "an unexpected handshake message"
     raise TransportError(f"{address} refused: {reason}")

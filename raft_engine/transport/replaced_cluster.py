@@ -2,11 +2,11 @@
 
 After the loss of a majority, a new cluster is made from the log of a surviving node. A node of the
 old cluster may be started again later. The members of the new cluster refuse it and send the new
-cluster's id, so the node stops taking part.
+cluster's id, so the node stops participating.
 
 A node of the old cluster that has never stopped shows that the majority was not lost. It is not
 stopped. Both sides raise an alarm, because only an operator can decide which writes are valid.
-A node stops only because of an answer from a member's own address. The content of a greeting could
+A node stops only because of an answer from a member's own address. The content of a handshake could
 be false.
 
 Described in docs/disaster.md.
@@ -22,7 +22,14 @@ from raft_engine.types.replaced import Replaced
 
 
 class Succession:
-    """The replaced clusters that this node knows, and the cluster that has replaced its own."""
+    """The replaced clusters that this node knows, and the cluster that has replaced its own.
+
+    Args:
+        replaces: Returns the clusters that this one has replaced.
+        learned: Called with another member's cluster id and the replaced clusters that it knows.
+        superseded: Called with the id of the cluster that has replaced this node's, and the reason
+            why the node must stop.
+    """
 
     def __init__(
         self,
@@ -31,14 +38,6 @@ class Succession:
         learned: Callable[[str, Replaced], None] = lambda _cluster_id, _replaced: None,
         superseded: Callable[[str, str], None] = lambda _cluster_id, _why: None,
     ) -> None:
-        """
-        Args:
-            replaces: returns the clusters that this one has replaced.
-            learned: called with another member's cluster id and the replaced clusters that it
-                knows.
-            superseded: called with the id of the cluster that has replaced this node's, and the
-                reason why the node must stop.
-        """
         self._cluster_id = cluster_id
         self._replaces = replaces
         self._learned = learned

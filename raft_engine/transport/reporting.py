@@ -49,7 +49,7 @@ class LogOnce:
 
 
 class Reporter:
-    """`TransportEvents` that never raise; nothing is reported after `silence`."""
+    """A wrapper of `TransportEvents` that never raises, and reports nothing after `silence`."""
 
     def __init__(self, events: TransportEvents, log: LogOnce) -> None:
         self.misaddressed_count = 0
@@ -65,7 +65,8 @@ class Reporter:
         """Decode a frame and report its message. A message for another incarnation is counted and
         dropped; so is one that does not count.
 
-        Raises: TransportError: it is damaged, and the connection must end.
+        Raises:
+            TransportError: It is damaged, and the connection must end.
         """
         try:
             message = reader.decode(frame)

@@ -14,7 +14,7 @@ is equally old.
 A start is learned only from the process that answers at the member's address. Any process can claim
 to be a later start of node 2; accepted, the claim would lock out the real node.
 
-A node on a copied directory takes part in nothing until the other voters have confirmed it
+A node on a copied directory does not participate until the other voters have confirmed it
 (`core/copy_confirmation`). Until then its start does not outdate the directory that was copied:
 that one has everything, and may be put back. The voters forget this exception, durably, before
 they confirm the copy.
@@ -35,7 +35,15 @@ KNOWN_MAX: Final = 1024
 
 
 class Boots:
-    """The starts of peers that this node knows."""
+    """The starts of peers that this node knows.
+
+    Args:
+        known: The starts that earlier processes of this node have stored.
+        changed: Called when a new start was learned and has to be stored.
+        addresses: Where members were reached last.
+        took_part: For peers whose known start is on an unconfirmed copy, the last start that took
+            part.
+    """
 
     def __init__(
         self,
@@ -45,14 +53,6 @@ class Boots:
         addresses: Mapping[PeerId, str] | None = None,
         took_part: Mapping[PeerId, Boot] | None = None,
     ) -> None:
-        """
-        Args:
-            known: the starts that earlier processes of this node have stored.
-            changed: called when a new start was learned and has to be stored.
-            addresses: where members were reached last.
-            took_part: for peers whose known start is on an unconfirmed copy, the last start that
-                took part.
-        """
         self._mine = mine
         self._changed = changed
         self.refused_by: dict[PeerId, str] = {}
@@ -111,8 +111,8 @@ class Boots:
         self.displaced_by.pop(peer, None)
 
     def why_stale(self, peer: PeerId, lineage: Lineage, *, learn: bool = True, is_unconfirmed: bool = False) -> str:
-        """Return why this start of `peer` does not descend from the last known one that took part;
-        empty if it does.
+        """Return why this start of `peer` does not descend from the last known one that
+        participated; empty if it does.
 
         Args:
             learn: the process answers at the peer's own address, so its start becomes the known
@@ -137,7 +137,7 @@ class Boots:
         return ""
 
     def takes_part(self, peer: PeerId, start: Boot) -> None:
-        """Record that this start of `peer` takes part, or is about to: the directory that it was
+        """Record that this start of `peer` participates, or is about to: the directory that it was
         copied from is the older one.
         """
         if self._known.get(peer) == start and self._took_part.pop(peer, None) is not None:
@@ -146,7 +146,7 @@ class Boots:
     def is_at_its_address(
         self, peer: PeerId, lineage: Lineage, found: PeerId, found_lineage: Lineage, is_unconfirmed: bool = False
     ) -> bool:
-        """Return whether the start that greets as `peer` is the one `found` at the member's
+        """Return whether the start that connects as `peer` is the one `found` at the member's
         address; if so, store it.
         """
         if (found, found_lineage[:1]) != (peer, lineage[:1]):

@@ -40,15 +40,18 @@ QUEUE_BYTES_MAX: Final = 32 * 1024 * 1024
 
 
 class TcpTransport:
-    """`Transport` over TCP.
+    """A `Transport` over TCP.
 
-    `cluster_id` may be a function, as a blank node learns its id while it is listening. `bootstrap`
-    answers bootstrap requests; without it they are refused. `on_hello` is called with each accepted
-    peer and the cluster id that it reported. `boots` holds the known starts of peers, `succession`
-    the clusters that were replaced; both outlive this transport. `forwarded` carries out writes
-    that other nodes pass on; without it they are refused. `status` returns the status of this node
-    for other members. `moved` has the addresses of nodes that are not where the configuration says.
-    `tls` outlives this transport. With `tells_only_status`, all other connections are closed.
+    Args:
+        cluster_id: May be a function, as a blank node learns its id while it is listening.
+        bootstrap: Answers bootstrap requests; without it they are refused.
+        on_hello: Called with each accepted peer and the cluster id that it reported.
+        boots: The known starts of peers. Like `succession` and `tls`, it outlives this transport.
+        succession: The clusters that were replaced.
+        forwarded: Carries out writes that other nodes pass on; without it they are refused.
+        status: Returns the status of this node for other members.
+        moved: The addresses of nodes that are not where the configuration says.
+        status_only: Close all connections but those that ask for the status.
     """
 
     delivers_from_loop: ClassVar[bool] = True
@@ -68,7 +71,7 @@ class TcpTransport:
         status: StatusSource | None = None,
         moved: Mapping[NodeId, str] | None = None,
         tls: NodeTls | None = None,
-        tells_only_status: bool = False,
+        status_only: bool = False,
         backoff_min_ms: int = 20,
         backoff_max_ms: int = 1000,
         queue_bytes_max: int = QUEUE_BYTES_MAX,
@@ -83,7 +86,7 @@ class TcpTransport:
         self._bootstrap = bootstrap
         self._forwarded = forwarded
         self._status = status
-        self._tells_only_status = tells_only_status
+        self._tells_only_status = status_only
         self._moved = moved or {}
         self._on_hello = on_hello
         self._backoff = Backoff(backoff_min_ms, backoff_max_ms)
@@ -121,7 +124,8 @@ class TcpTransport:
     async def start(self, events: TransportEvents) -> None:
         """Begin to listen and to report.
 
-        Raises: TransportError: it is not possible to listen on the address.
+        Raises:
+            TransportError: It is not possible to listen on the address.
         """
         reporter = Reporter(events, self._log)
         listener = Listener(
@@ -136,7 +140,7 @@ class TcpTransport:
             self._succession,
             self._forwarded,
             self._status,
-            tells_only_status=self._tells_only_status,
+            status_only=self._tells_only_status,
         )
         self._identity.boots.on_learned = self._on_start_learned
         self.listening_on = await listener.start(self.listening_on)

@@ -38,6 +38,15 @@ def _nothing_more(_layer: TlsLayer) -> asyncio.Protocol:
 class TlsLayer(asyncio.Protocol, asyncio.Transport):
     """The protocol of a socket, and the transport of the protocol that `make` returns after the
     handshake.
+
+    Args:
+        make: May raise an exception to refuse the other side, whose certificate it can read.
+        failed: Called once if the handshake fails or the connection ends before.
+        host: The name that is requested from the server.
+        ready: Called when `step` can continue the handshake; by default it continues at once.
+        closed: Called when the socket of a failed handshake is closed.
+        describe: Turns an error after the handshake into one for people. In TLS 1.3 a client learns
+            only then that it is refused.
     """
 
     def __init__(
@@ -52,16 +61,6 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         closed: Callable[[], None] = lambda: None,
         describe: Callable[[Exception], Exception] = lambda error: error,
     ) -> None:
-        """
-        Args:
-            make: may raise an exception to refuse the other side, whose certificate it can read.
-            failed: called once if the handshake fails or the connection ends before.
-            host: the name that is requested from the server.
-            ready: called when `step` can continue the handshake; by default it continues at once.
-            closed: called when the socket of a failed handshake is closed.
-            describe: turns an error after the handshake into one for people. In TLS 1.3 a client
-                learns only then that it is refused.
-        """
         super().__init__()
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server, server_hostname=host)
@@ -201,7 +200,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         return self._other_side_ended()
 
     def _other_side_ended(self) -> bool:
-        """Tell the protocol once, and return whether it still sends."""
+        """Notify the protocol once, and return whether it still sends."""
         if self._stays_open is None:
             assert self._protocol is not None, "the handshake is done"
             self._is_over = True

@@ -33,7 +33,7 @@ class PlaintextError(Exception):
 
 
 class PortTls(msgspec.Struct, frozen=True):
-    """`allows_plaintext`: clients without TLS are served, too."""
+    """The TLS settings of a port. With `allows_plaintext`, clients without TLS are served too."""
 
     context: ssl.SSLContext
     allows_plaintext: bool
@@ -42,8 +42,8 @@ class PortTls(msgspec.Struct, frozen=True):
 def speaks_tls(first: bytes) -> bool | None:
     """Return whether a client with these first bytes speaks TLS; None: more bytes are needed.
 
-    A greeting between nodes begins with its length. With the first three bytes of a TLS record it
-    would be longer than any greeting.
+    A handshake between nodes begins with its length. With the first three bytes of a TLS record it
+    would be longer than any handshake.
     """
     if not _HANDSHAKE_RECORD.startswith(first[:2]):
         return False
@@ -51,7 +51,15 @@ def speaks_tls(first: bytes) -> bool | None:
 
 
 class TlsPort:
-    """Makes the protocols for the connections of one port."""
+    """Makes the protocols for the connections of one port.
+
+    Args:
+        tls: Returns the settings for a new connection; None: the port speaks no TLS.
+        make: Returns the protocol of a connection whose client has begun to speak at this time of
+            the event loop.
+        refusal: Returns the reply to a client that speaks no TLS, if it has to.
+        failed: Called with the error of a handshake and the address of the client.
+    """
 
     def __init__(
         self,
@@ -62,14 +70,6 @@ class TlsPort:
         arrivals_max: int = ARRIVALS_MAX,
         opening_s: float = OPENING_S,
     ) -> None:
-        """
-        Args:
-            tls: returns the settings for a new connection; None: the port speaks no TLS.
-            make: returns the protocol of a connection whose client has begun to speak at this time
-                of the event loop.
-            refusal: returns the reply to a client that speaks no TLS, if it has to.
-            failed: called with the error of a handshake and the address of the client.
-        """
         self._tls = tls
         self._make = make
         self._refusal = refusal
@@ -256,6 +256,6 @@ class _Arrival(asyncio.Protocol):
         return layer
 
     def _open(self) -> asyncio.Protocol:
-        """Return the protocol. The time that the client has used counts for its greeting, too."""
+        """Return the protocol. The time that the client has used counts for its handshake, too."""
         self._timer.cancel()
         return self._port.open(self, asyncio.get_running_loop().time() - (self._port.opening_s - self._left_s))

@@ -29,8 +29,9 @@ class BootstrapState(enum.StrEnum):
 
 class BootstrapQuery(msgspec.Struct, frozen=True, tag="query"):
     """Ask a node for its identity and its bootstrap state. `asker`: a node that wants the answering
-    node's `Recollection`. `claims`: the start of the asker that is about to take part, on a copied
-    data directory. Before it answers, the node durably refuses the directory that was copied.
+    node's `Recollection`. `claims`: the start of the asker that is about to participate, on a
+    copied data directory. Before it answers, the node durably refuses the directory that was
+    copied.
     """
 
     cluster: str
@@ -72,7 +73,7 @@ class Recollection(msgspec.Struct, frozen=True):
     `last`: the end of its log, or the entry that it recovers up to if that is later.
     `committed_membership`, `membership`: the newest configuration that it knows to be committed,
     and the newest one of all. `known`: the newest start of the asker that it knows. `took_part`:
-    the last one that took part, if `known` has not. `copied`: why this node may itself have lost
+    the last one that participated, if `known` has not. `copied`: why this node may itself have lost
     data.
     """
 

@@ -14,7 +14,7 @@ is detected wherever it happened. Record, version 1, little-endian:
     28     8    index
     36     …    data
 
-Source: own format; the fields are openraft's `Entry` and etcd's `raftpb.Entry`.
+The fields are openraft's `Entry` and etcd's `raftpb.Entry`.
 """
 
 from __future__ import annotations

@@ -43,7 +43,8 @@ def make_entries(term: Term, node_id: NodeId, first: int, kind: int, datas: Sequ
 def decode_records(buffer: bytes | memoryview) -> list[Entry]:
     """Return the entries of consecutive records. For a bad one `decode_record` reports the reason.
 
-    Raises: RecordError: a record is damaged, or bytes are left over.
+    Raises:
+        RecordError: A record is damaged, or bytes are left over.
     """
     entries: list[Entry] = []
     whole = bytes(buffer)

@@ -11,7 +11,7 @@ NodeId = NewType("NodeId", int)
 """The id of a node: a positive number, chosen by the operator and unique in the cluster."""
 
 Incarnation = NewType("Incarnation", str)
-"""32 hex digits (128 random bits), drawn once when a data directory is created."""
+"""32 hex digits (128 random bits), generated once when a data directory is created."""
 
 Term = NewType("Term", int)
 """The number of an election period, which has at most one leader."""
@@ -32,7 +32,7 @@ UNKNOWN_INCARNATION = Incarnation("0" * 32)
 
 
 class Boot(NamedTuple):
-    """One start of a data directory: its number, and a random name drawn for it.
+    """One start of a data directory: its number, and a random name generated for it.
 
     A directory restored from an older copy repeats the numbers with other names.
     """

@@ -35,11 +35,11 @@ class VoteRequest(msgspec.Struct, frozen=True):
 
 
 class VoteResponse(msgspec.Struct, frozen=True):
-    """`term` and `pre_vote` repeat the request; `vote` is the voter's own, saved before this was
-    sent.
+    """The answer to a vote request, whose `term` and `pre_vote` it repeats.
 
-    `reason` says in one word why the vote was refused: `lease`, `log`, `vote`, `term`, `mute`,
-    `removed`.
+    Attributes:
+        vote: The voter's own vote, saved before this was sent.
+        reason: Why the vote was refused: `lease`, `log`, `vote`, `term`, `mute` or `removed`.
     """
 
     term: Term
@@ -73,11 +73,12 @@ class AppendRequest(msgspec.Struct, frozen=True):
 
 @final
 class AppendResponse(msgspec.Struct, frozen=True):
-    """`vote` is that of the answering node; session, check and round repeat the request.
+    """The answer to an append request, with its session, check and round, and the node's own
+    `vote`.
 
-    Accepted: `matching` is durable there. Conflict: the target lacks `conflict` (the request's
-    `prev`), and `last` is its last log id at or before that index, a hint where to continue.
-    Rejected: `vote.term` is above the request's.
+    If accepted, `matching` is durable there. On a conflict, the target lacks `conflict` (the
+    request's `prev`), and `last` is its last log id at or before that index, a hint where to
+    continue. If rejected, `vote.term` is above the request's.
     """
 
     vote: Vote
@@ -106,8 +107,11 @@ class SnapshotChunk(msgspec.Struct, frozen=True):
 
 
 class SnapshotChunkResponse(msgspec.Struct, frozen=True):
-    """`next_offset`: how many bytes of this snapshot are durable there. `installed`: it has
-    replaced the state machine.
+    """The answer to a snapshot chunk.
+
+    Attributes:
+        next_offset: How many bytes of this snapshot the receiver has stored.
+        installed: Whether the snapshot has replaced its state machine.
     """
 
     vote: Vote
@@ -129,8 +133,9 @@ class TransferRequest(msgspec.Struct, frozen=True):
 
 
 class TransferResponse(msgspec.Struct, frozen=True):
-    """`reason`: empty if the target campaigns; otherwise `log`, `vote`, `recovering` or
-    `not_voter`.
+    """The target's answer to a leadership transfer.
+
+    Its `reason` is empty if it campaigns; otherwise `log`, `vote`, `recovering` or `not_voter`.
     """
 
     vote: Vote
@@ -147,7 +152,7 @@ class ReadIndexRequest(msgspec.Struct, frozen=True):
 
 
 class ReadIndexResponse(msgspec.Struct, frozen=True):
-    """`index` 0: the receiver does not lead; `leader` does (0: unknown)."""
+    """The index for a follower's read. With 0, the node does not lead; `leader` does, if not 0."""
 
     request_id: int
     index: LogIndex

@@ -111,7 +111,7 @@ class RaftMetrics(msgspec.Struct, frozen=True):
         leader: The leader that it knows, or None.
         last_log: The last entry of its log.
         committed: The last entry that it holds and knows to be committed. This is not restored from
-            disk, and stands for both `local_committed` and `cluster_committed` of openraft.
+            disk, and corresponds to both `local_committed` and `cluster_committed` of openraft.
         applied: The last entry applied to the state machine.
         snapshot: The last entry in the newest snapshot.
         purged: The last entry deleted from the log.

@@ -19,14 +19,14 @@ from raft_engine.types.log_id import LogId
 REPLACED_MAX: Final = 16
 """The number of clusters that are kept, newest first."""
 BOOTS_MAX: Final = 64
-"""The number of starts that are kept for each of them, which limits the size of a greeting."""
+"""The number of starts that are kept for each of them, which limits the size of a handshake."""
 
 
 class KnownBoot(msgspec.Struct, frozen=True, omit_defaults=True):
     """A start of another node that this one knows, and the last address of its raft port.
 
-    `took_part`: the last start of that node that took part, if `boot` is on a copied directory and
-    has not taken part.
+    `took_part`: the last start of that node that participated, if `boot` is on a copied directory
+    and has not taken part.
     """
 
     node_id: NodeId

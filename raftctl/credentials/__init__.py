@@ -1,1 +1,1 @@
-"""Makes what nodes and clients prove who they are with: certificates and tokens."""
+"""Create certificates and bearer tokens."""

@@ -35,7 +35,7 @@ def start(directory) -> Copied:
 def test_a_copied_directory_is_noticed_until_it_is_accepted(copy, capsys):
     assert Copied.RUNNING == start(copy) == start(copy)
     assert 0 == main(["accept-copy", str(copy), "--confirm", "demo"])
-    assert "takes part when it is started" in capsys.readouterr().err
+    assert "participates when it is started" in capsys.readouterr().err
     assert Copied.NO == start(copy)
 
 

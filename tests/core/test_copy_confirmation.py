@@ -195,7 +195,7 @@ def test_a_confirmed_copy_takes_part_when_its_hard_state_is_durable():
     hard = HardState(vote(5, 1), Recovery(at(4, 7), RECOVERS))
     (saved,) = node.do(CopyConfirmed(node.ticket(), hard))
     assert (SaveHardState, hard) == (type(saved), saved.hard_state)
-    assert [TriggerOutcome(True, True, "node 1 takes part")] == outcomes(node.flush())
+    assert [TriggerOutcome(True, True, "node 1 participates")] == outcomes(node.flush())
     node.tick(400)
     assert [] == node.hear(2, ask(5, at(4, 9)))[1:], "its vote in term 5 is used up"
     node.hear(2, ask(6, at(4, 7)))

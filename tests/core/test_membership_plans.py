@@ -58,7 +58,7 @@ def expected(request: Request) -> tuple[set[int], set[int]] | set[RefusalCode]:
     if voters - VOTERS - learners:
         refusals.add(RefusalCode.LEARNER_NOT_FOUND)
     if voters & named & (request.join - LEARNERS):
-        refusals.add(RefusalCode.TARGET_LAGGING)  # it has nothing of the log yet
+        refusals.add(RefusalCode.TARGET_LAGGING)  # it has no entries yet
     if refusals:
         return refusals
     if request.retain:

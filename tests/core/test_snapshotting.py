@@ -9,7 +9,7 @@ from raft_engine.core.commands import BuildSnapshot, PurgeLog
 from raft_engine.core.engine import Engine
 from raft_engine.core.events import Applied, SnapshotBuilt, SnapshotRequested, Ticked
 from raft_engine.core.log_sizes import LogSizes
-from raft_engine.core.snapshotting import REST_PER_BUILD
+from raft_engine.core.snapshotting import PAUSE_PER_BUILD
 from raft_engine.core.state import Restored
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.outcomes import Expectation, RefusalCode, TriggerOutcome
@@ -136,7 +136,7 @@ def test_a_large_snapshot_is_not_written_faster_than_the_log():
 
 def test_the_rest_after_a_build_ends_when_the_log_has_twice_the_bytes():
     node = node_with_sizes()
-    node.state.snapshot_rest_until = node.now + 1000
+    node.state.snapshot_pause_until = node.now + 1000
     node.state.log.sizes.add(9, 299)
     assert [] == node.applied(at(3, 6), 1)
     node.state.log.sizes.add(10, 1)
@@ -187,7 +187,7 @@ def test_the_policy_rests_after_a_build_as_long_as_it_took_nineteen_times():
     node.now += 10
     node.do(SnapshotBuilt(meta(3, 4)))
     assert [] == node.do(Applied(at(3, 8), [None] * 4))
-    assert BuildSnapshot() not in node.tick(10 * REST_PER_BUILD - 1)
+    assert BuildSnapshot() not in node.tick(10 * PAUSE_PER_BUILD - 1)
     assert BuildSnapshot() in node.tick(1)
 
 

@@ -79,7 +79,7 @@ def test_the_largest_key_value_and_idempotency_key_are_accepted():
         (lambda: encode_operations([]), "there are 0 operations"),
         (lambda: encode_operations([Delete(b"k")] * (OPERATIONS_MAX + 1)), "there are 4097 operations"),
         (lambda: encode_operations([Delete(b"k"), Put(b"k", bytes(VALUE_BYTES_MAX + 1))]), "operation 1: the value has"),
-        (lambda: encode_operations([Put(b"k", bytes(VALUE_BYTES_MAX))] * 65), "an entry has room for"),
+        (lambda: encode_operations([Put(b"k", bytes(VALUE_BYTES_MAX))] * 65), "an entry holds at most"),
     ],
 )
 def test_a_command_out_of_bounds_is_refused_in_clear_words(encode, complaint):

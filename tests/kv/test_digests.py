@@ -10,13 +10,13 @@ import pytest
 from raft_engine.errors import StorageFailed
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.digests import AWAITED_MAX, MARK_DATA, MARKS_MAX, Digests
-from raft_engine.kv.stream import BLOCK_ROWS_MAX, ROWS_PER_REST
+from raft_engine.kv.stream import BLOCK_ROWS_MAX, ROWS_PER_PAUSE
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import LogId
 from tests.kv.entries import LEADER, TERM, Log, digest, entry, new_store
 
-KEYS = BLOCK_ROWS_MAX + 2 * ROWS_PER_REST
+KEYS = BLOCK_ROWS_MAX + 2 * ROWS_PER_PAUSE
 """Enough for a digest to be interrupted before it has read them all."""
 
 

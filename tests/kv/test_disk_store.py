@@ -585,11 +585,11 @@ def test_a_restore_syncs_the_database_in_small_steps(open_store):
 
 
 def test_a_restore_rests_after_every_statement(tmp_path, monkeypatch):
-    rests: list[float] = []
+    pauses: list[float] = []
     clock = itertools.count()
-    monkeypatch.setattr(building, "time", SimpleNamespace(monotonic=clock.__next__, sleep=rests.append))
+    monkeypatch.setattr(building, "time", SimpleNamespace(monotonic=clock.__next__, sleep=pauses.append))
     monkeypatch.setattr(building, "BUILD_REST_MAX_S", 100)
     builder = building.Builder(tmp_path / "new.db")
     builder.add_items([(b"%05d" % number, b"", number) for number in range(2 * building.ROWS_PER_STATEMENT + 1)])
     builder.close()
-    assert [building.BUILD_RESTS] * 3 == rests
+    assert [building.BUILD_PAUSE_FACTOR] * 3 == pauses

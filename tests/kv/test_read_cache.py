@@ -1,4 +1,4 @@
-"""Items that were read lately: what stays, what goes, and that no stale item is returned."""
+"""The read cache of the disk store: eviction, and that it never returns a stale item."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ def kind(tmp_path):
 # --- the cache by itself --------------------------------------------------------------------------
 
 
-def test_what_was_not_kept_is_not_known():
+def test_miss():
     assert ABSENT is ReadCache().get(b"key0")
 
 
-def test_that_there_is_no_such_key_is_known_too():
+def test_absent_key_is_cached():
     cache = ReadCache()
     cache.keep(b"key0", None)
     assert cache.get(b"key0") is None
 
 
-def test_it_holds_two_generations_and_no_more(monkeypatch):
+def test_eviction(monkeypatch):
     monkeypatch.setattr(read_cache, "GENERATION_BYTES", 3 * SIZE)
 
     def holds(number: int) -> bool:
@@ -46,7 +46,7 @@ def test_it_holds_two_generations_and_no_more(monkeypatch):
     assert [4, 5, 6, 7, 8] == [number for number in range(9) if holds(number)]
 
 
-def test_what_is_read_again_stays(monkeypatch):
+def test_hit_prevents_eviction(monkeypatch):
     monkeypatch.setattr(read_cache, "GENERATION_BYTES", 3 * SIZE)
     cache = ReadCache()
     for number in range(9):
@@ -57,85 +57,72 @@ def test_what_is_read_again_stays(monkeypatch):
 # --- under a store --------------------------------------------------------------------------------
 
 
-class Reads:
-    """A store with one key in its database, and how often that is looked into."""
-
-    def __init__(self, store: DiskStore) -> None:
-        self.store = store
-        self.log = Log(store)
-        self.count = 0
-        self.log.put(b"key", b"old")
-        store.flush()
-        self._get = store._now.database.get
-        store._now.database.get = self.get
-
-    def get(self, key: bytes):
-        self.count += 1
-        return self._get(key)
-
-
 @pytest.fixture
-def reads():
-    return Reads(new_store())
+def log():
+    """A store whose database holds one key."""
+    log = Log(new_store())
+    log.put(b"key", b"old")
+    log.store.flush()
+    return log
 
 
-def test_an_item_is_read_from_the_database_once(reads):
-    assert [(b"old", 1)] * 3 == [reads.store.get(b"key") for _ in range(3)]
-    assert [None] * 3 == [reads.store.get(b"other") for _ in range(3)]
-    assert reads.count == 2
+def read(log, *keys):
+    return [log.store.get(key) for key in keys]
 
 
-def test_a_change_is_seen_whether_or_not_it_is_written(reads):
-    assert reads.store.get(b"key") == (b"old", 1)
-    reads.log.put(b"key", b"new")
-    assert reads.store.get(b"key") == (b"new", 2)
-    reads.store.flush()
-    assert reads.store.get(b"key") == (b"new", 2)
+@pytest.mark.parametrize(("key", "item"), [(b"key", (b"old", 1)), (b"other", None)])
+def test_read_is_cached(log, key, item):
+    assert not log.store.is_cached(key)
+    assert read(log, key, key) == [item, item]
+    assert log.store.is_cached(key)
 
 
-def test_a_key_that_was_deleted_is_gone_and_one_that_came_is_there(reads):
-    assert [(b"old", 1), None] == [reads.store.get(key) for key in (b"key", b"other")]
-    reads.log.delete(b"key")
-    reads.log.put(b"other", b"new")
-    reads.store.flush()
-    assert [None, (b"new", 3)] == [reads.store.get(key) for key in (b"key", b"other")]
+def test_put_replaces_cached_item(log):
+    assert read(log, b"key") == [(b"old", 1)]
+    log.put(b"key", b"new")
+    assert read(log, b"key") == [(b"new", 2)]
+    log.store.flush()
+    assert read(log, b"key") == [(b"new", 2)]
 
 
-def test_a_view_alone_changes_nothing_so_what_was_read_stays(reads):
-    reads.store.get(b"key")
-    list(reads.store.snapshot())
-    reads.store.flush()
-    assert (reads.store.get(b"key"), reads.count) == ((b"old", 1), 1)
+def test_delete_and_create_after_read(log):
+    assert read(log, b"key", b"other") == [(b"old", 1), None]
+    log.delete(b"key")
+    log.put(b"other", b"new")
+    log.store.flush()
+    assert read(log, b"key", b"other") == [None, (b"new", 3)]
 
 
-def test_what_was_read_while_a_change_was_written_is_not_kept(reads):
-    """The reader is overtaken between its look into the database and its note of what it saw."""
-    database = reads.store._now.database
-
-    def overtaken(key: bytes):
-        database.get = reads.get
-        found = reads.get(key)
-        reads.log.put(b"key", b"new")
-        reads.store.flush()
-        return found
-
-    database.get = overtaken
-    assert reads.store.get(b"key") == (b"old", 1)
-    assert reads.store.get(b"key") == (b"new", 2)
+def test_snapshot_keeps_cache(log):
+    read(log, b"key")
+    list(log.store.snapshot())
+    log.store.flush()
+    assert log.store.is_cached(b"key")
 
 
-def test_a_restored_store_has_nothing_of_its_old_content(reads, tmp_path):
+def test_write_during_read_leaves_no_stale_item(log, monkeypatch):
+    def keep_after_write(cache, key, item):
+        monkeypatch.undo()
+        log.put(b"key", b"new")
+        log.store.flush()
+        cache.keep(key, item)
+
+    monkeypatch.setattr(ReadCache, "keep", keep_after_write)
+    assert read(log, b"key", b"key") == [(b"old", 1), (b"new", 2)]
+
+
+def test_restore_clears_cache(log, tmp_path):
     other = DiskStore(tmp_path / "other")
     Log(other).put(b"other", b"theirs")
     chunks, last = list(other.snapshot()), other.last_applied
     other.close()
-    assert [(b"old", 1), None] == [reads.store.get(key) for key in (b"key", b"other")]
-    reads.store.restore(chunks, last)
-    assert [None, (b"theirs", 1)] == [reads.store.get(key) for key in (b"key", b"other")]
+    assert read(log, b"key", b"other") == [(b"old", 1), None]
+    log.store.restore(chunks, last)
+    assert read(log, b"key", b"other") == [None, (b"theirs", 1)]
 
 
-def test_a_closed_store_reports_nothing(reads):
-    reads.store.get(b"key")
-    reads.store.close()
+def test_read_after_close(log):
+    read(log, b"key")
+    log.store.close()
     with pytest.raises(Stopped):
-        reads.store.get(b"key")
+        read(log, b"key")

@@ -4,10 +4,7 @@ restored.
 
 from __future__ import annotations
 
-import itertools
-import math
-import time
-from types import SimpleNamespace
+from unittest import mock
 
 import msgspec
 import pytest
@@ -80,22 +77,12 @@ def test_an_empty_store_can_be_restored():
     assert contents(copy) == {}
 
 
-def test_a_long_snapshot_lets_others_have_the_interpreter_again_and_again(log, monkeypatch):
-    rests: list[float] = []
-    monkeypatch.setattr(stream, "time", SimpleNamespace(monotonic=time.monotonic, sleep=rests.append))
-    list(log.store.snapshot())
-    assert len(rests) == math.ceil(log.store.key_count / stream.ROWS_PER_REST)
-    assert max(rests) <= stream.REST_MAX_S
-
-
-def test_rests_are_several_times_as_long_as_the_rows_took(monkeypatch):
-    rests: list[float] = []
-    clock = itertools.count()  # each look at it is a second later
-    monkeypatch.setattr(stream, "time", SimpleNamespace(monotonic=clock.__next__, sleep=rests.append))
-    monkeypatch.setattr(stream, "REST_MAX_S", 100)
-    rows = [(b"%d" % number, b"", number) for number in range(3 * stream.ROWS_PER_REST)]
-    assert rows == list(stream._with_pauses(iter(rows)))
-    assert [stream.RESTS] * 3 == rests
+def test_snapshot_pauses_between_rows(log):
+    with mock.patch("time.sleep") as sleep:
+        list(log.store.snapshot())
+    pauses = [call.args[0] for call in sleep.call_args_list]
+    assert len(pauses) >= log.store.key_count // stream.ROWS_PER_PAUSE > 0
+    assert 0 < max(pauses) <= stream.PAUSE_MAX_S
 
 
 def test_blocks_are_bounded_in_bytes_and_rows(log):

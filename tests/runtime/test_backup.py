@@ -11,7 +11,7 @@ import pytest
 
 from raft_engine.api import backup as backup_module
 from raft_engine.api.backup import PIECE_BYTES
-from raft_engine.common.throttle import STEP_BYTES, Rests
+from raft_engine.common.throttle import STEP_BYTES, Throttle
 from raft_engine.errors import Refused, SnapshotDeferred, Stopped, StorageError
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.outcomes import RefusalCode
@@ -71,12 +71,12 @@ async def test_any_part_of_it_can_be_read(make):
 async def test_verifying_it_pauses_for_writers(make, monkeypatch):
     counted = []
 
-    class Counted(Rests):
+    class Counted(Throttle):
         def after(self, size):
             counted.append(size)
             super().after(size)
 
-    monkeypatch.setattr(backup_module, "Rests", Counted)
+    monkeypatch.setattr(backup_module, "Throttle", Counted)
     cluster = await make(1)
     leader = await cluster.leader()
     await leader.client_write(b"w" * 3 * STEP_BYTES)

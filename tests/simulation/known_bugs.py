@@ -3,8 +3,8 @@ and the tests must find.
 
 A change must fit exactly once. `by` says what is expected to find it:
 
-    seeds N               the simulator, within so many seeds from 1 on, each in its own weather
-    copies N              the same, in the weather in which directories are copied and machines cloned
+    seeds N               the simulator, within so many seeds from 1 on, each with its own fault profile
+    copies N              the same, with the fault profile in which directories are copied and machines cloned
     trace NAME            a story of tests/core/rejoin_traces.py
     scenario TOPIC/NAME   a file of tests/core/scenarios
     test PATH::NAME       a test, where chance would take too long

@@ -130,14 +130,14 @@ def run_in_this_process(mutant: Mutant, by: str, seconds: float) -> int:
     return _by_test(what)
 
 
-def _by_seeds(seeds: str, seconds: float, weather: str) -> int:
+def _by_seeds(seeds: str, seconds: float, profile: str) -> int:
     from raft_engine.testing.fault_profile import simulate
     from raft_engine.testing.simulate import parse_seeds
 
     wanted = parse_seeds(seeds if ".." in seeds else f"1..{seeds}")
     for seed in wanted:
         try:
-            simulate(seed, seconds, weather=weather)
+            simulate(seed, seconds, profile=profile)
         except Exception as error:
             first = (str(error).split("\n") or [""])[0]
             print(f"{seed - wanted.start + 1} {type(error).__name__} {first}")

@@ -33,8 +33,8 @@ _HEAD = """\
 # Known bugs, and how many seeds the simulator needs for each
 
 Written by `make mutants`; every bug is a small change of our source (`known_bugs.py`, `rejoin_guards.py`), put in while a process
-loads it. Each seed is a cluster in its own weather, {seconds:g} virtual seconds of faults and then healing. The columns: what finds it
-(`seeds N`: the simulator, within N seeds; `copies N`: in the weather of copies); how many seeds that took in each of up to {ranges} disjoint ranges (from 1, {step}, {twice}, …;
+loads it. Each seed is a cluster with its own fault profile, {seconds:g} virtual seconds of faults and then healing. The columns: what finds it
+(`seeds N`: the simulator, within N seeds; `copies N`: with the fault profile of copies); how many seeds that took in each of up to {ranges} disjoint ranges (from 1, {step}, {twice}, …;
 `>N`: none of the N found it) and the middle one; the commit at which that was seen; what goes wrong.
 
 {summary}
@@ -50,7 +50,7 @@ was seen.
 
 
 SIMULATED = {"seeds": "any", "copies": "copies"}
-"""What names the simulator as the finder of a bug, and the weather in which it runs."""
+"""What names the simulator as the finder of a bug, and the fault profile in which it runs."""
 
 
 @dataclass

@@ -19,7 +19,7 @@ from raft_engine.kv.stream import as_of
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.storage.directory.new_cluster import begin_cluster, replay
 from raft_engine.storage.identity import new_incarnation
-from raft_engine.testing.fault_profile import quiet, weather_of
+from raft_engine.testing.fault_profile import profile_of, quiet
 from raft_engine.testing.sim.node import DATA, SimNode
 from raft_engine.testing.simulator import CALM, Simulation
 from raft_engine.types.entry import Entry, EntryKind, decode_record, make_entry
@@ -50,10 +50,10 @@ class Committed(list):
 
 
 def lived(seed: int) -> Simulation:
-    """A cluster whose machines all lose their power in the middle of it: in the weather of the
+    """A cluster whose machines all lose their power in the middle of it: with the fault profile of the
     seed, or with leaders cut off.
     """
-    drawn = weather_of(seed)
+    drawn = profile_of(seed)
     if seed % 2:
         faults = replace(CALM, partitions_per_s=4.0, writes_per_s=100.0)
         drawn = replace(drawn, nodes=5, faults=faults, config=Config(max_payload_entries=7))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.testing.fault_profile import simulate, weather_of
+from raft_engine.testing.fault_profile import profile_of, simulate
 from raft_engine.testing.sim.faults import KINDS, PAIRS
 from raft_engine.testing.simulate import main
 from raft_engine.testing.simulator import CALM, MEMBERSHIP, Simulation
@@ -45,7 +45,7 @@ def test_nothing_impossible_happens_while_members_change_and_lose_their_disks(se
 @pytest.mark.sampled(14)
 @pytest.mark.parametrize("seed", range(1, 15))
 def test_nothing_impossible_happens_while_directories_are_copied_and_machines_cloned(seed):
-    assert simulate(seed, 10.0, weather="copies").acknowledged
+    assert simulate(seed, 10.0, profile="copies").acknowledged
 
 
 @pytest.mark.exhaustive
@@ -64,13 +64,13 @@ def test_a_leader_whose_connections_end_again_and_again_goes_on_and_no_read_is_s
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", REGRESSIONS)
 def test_a_seed_that_once_failed_passes(seed):
-    number, _, weather = seed.partition(":")
-    assert simulate(int(number), 57.0, weather=weather or "any").acknowledged
+    number, _, profile = seed.partition(":")
+    assert simulate(int(number), 57.0, profile=profile or "any").acknowledged
 
 
 @pytest.mark.sampled(30)
 @pytest.mark.parametrize("seed", range(2000, 2030))
-def test_nothing_impossible_happens_in_any_weather(seed):
+def test_nothing_impossible_happens_in_any_profile(seed):
     simulate(seed, 20.0)
 
 
@@ -115,8 +115,8 @@ def test_a_watcher_sees_every_event_with_what_came_of_it():
     assert [now for _name, now in seen] == sorted(now for _name, now in seen)
 
 
-def test_the_weathers_together_have_every_kind_of_fault():
-    rates = [weather_of(seed).faults for seed in range(60)]
+def test_the_profiles_together_have_every_kind_of_fault():
+    rates = [profile_of(seed).faults for seed in range(60)]
     for name in ("rot_per_s", "rollbacks_per_s", "disk_errors_per_s", "jumps_per_s", "losses_per_s", "changes_per_s"):
         assert any(getattr(faults, name) > 0 for faults in rates), name
 
@@ -130,4 +130,4 @@ def test_a_campaign_says_what_was_not_met(capsys):
 
 
 def test_clusters_have_three_to_seven_nodes():
-    assert {3, 4, 5, 6, 7} == {weather_of(seed).nodes for seed in range(1, 60)}
+    assert {3, 4, 5, 6, 7} == {profile_of(seed).nodes for seed in range(1, 60)}

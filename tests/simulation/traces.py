@@ -6,7 +6,7 @@
     python tests/simulation/traces.py --seed 7                one run; a rejected one is shown with the line where it stopped
     python tests/simulation/traces.py --bug grants_twice_in_a_term   runs of a core with a known bug, until one is rejected
 
-Runs are recorded by `raft_engine.testing.sim.trace` in the weather of their seed, without what the
+Runs are recorded by `raft_engine.testing.sim.trace` with the fault profile of their seed, without what the
 specification does not know (bit rot, images put back, planned rejoins). An altered run is an
 accepted one with one line dropped, doubled, moved or with another number in it. The exit code is 1
 when a run is rejected, or an altered one or a bug is not; 2 when Java is missing.
@@ -76,13 +76,13 @@ def record(seed: int, events: int = EVENTS) -> Run:
     """Return the run of a seed; it is shorter where something happened that the specification does
     not know.
     """
-    from raft_engine.testing.fault_profile import quiet, weather_of
+    from raft_engine.testing.fault_profile import profile_of, quiet
     from raft_engine.testing.simulator import Simulation
 
-    weather = weather_of(seed)
-    faults = replace(weather.faults, rot_per_s=0.0, rollbacks_per_s=0.0, rejoins_per_s=0.0)
+    profile = profile_of(seed)
+    faults = replace(profile.faults, rot_per_s=0.0, rollbacks_per_s=0.0, rejoins_per_s=0.0)
     recorder = TraceRecorder(events)
-    simulation = Simulation(seed, weather.nodes, weather.config, faults, weather.spares, watch=_until_full(recorder))
+    simulation = Simulation(seed, profile.nodes, profile.config, faults, profile.spares, watch=_until_full(recorder))
     with quiet():
         try:
             simulation.run(SECONDS_MAX, heal=False)

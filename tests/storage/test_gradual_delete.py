@@ -48,8 +48,8 @@ class Watching(Files):
 
 
 @pytest.fixture
-def rests(monkeypatch):
-    """Small steps, and rests that are only noted."""
+def pauses(monkeypatch):
+    """Small steps, and pauses that are only noted."""
     found: list[float] = []
     monkeypatch.setattr(gradual_delete, "STEP_BYTES", STEP)
     monkeypatch.setattr(snapshot_files, "STEP_BYTES", STEP)
@@ -61,26 +61,26 @@ def build(snapshots: SnapshotFiles, index: int, chunks=(b"a" * 2500,)):
     return snapshots.build(log_id(1, index), stored(1, 1, 1, 2), chunks)
 
 
-def test_a_file_without_a_name_is_given_back_in_steps_with_rests_between(tmp_path, rests):
+def test_a_file_without_a_name_is_given_back_in_steps_with_rests_between(tmp_path, pauses):
     files, path = Watching(), tmp_path / "large"
     path.write_bytes(bytes(3 * STEP + 1))
     gradual_delete.free(files, gradual_delete.unname(files, path))
     assert [3 * STEP, 2 * STEP, STEP] == files.cuts
-    assert [gradual_delete.REST_S] * 3 == rests
+    assert [gradual_delete.PAUSE_S] * 3 == pauses
     assert (set(), False) == (files.opened, path.exists())
 
 
-def test_a_file_with_another_name_stays_whole(tmp_path, rests):
+def test_a_file_with_another_name_stays_whole(tmp_path, pauses):
     """An operator kept a snapshot with `cp -l`."""
     files, path = Watching(), tmp_path / "large"
     path.write_bytes(bytes(3 * STEP + 1))
     (tmp_path / "kept").hardlink_to(path)
     gradual_delete.free(files, gradual_delete.unname(files, path))
     assert (tmp_path / "kept").stat().st_size == 3 * STEP + 1
-    assert (set(), [], []) == (files.opened, files.cuts, rests)
+    assert (set(), [], []) == (files.opened, files.cuts, pauses)
 
 
-def test_a_name_that_cannot_be_removed_leaves_the_file_whole_and_nothing_open(tmp_path, rests):
+def test_a_name_that_cannot_be_removed_leaves_the_file_whole_and_nothing_open(tmp_path, pauses):
     class Refusing(Watching):
         def unlink(self, path):
             raise PermissionError(str(path))
@@ -89,33 +89,33 @@ def test_a_name_that_cannot_be_removed_leaves_the_file_whole_and_nothing_open(tm
     path.write_bytes(bytes(3 * STEP))
     with pytest.raises(PermissionError):
         gradual_delete.unname(files, path)
-    assert (set(), 3 * STEP, []) == (files.opened, path.stat().st_size, rests)
+    assert (set(), 3 * STEP, []) == (files.opened, path.stat().st_size, pauses)
 
 
-def test_a_replaced_snapshot_is_given_back_in_steps(tmp_path, rests):
+def test_a_replaced_snapshot_is_given_back_in_steps(tmp_path, pauses):
     files = Watching()
     snapshots = SnapshotFiles(tmp_path, files=files)
     build(snapshots, 10)
     newest = build(snapshots, 20)
     assert [2 * STEP, STEP] == files.cuts
-    assert rests
+    assert pauses
     assert [b"a" * 2500] == list(snapshots.open(newest))
     snapshots.close()
     assert set() == files.opened
 
 
-def test_a_replaced_snapshot_that_is_being_shipped_stays_whole(tmp_path, rests):
+def test_a_replaced_snapshot_that_is_being_shipped_stays_whole(tmp_path, pauses):
     files = Watching()
     snapshots = SnapshotFiles(tmp_path, files=files)
     old = build(snapshots, 10)
     first = snapshots.read_chunk(old, 0, 100)
     build(snapshots, 20)
     assert old.size_bytes == len(first + snapshots.read_chunk(old, 100, old.size_bytes))
-    assert [] == files.cuts + rests
+    assert [] == files.cuts + pauses
     snapshots.close()
 
 
-def test_a_replaced_snapshot_that_is_being_read_stays_whole(tmp_path, rests):
+def test_a_replaced_snapshot_that_is_being_read_stays_whole(tmp_path, pauses):
     files = Watching()
     snapshots = SnapshotFiles(tmp_path, files=files)
     old = build(snapshots, 10, [b"a" * 2500, b"b" * 2500])
@@ -123,13 +123,13 @@ def test_a_replaced_snapshot_that_is_being_read_stays_whole(tmp_path, rests):
     assert b"a" * 2500 == next(reading)
     build(snapshots, 20)
     assert [b"b" * 2500] == list(reading)
-    assert [] == files.cuts + rests
+    assert [] == files.cuts + pauses
     with pytest.raises(StorageError, match="gone"):
         next(snapshots.open(old))
     snapshots.close()
 
 
-def test_a_start_removes_what_is_too_much_at_once(tmp_path, rests):
+def test_a_start_removes_what_is_too_much_at_once(tmp_path, pauses):
     snapshots = SnapshotFiles(tmp_path, keep=2)
     build(snapshots, 10)
     newest = build(snapshots, 20)
@@ -137,7 +137,7 @@ def test_a_start_removes_what_is_too_much_at_once(tmp_path, rests):
     files = Watching()
     snapshots = SnapshotFiles(tmp_path, files=files)
     assert [newest] == snapshots.kept()
-    assert ([], [], set()) == (files.cuts, rests, files.opened)
+    assert ([], [], set()) == (files.cuts, pauses, files.opened)
     snapshots.close()
 
 
@@ -150,7 +150,7 @@ def test_a_snapshot_is_synced_in_small_steps_as_it_grows(tmp_path):
     snapshots.close()
 
 
-def test_a_held_snapshot_gives_its_space_back_when_the_last_reader_closes_it(tmp_path, rests):
+def test_a_held_snapshot_gives_its_space_back_when_the_last_reader_closes_it(tmp_path, pauses):
     files = Watching()
     snapshots = SnapshotFiles(tmp_path, files=files)
     first = build(snapshots, 10)
@@ -170,7 +170,7 @@ def test_a_held_snapshot_gives_its_space_back_when_the_last_reader_closes_it(tmp
     snapshots.close()
 
 
-def test_a_held_snapshot_that_is_still_the_newest_loses_nothing(tmp_path, rests):
+def test_a_held_snapshot_that_is_still_the_newest_loses_nothing(tmp_path, pauses):
     files = Watching()
     snapshots = SnapshotFiles(tmp_path, files=files)
     meta = build(snapshots, 10)

@@ -47,7 +47,7 @@ def segments(directory: Path, suffix: str = "seg") -> list[Path]:
 
 
 def test_writes_go_on_while_purged_segments_are_removed(tmp_path, monkeypatch):
-    monkeypatch.setattr(segment_removal, "REST_S", 3600)  # closing waits for no pause
+    monkeypatch.setattr(segment_removal, "PAUSE_S", 3600)  # closing waits for no pause
     files = Held()
     log = filled(tmp_path, files)
     log.purge(log_id(1, 390))

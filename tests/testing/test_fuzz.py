@@ -134,7 +134,7 @@ def test_text_that_is_no_text_and_endless_nesting_are_damage(name, old, new):
 
 
 @pytest.mark.parametrize(
-    ("offset", "value", "message"), [(8, 0, "record version 0 was never one"), (9, 9, "unknown entry kind 9")]
+    ("offset", "value", "message"), [(8, 0, "invalid record version 0"), (9, 9, "unknown entry kind 9")]
 )
 def test_a_record_that_could_not_be_read_later_is_no_record_of_a_segment(offset, value, message):
     data = bytearray(TARGETS["segment"].samples[0])
@@ -148,5 +148,5 @@ def test_a_plan_that_leads_elsewhere_is_damage(name):
     plan = (
         b'{"retired":"%s","recovery":{"until":{"term":1,"node_id":1,"index":9},"reason":""},"before":null}' % name.encode()
     )
-    with pytest.raises(Damaged, match="moves what no wipe moves"):
+    with pytest.raises(Damaged, match="names an unexpected file"):
         decode_plan(plan, Wipe, "wipe.json")

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from raft_engine.testing.fault_profile import copies_weather_of
+from raft_engine.testing.fault_profile import copies_profile_of
 from raft_engine.testing.sim.copies import WorstMoment
 from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.node import DATA
@@ -169,7 +169,7 @@ def test_a_leader_whose_memory_is_put_back_stops_at_the_first_answer_and_begins_
     assert simulation.leader() not in {None, leader}
 
 
-def test_the_weathers_of_copies_together_have_every_kind():
-    rates = [copies_weather_of(seed).faults for seed in range(20)]
+def test_the_profiles_of_copies_together_have_every_kind():
+    rates = [copies_profile_of(seed).faults for seed in range(20)]
     for name in ("copies_per_s", "moves_per_s", "clones_per_s", "undone_wipes_per_s", "suspensions_per_s", "resumes_per_s"):
         assert any(getattr(faults, name) > 0 for faults in rates), name

@@ -9,7 +9,7 @@ import pytest_asyncio
 
 from raft_engine.errors import TransportError
 from raft_engine.transport.bootstrap import bootstrap_call
-from raft_engine.transport.handshake import BootstrapHello, encode_greeting
+from raft_engine.transport.handshake import BootstrapHello, encode_handshake
 from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.bootstrap import BootstrapPrepare, BootstrapQuery, BootstrapReply, BootstrapState
 from raft_engine.types.membership import NodeAddress, uniform
@@ -73,7 +73,7 @@ async def test_another_cluster_is_refused_before_the_handler_sees_it(listening):
 
 
 async def test_another_wire_version_is_refused(listening):
-    reader, writer = await dial_raw(await listening(lambda _: REPLY), encode_greeting(BootstrapHello(99, CLUSTER, QUERY)))
+    reader, writer = await dial_raw(await listening(lambda _: REPLY), encode_handshake(BootstrapHello(99, CLUSTER, QUERY)))
     assert b"speaks wire version 1, not 99" in await reader.read()
     writer.close()
 
@@ -99,7 +99,7 @@ async def test_a_second_request_on_one_connection_ends_it(listening):
         asked.set()
         await asyncio.Event().wait()
 
-    hello = encode_greeting(BootstrapHello(1, CLUSTER, QUERY))
+    hello = encode_handshake(BootstrapHello(1, CLUSTER, QUERY))
     reader, writer = await dial_raw(await listening(never), hello)
     await asked.wait()
     writer.write(hello)

@@ -17,7 +17,7 @@ from raft_engine.transport.handshake import (
     StatusReply,
     decode_hello,
     decode_reply,
-    encode_greeting,
+    encode_handshake,
 )
 from raft_engine.types.bootstrap import BootstrapPrepare, BootstrapQuery, BootstrapReply, BootstrapState
 from raft_engine.types.membership import NodeAddress, uniform
@@ -33,12 +33,12 @@ def identity(cluster: str = CLUSTER, cluster_id: str = CLUSTER_ID, me=ALICE) -> 
 
 def test_a_hello_comes_out_as_it_went_in():
     hello = identity().hello(BOB)
-    assert hello == decode_hello(encode_greeting(hello))
+    assert hello == decode_hello(encode_handshake(hello))
 
 
 def test_a_bootstrap_request_keeps_its_membership():
     hello = BootstrapHello(1, CLUSTER, BootstrapPrepare(CLUSTER, CLUSTER_ID, MEMBERSHIP))
-    assert hello == decode_hello(encode_greeting(hello))
+    assert hello == decode_hello(encode_handshake(hello))
 
 
 @pytest.mark.parametrize(
@@ -51,14 +51,14 @@ def test_a_bootstrap_request_keeps_its_membership():
     ],
 )
 def test_a_reply_comes_out_as_it_went_in(reply):
-    assert reply == decode_reply(encode_greeting(reply))
+    assert reply == decode_reply(encode_handshake(reply))
 
 
 def test_a_hello_is_no_reply_and_a_reply_no_hello():
     with pytest.raises(TransportError, match="cannot be decoded"):
-        decode_reply(encode_greeting(identity().hello(BOB)))
+        decode_reply(encode_handshake(identity().hello(BOB)))
     with pytest.raises(TransportError, match="cannot be decoded"):
-        decode_hello(encode_greeting(identity().welcome()))
+        decode_hello(encode_handshake(identity().welcome()))
 
 
 @given(st.binary(max_size=100))
@@ -75,14 +75,14 @@ def test_deeply_nested_json_is_refused():
 
 
 def test_a_hello_with_an_impossible_name_is_refused():
-    hello = encode_greeting(identity().hello(BOB)).replace(ALICE.incarnation.encode(), b"z" * 32)
+    hello = encode_handshake(identity().hello(BOB)).replace(ALICE.incarnation.encode(), b"z" * 32)
     with pytest.raises(TransportError, match="32 hex digits"):
         decode_hello(hello)
 
 
 def test_a_greeting_beyond_the_bound_is_not_sent():
     with pytest.raises(TransportError, match="exceeds the bound"):
-        encode_greeting(BootstrapHello(1, CLUSTER, BootstrapQuery("x" * HELLO_BYTES_MAX)))
+        encode_handshake(BootstrapHello(1, CLUSTER, BootstrapQuery("x" * HELLO_BYTES_MAX)))
 
 
 @pytest.mark.parametrize("other_id", [CLUSTER_ID, ""])

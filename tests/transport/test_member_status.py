@@ -60,7 +60,7 @@ async def test_another_cluster_gets_no_status(listening, hello):
 
 
 async def test_a_node_without_a_status_refuses(listening):
-    with pytest.raises(TransportError, match="tells no status"):
+    with pytest.raises(TransportError, match="does not serve status requests"):
         await member_status(await listening(), HELLO, 30)
 
 
@@ -68,7 +68,7 @@ async def test_a_status_that_cannot_be_sent_is_a_refusal(listening):
     async def status() -> bytes:
         return b'"%b"' % (b"x" * STATUS_BYTES_MAX)
 
-    with pytest.raises(TransportError, match="the request failed: a greeting of"):
+    with pytest.raises(TransportError, match="the request failed: a handshake message of"):
         await member_status(await listening(status), HELLO, 30)
 
 

@@ -13,7 +13,7 @@ import pytest_asyncio
 from raft_engine.errors import TransportError
 from raft_engine.transport import dialing, listener
 from raft_engine.transport.codec import LENGTH, FrameReader, FrameWriter
-from raft_engine.transport.handshake import Identity, Refused, Welcome, decode_reply, encode_greeting
+from raft_engine.transport.handshake import Identity, Refused, Welcome, decode_reply, encode_handshake
 from raft_engine.transport.rollback_detection import Boots
 from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.entry import EntryKind, make_entry
@@ -70,7 +70,7 @@ async def connect(dialer: tuple[TcpTransport, Recorder], target, listening_on: s
 
 
 def hello(me=ALICE, wanted=BOB, cluster: str = CLUSTER, cluster_id: str = CLUSTER_ID) -> bytes:
-    return encode_greeting(Identity(cluster, lambda: cluster_id, me).hello(wanted))
+    return encode_handshake(Identity(cluster, lambda: cluster_id, me).hello(wanted))
 
 
 def frame(message, sender=ALICE, receiver=BOB) -> bytes:
@@ -398,11 +398,11 @@ async def test_an_address_that_is_none_is_reported(start):
 
 
 async def test_a_host_that_takes_the_connection_but_says_nothing_is_given_up(start, monkeypatch):
-    monkeypatch.setattr(dialing, "GREETING_TIMEOUT_S", 0.02)
+    monkeypatch.setattr(dialing, "HELLO_TIMEOUT_S", 0.02)
     alice, events = await start(ALICE)
     async with silent_server() as silent:
         alice.set_peers({BOB: address(silent)})
-        assert "did not greet within" in (await events.losses.get())[1]
+        assert "did not complete the handshake within" in (await events.losses.get())[1]
 
 
 async def test_a_taken_address_cannot_be_listened_on(start):
@@ -440,7 +440,7 @@ async def test_a_peer_that_does_not_read_is_cut_off_and_the_others_are_served(st
     alice, events = await start(ALICE, queue_bytes_max=limit)
     carol, carol_events = await start(CAROL)
     entry = make_entry(1, 1, 1, EntryKind.NORMAL, bytes(100_000))
-    async with silent_server(encode_greeting(Identity(CLUSTER, lambda: CLUSTER_ID, BOB).welcome())) as slow:
+    async with silent_server(encode_handshake(Identity(CLUSTER, lambda: CLUSTER_ID, BOB).welcome())) as slow:
         alice.set_peers({BOB: address(slow), CAROL: address(carol.listening_on)})
         assert {BOB, CAROL} == {await events.connections.get(), await events.connections.get()}
         sent = 0
@@ -519,7 +519,7 @@ async def test_a_client_that_sends_something_else_is_disconnected_and_the_others
 
 
 async def test_a_silent_client_is_disconnected(start, monkeypatch):
-    monkeypatch.setattr(listener, "GREETING_TIMEOUT_S", 0.02)
+    monkeypatch.setattr(listener, "HELLO_TIMEOUT_S", 0.02)
     bob, _ = await start(BOB)
     reader, writer = await dial_raw(bob.listening_on)
     assert await rest_of(reader) == b""
@@ -581,7 +581,7 @@ async def test_silent_connections_keep_no_member_out(start):
     reader, writer = await dial_raw(bob.listening_on, hello(ALICE))
     assert isinstance(decode_reply(await read_frame(reader)), Welcome)
     assert b"" == await rest_of(strangers[0][0])
-    assert len([one for one in bob._listener._open if not one.is_greeted]) <= listener.SILENT_OF_HOST_MAX
+    assert len([one for one in bob._listener._open if not one.is_established]) <= listener.SILENT_OF_HOST_MAX
     for _, other in [(reader, writer), *strangers]:
         other.close()
 

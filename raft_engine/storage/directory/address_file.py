@@ -24,7 +24,7 @@ NAME: Final = "addresses.json"
 
 
 def read_moved(directory: Path, files: Files) -> dict[NodeId, NodeAddress]:
-    """Return the new addresses by node, or none if there is no file. Raises: Damaged,
+    """Return the new addresses by node, or none if there is no file. May raise Damaged or
     StorageFailed.
     """
     path = directory / NAME
@@ -40,7 +40,7 @@ def read_moved(directory: Path, files: Files) -> dict[NodeId, NodeAddress]:
 
 
 def write_moved(directory: Path, moved: Mapping[NodeId, NodeAddress], files: Files) -> None:
-    """Replace the addresses durably. Remove the file if there are none. Raises: StorageFailed."""
+    """Replace the addresses durably. Remove the file if there are none. May raise StorageFailed."""
     path = directory / NAME
     try:
         if moved:

@@ -34,7 +34,7 @@ class AuditFile:
         self._file_bytes = file_bytes
 
     def append(self, line: bytes) -> None:
-        """Add a line, which needs no newline at its end. Raises: OSError."""
+        """Add a line, which needs no newline at its end. May raise OSError."""
         file = self._files.open(self._path, create=True)
         try:
             size = self._files.size(file)

@@ -96,7 +96,7 @@ class DataDir:
                 still be wiped.
             starts: whether the node is going to run; see `open_or_create`.
 
-        Raises: DirectoryLocked, WrongDirectory, Damaged, NewerFormat, StorageFailed.
+        May raise DirectoryLocked, WrongDirectory, Damaged, NewerFormat or StorageFailed.
         """
         self.path = path
         self._files = files or Files()
@@ -219,7 +219,7 @@ class DataDir:
         """Load the present identity, as a start does: the content was replaced while the directory
         stayed locked.
 
-        Raises: Damaged, NewerFormat, StorageFailed.
+        May raise Damaged, NewerFormat or StorageFailed.
         """
         with self._identity_lock:
             try:
@@ -236,7 +236,7 @@ class DataDir:
     def open_stores(self) -> None:
         """Open log and snapshots after `close_stores`, and complete an interrupted wipe first.
 
-        Raises: Damaged, NewerFormat, StorageFailed.
+        May raise Damaged, NewerFormat or StorageFailed.
         """
         assert self._log is None, "the stores are open"
         with ExitStack() as undo:
@@ -301,7 +301,8 @@ class DataDir:
         """Check that the barrier may be newer than the stop of this node. The engine must be
         stopped.
 
-        Raises: WouldLose: the log holds a later entry, so acknowledged entries might be lost.
+        Raises:
+            WouldLose: The log holds a later entry, so acknowledged entries might be lost.
         """
         check_barrier(self.path, recover_until, self._files)
 
@@ -312,7 +313,7 @@ class DataDir:
         The engine must be stopped. The stores are closed; `open_stores` opens empty ones. A
         repetition changes nothing.
 
-        Raises: StorageFailed.
+        May raise StorageFailed.
         """
         self.close_stores()
         return wipe(self.path, recover_until, reason, self._files)
@@ -323,8 +324,9 @@ class DataDir:
 
         The engine must be stopped; the stores are closed.
 
-        Raises: StorageError: the directory does not exist, or an undo would lose entries
-        acknowledged since.
+        Raises:
+            StorageError: The directory does not exist, or an undo would lose entries acknowledged
+                since.
         """
         self.close_stores()
         if not is_replaced(self.path / name, self._files):
@@ -341,7 +343,7 @@ class DataDir:
     def stored_hard_state(self) -> HardState:
         """Return the hard state on disk, also while the stores are closed.
 
-        Raises: Damaged, NewerFormat, StorageFailed.
+        May raise Damaged, NewerFormat or StorageFailed.
         """
         try:
             return read_hard_state(self.path, self._files)[0]
@@ -352,7 +354,7 @@ class DataDir:
         """Check that the path still leads to the opened directory: open files remain writable after
         they are removed.
 
-        Raises: StorageFailed.
+        May raise StorageFailed.
         """
         try:
             self._lock.check_in_place()

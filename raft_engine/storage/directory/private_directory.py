@@ -34,7 +34,8 @@ _logger = logging.getLogger("raft_engine.storage")
 def prepare_directory(directory: Path, files: Files) -> None:
     """Create `directory` for its owner alone, or restrict it to its owner.
 
-    Raises: WrongDirectory: it is not a directory, has another owner, or its mode cannot be changed.
+    Raises:
+        WrongDirectory: It is not a directory, has another owner, or its mode cannot be changed.
     """
     if not files.exists(directory):
         files.make_parents(directory)
@@ -58,8 +59,10 @@ def check_private(directory: Path, files: Files) -> int:
     """Check that a directory belongs to this user alone, or can be restricted to this user; return
     its mode.
 
-    Raises: WrongDirectory: it is not a directory, has another owner, or is open to others and has
-    other files; OSError: it does not exist.
+    Raises:
+        WrongDirectory: It is not a directory, has another owner, or is open to others and has other
+            files.
+        OSError: It does not exist.
     """
     owner, mode = files.owner_and_mode(directory)
     if not stat.S_ISDIR(mode):

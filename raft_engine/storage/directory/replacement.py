@@ -55,7 +55,7 @@ class Replaced(msgspec.Struct, frozen=True):
 
 
 class _Plan(msgspec.Struct, frozen=True):
-    """`parts`: the files that come. `goes` "": there was no old data."""
+    """A replacement: the new files (`parts`), and where the old data `goes` ("" if there was none)."""
 
     comes: str
     goes: str
@@ -70,7 +70,7 @@ def is_replaced(directory: Path, files: Files) -> bool:
 
 def why_replaced(directory: Path, files: Files) -> str | None:
     """Return a description of what replaced the data in `directory`; None: nothing did, or it is
-    unreadable. Raises: OSError.
+    unreadable. May raise OSError.
     """
     if not is_replaced(directory, files):
         return None
@@ -94,9 +94,10 @@ def replace_data(path: Path, comes: str, begins: LogId, why: str, files: Files) 
     Args:
         begins: the last entry of the new log.
 
-    Returns: the name of the directory with the old data; "": there was none.
+    Returns:
+        The name of the directory with the old data; "": there was none.
 
-    Raises: StorageError, OSError.
+    May raise StorageError or OSError.
     """
     identity = load_identity(path / comes, files)
     assert identity is not None, "what takes the place of a node is one"
@@ -111,7 +112,9 @@ def replace_data(path: Path, comes: str, begins: LogId, why: str, files: Files) 
 def finish_replacement(path: Path, files: Files) -> None:
     """Complete a replacement that a crash interrupted, or remove incomplete new content.
 
-    Raises: Damaged: the plan is unreadable, or other files are in the way; StorageFailed.
+    Raises:
+        Damaged: The plan is unreadable, or other files are in the way.
+        StorageFailed: The disk failed.
     """
     try:
         if files.exists(path / REPLACEMENT_NAME):
@@ -129,14 +132,16 @@ def bring_back(path: Path, name: str, files: Files) -> tuple[str, Identity]:
     """Restore a whole data directory that was replaced. Return the directory with the current data,
     and the restored identity.
 
-    Raises: WouldLose: entries were acknowledged since, or it belongs to another replacement;
-    StorageError, StorageFailed.
+    Raises:
+        WouldLose: Entries were acknowledged since, or it belongs to another replacement.
+        StorageError: The data directory cannot be used.
+        StorageFailed: The disk failed.
     """
     try:
         _check_may_come_back(path, name, files)
         has_log = files.exists(path / name / LOG_DIRECTORY / MARKS_NAME)
         last = last_readable(path / name, files) if has_log else BEFORE_LOG
-        aside = replace_data(path, name, last, "the data of before was brought back", files)
+        aside = replace_data(path, name, last, "the previous data was restored", files)
         identity = load_identity(path, files)
     except OSError as error:
         raise storage_failed(error, "bringing retired data back", path) from error
@@ -198,7 +203,8 @@ def _load(file: Path, files: Files) -> _Plan:
 def decode_replacement(data: bytes, path: str) -> _Plan:
     """Return the plan in the content of a file.
 
-    Raises: Damaged: it is invalid, or names a file that no replacement moves.
+    Raises:
+        Damaged: It is invalid, or names a file that no replacement moves.
     """
     try:
         plan = msgspec.json.decode(data, type=_Plan)
@@ -206,7 +212,7 @@ def decode_replacement(data: bytes, path: str) -> _Plan:
         raise Damaged(f"the plan cannot be read: {error}", path=path) from error
     names = [plan.comes, *([plan.goes] if plan.goes else [])]
     if not all(map(is_name, names)) or not set(plan.parts) <= set(PARTS) or set(names) & set(PARTS):
-        raise Damaged(f"the plan moves what no replacement moves: {[*names, *plan.parts]}", path=path)
+        raise Damaged(f"the replacement plan names an unexpected file: {[*names, *plan.parts]}", path=path)
     return plan
 
 
@@ -214,7 +220,7 @@ def decode_replacement(data: bytes, path: str) -> _Plan:
 
 
 def _check_may_come_back(path: Path, name: str, files: Files) -> None:
-    """Refuse to restore the old data if something was written to its replacement. Raises:
+    """Refuse to restore the old data if something was written to its replacement. May raise
     StorageError.
     """
     replaced = _read_replaced(path / name, files)

@@ -66,7 +66,7 @@ def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | Non
     log cannot contain a later one. Nothing is changed. Unreadable data is ignored, as a damaged log
     is a reason for a wipe.
 
-    Raises: WouldLose.
+    May raise WouldLose.
     """
     known = max(_readable_ends(path, files), default=None)
     if known is not None and known >= recover_until:
@@ -85,7 +85,7 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
     If a wipe was interrupted, or the node has received nothing since the last one, that wipe is
     continued, possibly with a later barrier.
 
-    Raises: StorageFailed.
+    May raise StorageFailed.
     """
     try:
         begun = _interrupted_wipe(path, files)
@@ -108,8 +108,11 @@ def restore(path: Path, name: str, files: Files) -> str:
     """Restore retired data in a closed data directory, and return the directory that has the
     current data now.
 
-    Raises: StorageError: the directory does not exist; WouldLose: it belongs to another wipe, or
-    entries beyond the barrier may have been acknowledged; StorageFailed.
+    Raises:
+        StorageError: The directory does not exist.
+        WouldLose: It belongs to another wipe, or entries beyond the barrier may have been
+            acknowledged.
+        StorageFailed: The disk failed.
     """
     try:
         begun = load_plan(path / RESTORE_NAME, Restore, files)
@@ -130,7 +133,9 @@ def restore(path: Path, name: str, files: Files) -> str:
 def finish_interrupted(path: Path, files: Files) -> None:
     """Complete a wipe or an undo that a crash interrupted.
 
-    Raises: Damaged: the plan is unreadable; StorageFailed.
+    Raises:
+        Damaged: The plan is unreadable.
+        StorageFailed: The disk failed.
     """
     try:
         wipe_plan = _interrupted_wipe(path, files)

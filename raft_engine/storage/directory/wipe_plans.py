@@ -33,11 +33,14 @@ PLAN_NAMES: Final = (WIPE_NAME, RESTORE_NAME)
 
 
 class Wipe(msgspec.Struct, frozen=True):
-    """`before`: the recovery marker before the wipe, which an undo restores.
+    """The plan of a wipe.
 
-    `generation`: of the new log; "": a version without generations began the wipe. `retires`: the
-    generation of the retired log; "": it may not be restored, as it did not belong to the node.
-    `retired_before`: the generation that could be restored until then.
+    Attributes:
+        before: The recovery marker before the wipe, which an undo restores.
+        generation: That of the new log; "" if a version without generations began the wipe.
+        retires: The generation of the retired log; "" if it did not belong to the node, and so may
+            not be restored.
+        retired_before: The generation that could be restored until then.
     """
 
     retired: str
@@ -49,8 +52,10 @@ class Wipe(msgspec.Struct, frozen=True):
 
 
 class Restore(msgspec.Struct, frozen=True):
-    """`parts`: the content of the retired directory; `aside`: where the current data goes; the
-    others as in `Wipe`.
+    """The plan to undo a wipe.
+
+    The retired directory holds `parts`, and the current data goes to `aside`. The other fields are
+    those of `Wipe`.
     """
 
     retired: str
@@ -74,7 +79,7 @@ def holds_retired_data(directory: Path, files: Files) -> bool:
 
 
 def read_note(directory: Path, files: Files) -> Wipe | None:
-    """Return the description beside retired data; None: there is none, or it is invalid. Raises:
+    """Return the description beside retired data; None: there is none, or it is invalid. May raise
     OSError.
     """
     with suppress(StorageError):
@@ -113,7 +118,8 @@ def load_plan(file: Path, kind: type[Plan], files: Files) -> Plan | None:
 def decode_plan(data: bytes, kind: type[Plan], path: str) -> Plan:
     """Return the plan in the content of a file.
 
-    Raises: Damaged: it is invalid, or names a file that a wipe does not move.
+    Raises:
+        Damaged: It is invalid, or names a file that a wipe does not move.
     """
     try:
         plan = msgspec.json.decode(data, type=kind)
@@ -127,7 +133,7 @@ def _check_moves(plan: Wipe | Restore, path: str) -> None:
     names = [plan.retired, plan.aside] if isinstance(plan, Restore) else [plan.retired]
     parts = plan.parts if isinstance(plan, Restore) else ()
     if not all(map(is_name, names)) or not set(parts) <= set(PARTS):
-        raise Damaged(f"the plan moves what no wipe moves: {[*names, *parts]}", path=path)
+        raise Damaged(f"the wipe plan names an unexpected file: {[*names, *parts]}", path=path)
 
 
 def is_name(name: str) -> bool:

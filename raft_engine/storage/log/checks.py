@@ -3,7 +3,7 @@
 The marks durably list which segments must exist. If a segment is missing or does not follow the one
 before, or if durable records are altered, acknowledged entries are lost and the log must not be
 used.
-Source: own; protocol-aware recovery (Alagappan et al., FAST 2018).
+Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """
 
 from __future__ import annotations
@@ -37,12 +37,14 @@ LOST_HINT: Final = f"entries that this node acknowledged are lost; {REBUILD_NODE
 
 
 class Marks(msgspec.Struct, frozen=True):
-    """`newest`: first index of the newest segment, 0: none. `truncate_after`: a truncation in
-    progress.
+    """What the log records about itself outside its segments.
 
-    `durable`: entries up to this one were durable when the marks were last written, which includes
-    the closing of the log. Seals contain this too, but the last seal may share its sector with the
-    last record.
+    Attributes:
+        newest: The first index of the newest segment, or 0.
+        truncate_after: A truncation in progress.
+        durable: The last entry that was durable when the marks were written, as they are when the
+            log is closed. Seals record this too, but the last seal may share its sector with the
+            last record.
     """
 
     purged: LogId = BEFORE_LOG
@@ -67,7 +69,8 @@ def decode_marks(value: bytes, path: Path) -> Marks:
 def check_segment_names(paths: list[Path], marks: Marks, directory: Path) -> None:
     """Check that the first and the newest segment exist.
 
-    Raises: Damaged: a segment is missing.
+    Raises:
+        Damaged: A segment is missing.
     """
     newest = int(paths[-1].stem) if paths else 0
     if newest != marks.newest:
@@ -87,7 +90,7 @@ def check_segment_names(paths: list[Path], marks: Marks, directory: Path) -> Non
 def read_segment_header(path: Path, files: Files) -> tuple[SegmentHeader, int]:
     """Return a segment's header and the size of its file.
 
-    Raises: Damaged, NewerFormat, OSError.
+    May raise Damaged, NewerFormat or OSError.
     """
     descriptor = files.open(path, write=False)
     try:
@@ -99,7 +102,7 @@ def read_segment_header(path: Path, files: Files) -> tuple[SegmentHeader, int]:
 def check_segment_header(header: SegmentHeader, path: Path, last: LogId | None) -> None:
     """Check that a segment follows the entry `last` (None: it is the first one).
 
-    Raises: Damaged.
+    May raise Damaged.
     """
     if header.first_index != int(path.stem) or (last is not None and header.previous != last):
         raise Damaged(
@@ -118,8 +121,9 @@ def load_segment(
     Args:
         last: the last entry of the segment before, None for the first one.
 
-    Raises: Damaged: durable data is altered or missing. An incomplete write at the end of the
-    newest segment is not damage.
+    Raises:
+        Damaged: Durable data is altered or missing. An incomplete write at the end of the newest
+            segment is not damage.
     """
     header = decode_segment_header(data, str(path))
     check_segment_header(header, path, last)
@@ -143,7 +147,7 @@ def load_segment(
 def check_purge_mark(marks: Marks, last: LogId, runs: list[LogRun], directory: Path) -> None:
     """Check that the log reaches its purge mark, and that the entry there is the purged one.
 
-    Raises: Damaged.
+    May raise Damaged.
     """
     purged = marks.purged
     if last.index < purged.index:

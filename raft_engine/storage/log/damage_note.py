@@ -4,8 +4,7 @@ log at once.
 A start does not read all of a long log, so it may miss the damage. The record is stored in the
 directory of the log and moves with it: to the retired data with a wipe, and back with its undo. It
 is removed when the segment that it names was purged or replaced by a snapshot.
-Source: own; protocol-aware recovery (Alagappan et al., FAST 2018) distinguishes damage from loss,
-too.
+Protocol-aware recovery (Alagappan et al., FAST 2018) distinguishes damage from loss, too.
 """
 
 from __future__ import annotations
@@ -29,9 +28,7 @@ _logger = logging.getLogger("raft_engine.storage")
 
 
 class DamageNote(msgspec.Struct, frozen=True):
-    """`segment`: name of the damaged file; `offset`: byte in it; `record`: index of the entry
-    there, if known.
-    """
+    """The place of a corruption: the file (`segment`), the byte, and the entry's index if known."""
 
     segment: str
     message: str
@@ -64,7 +61,9 @@ def encode_note(note: DamageNote) -> bytes:
 def decode_note(data: bytes, path: str) -> DamageNote:
     """Return the record in the content of a file.
 
-    Raises: Damaged: it is unreadable, so the damaged place is unknown; NewerFormat.
+    Raises:
+        Damaged: It is unreadable, so the damaged place is unknown.
+        NewerFormat: A later version wrote the data.
     """
     try:
         found = msgspec.json.decode(data, type=_NoteFile)
@@ -82,7 +81,7 @@ def decode_note(data: bytes, path: str) -> DamageNote:
 def load_note(directory: Path, files: Files) -> DamageNote | None:
     """Return the record in a log's directory; None: there is none.
 
-    Raises: Damaged, NewerFormat, OSError.
+    May raise Damaged, NewerFormat or OSError.
     """
     path = directory / NOTE_NAME
     return decode_note(files.read_whole(path), str(path)) if files.exists(path) else None

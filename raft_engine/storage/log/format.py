@@ -14,7 +14,7 @@ Searching for a later valid record instead would report corruption when a power 
 second page of the last batch and lost the first. In version 2 a record is accepted only if its
 batch is complete according to its seal, or if seals or marks say that it was durable: anything else
 may be an older entry.
-Source: own format; the question is that of protocol-aware recovery (Alagappan et al., FAST 2018).
+Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """
 
 from __future__ import annotations
@@ -47,8 +47,12 @@ _ZERO_STEP_BYTES: Final = 64 * 1024
 
 
 class SegmentHeader(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`previous` is the id of entry `first_index - 1`; `salt` is random for each segment;
-    `is_reused`: the file was a segment before.
+    """The header of a segment file.
+
+    Attributes:
+        previous: The id of entry `first_index - 1`.
+        salt: A random number for each segment.
+        is_reused: Whether the file was another segment before.
     """
 
     first_index: LogIndex
@@ -110,10 +114,10 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
 def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     """Return the header at the beginning of a segment.
 
-    Raises: Damaged, NewerFormat.
+    May raise Damaged or NewerFormat.
     """
     if len(data) < SEGMENT_HEADER_BYTES:
-        raise Damaged("the log segment is too short to be one", path=path, offset=0, hint=REBUILD_NODE_HINT)
+        raise Damaged("the log segment is shorter than its header", path=path, offset=0, hint=REBUILD_NODE_HINT)
     magic, version, _, _, first_index, term, node_id, index, salt, crc = _SEGMENT_HEADER.unpack_from(data)
     if magic == _MAGIC and version > VERSION:
         raise NewerFormat(f"log format {version} is newer than this program knows ({VERSION})", path=path)
@@ -136,7 +140,8 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     Args:
         durable_upto: entries up to this one were durable, whatever the seals say.
 
-    Raises: NewerFormat: a record of a later version.
+    Raises:
+        NewerFormat: A record of a later version.
     """
     seals, is_reused = header.seals, header.is_reused
     scan = Scan(array("I"), header.previous, [], [], SEGMENT_HEADER_BYTES, len(data) if is_reused else _data_end(data))
@@ -180,11 +185,11 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
             break
         if version != RECORD_VERSION:
             if version < RECORD_VERSION:
-                reason = f"record version {version} was never one"
+                reason = f"invalid record version {version}"
                 break
             raise NewerFormat(f"record version {version} at byte {offset} is newer than this program knows", path=path)
         if found != index or term < term_min:
-            reason = f"entry T{term}-N{node_id}.{found} stands where index {index} belongs"
+            reason = f"expected index {index}, found entry T{term}-N{node_id}.{found}"
             break
         if kind >= _MEMBERSHIP:
             if kind > _MEMBERSHIP:

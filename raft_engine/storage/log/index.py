@@ -9,8 +9,8 @@ data: it is never synced, errors with it are not fatal, and it can be rebuilt fr
 is only used for exactly this segment followed by exactly the same next segment; both have random
 salts, so after a truncation and new writes the index no longer matches. When a record is read, its
 own checksum decides; `content_crc` shows whether any byte of the segment has changed.
-Source: own; the summary is what etcd and LevelDB rebuild at each start, the table is Kafka's offset
-index, dense.
+The summary is what etcd and LevelDB rebuild at each start, the table is Kafka's offset index,
+dense.
 """
 
 from __future__ import annotations
@@ -152,7 +152,8 @@ def content_crc(files: Files, descriptor: int, end: int) -> int:
     """Return the CRC-32 of a file's bytes before `end`. Other threads run during reading and
     computing.
 
-    Raises: OSError: the disk fails.
+    Raises:
+        OSError: The disk fails.
     """
     crc = 0
     for offset in range(0, end, _READ_BYTES):

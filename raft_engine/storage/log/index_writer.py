@@ -2,7 +2,6 @@
 
 The checksum over 16 MiB would take the log's writer longer than the rest of a batch, and no caller
 waits for an index: a start without it reads the segment instead.
-Source: own.
 """
 
 from __future__ import annotations
@@ -24,13 +23,12 @@ _logger = logging.getLogger("raft_engine.storage")
 class IndexWriter:
     """Writes one index after the other, each in a separate thread. Used only by the log's
     writer.
+
+    Args:
+        beside: False: everything runs in the caller's thread.
     """
 
     def __init__(self, files: Files, reader: SegmentReader, *, beside: bool) -> None:
-        """
-        Args:
-            beside: False: everything runs in the caller's thread.
-        """
         self._files = files
         self._reader = reader
         self._beside = beside

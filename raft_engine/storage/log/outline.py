@@ -22,7 +22,8 @@ _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 def memberships_in(entries: Sequence[Entry]) -> list[StoredMembership]:
     """Return the memberships in entries.
 
-    Raises: msgspec.MsgspecError: one is unreadable.
+    Raises:
+        msgspec.MsgspecError: One is unreadable.
     """
     return [StoredMembership(entry.log_id, decode_membership(entry.data)) for entry in entries if entry.kind == _MEMBERSHIP]
 

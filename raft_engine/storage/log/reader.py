@@ -54,7 +54,10 @@ class SegmentReader:
     def read(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry]:
         """Return entries `after + 1` … `upto`, fewer if they exceed `bytes_max`, but at least one.
 
-        Raises: StorageError: an entry is purged or absent; Damaged; StorageFailed.
+        Raises:
+            StorageError: An entry is purged or absent.
+            Damaged: Stored data is corrupt.
+            StorageFailed: The disk failed.
         """
         while True:
             entries = self._read_once(after, upto, bytes_max)
@@ -67,7 +70,7 @@ class SegmentReader:
         Args:
             go_on: called before each segment; returns whether to continue.
 
-        Raises: Damaged, StorageFailed.
+        May raise Damaged or StorageFailed.
         """
         with self.lock:
             sealed = [
@@ -107,7 +110,7 @@ class SegmentReader:
             yield
 
     def reactivate(self, segment: Segment) -> SegmentIndex:
-        """Make a full segment the active one, and return its former index. Raises: Damaged,
+        """Make a full segment the active one, and return its former index. May raise Damaged or
         OSError.
         """
         table = self._table_of(segment)
@@ -237,7 +240,7 @@ def _decode(data: bytes, offsets: array[int], first: LogIndex, path: Path) -> li
         except RecordError as error:
             raise Damaged(f"entry {index}: {error.reason}", path=str(path), offset=offset, hint=LOST_HINT) from error
         if entry.index != index:
-            raise Damaged(f"{entry} stands where index {index} belongs", path=str(path), offset=offset, hint=LOST_HINT)
+            raise Damaged(f"expected index {index}, found entry {entry}", path=str(path), offset=offset, hint=LOST_HINT)
         entries.append(entry)
     return entries
 

@@ -4,7 +4,7 @@ Removing a file waits for the journal of the file system, and the disk then free
 all segments of a purge this takes hundreds of milliseconds for each GiB, in which the log's writer
 would acknowledge nothing. The log's marks are durable before, so the next start completes what a
 crash interrupts.
-Source: own design; `gradual_delete` does the same with a single large file.
+`gradual_delete` does the same with a single large file.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from typing import Final
 from raft_engine.storage.files import Files
 from raft_engine.storage.log.index import index_path
 
-REST_S: Final = 0.005
+PAUSE_S: Final = 0.005
 """The pause after each segment, in which other users of the disk have priority."""
 
 _logger = logging.getLogger("raft_engine.storage")
 
 
 def remove_segment(files: Files, path: Path) -> None:
-    """Remove a segment and its index. Raises: OSError."""
+    """Remove a segment and its index. May raise OSError."""
     files.unlink(path)
     if files.exists(index_path(path)):
         files.unlink(index_path(path))
@@ -35,13 +35,12 @@ def remove_segment(files: Files, path: Path) -> None:
 class SegmentRemoval:
     """Used only by the log's writer. No later segment may have the name of one that is removed
     here.
+
+    Args:
+        beside: False: everything runs in the caller's thread.
     """
 
     def __init__(self, files: Files, *, beside: bool) -> None:
-        """
-        Args:
-            beside: False: everything runs in the caller's thread.
-        """
         self._files = files
         self._beside = beside
         self._waiting: deque[Path] = deque()
@@ -51,7 +50,11 @@ class SegmentRemoval:
         """Set while the writer waits for the end; there are no pauses then."""
 
     def begin(self, paths: Iterable[Path]) -> None:
-        """Remove these segments in this order. Raises: OSError: only in the caller's thread."""
+        """Remove these segments in this order.
+
+        Raises:
+            OSError: Only in the caller's thread.
+        """
         if not self._beside:
             for path in paths:
                 self._remove(path)
@@ -82,7 +85,7 @@ class SegmentRemoval:
                 self._remove(path)
             except OSError as error:
                 _logger.warning("%s was purged, but cannot be removed; the next start tries again: %s", path, error)
-            self._hurry.wait(REST_S)
+            self._hurry.wait(PAUSE_S)
 
     def _remove(self, path: Path) -> None:
         """Remove one segment durably: the disk frees its blocks now, and not those of all segments

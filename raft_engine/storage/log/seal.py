@@ -9,8 +9,8 @@ reused file may contain older entries there. In such a file a seal also has the 
 and a checksum over the salt and the checksums of its records. So older data in the gaps of an
 incomplete write is not mistaken for a part of the batch, and without a seal nothing was written.
 The mark of a seal is derived from the salt, so seals of the file's earlier use are ignored.
-Source: own; recycled write-ahead logs of PostgreSQL (xlog.c) and RocksDB (recyclable record types)
-have the same question.
+The recycled write-ahead logs of PostgreSQL (xlog.c) and RocksDB (recyclable record types) have the
+same question.
 """
 
 from __future__ import annotations

@@ -138,8 +138,10 @@ class SegmentLog:
             before_first_segment: called before the first segment is created; from then on a missing
                 log is a loss.
 
-        Raises: Damaged: an acknowledged entry may be missing or altered; NewerFormat;
-        StorageFailed.
+        Raises:
+            Damaged: An acknowledged entry may be missing or altered.
+            NewerFormat: A later version wrote the data.
+            StorageFailed: The disk failed.
         """
         self.directory = directory / LOG_DIRECTORY
         self.failure: StorageFailed | None = None
@@ -187,7 +189,7 @@ class SegmentLog:
     def verify(self) -> None:
         """Verify the full segments that exceeded the budget of the start.
 
-        May be called in any thread at any time. Raises: Damaged, StorageFailed.
+        May be called in any thread at any time. May raise Damaged or StorageFailed.
         """
         self._reader.verify()
 

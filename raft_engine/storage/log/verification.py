@@ -4,7 +4,6 @@ records.
 A start decodes no old records. It compares the bytes of as many segments as its budget allows with
 the checksums in their indexes. The others are verified while the node runs, and when a reader finds
 damage.
-Source: own.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.log.checks import Marks, load_segment
 from raft_engine.storage.log.index import UNKNOWN_CRC, SegmentIndex, content_crc, index_path, make_index
 
-REST_PER_WORK: Final = 9
+PAUSE_FACTOR: Final = 9
 """The pause after each segment, in multiples of its duration: verification while the node runs
 takes at most a tenth of one core."""
 
@@ -30,14 +29,16 @@ _logger = logging.getLogger("raft_engine.storage")
 
 
 class Verification:
-    """Verifies once, in a thread, what the start has not read."""
+    """Verifies once, in a thread, what the start has not read.
+
+    Args:
+        verify: Does the work; calls its argument before each segment and continues if it returns
+            true.
+
+    May raise RaftError.
+    """
 
     def __init__(self, verify: Callable[[Callable[[], bool]], None]) -> None:
-        """
-        Args:
-            verify: does the work; calls its argument before each segment and continues if it
-                returns true. Raises: RaftError.
-        """
         self._verify = verify
         self._thread: threading.Thread | None = None
         self._stopping = threading.Event()
@@ -67,7 +68,7 @@ class Verification:
             self._on_failure(error)
 
     def _pause(self) -> bool:
-        self._stopping.wait(REST_PER_WORK * (time.monotonic() - self._worked_since))
+        self._stopping.wait(PAUSE_FACTOR * (time.monotonic() - self._worked_since))
         self._worked_since = time.monotonic()
         return not self._stopping.is_set()
 
@@ -79,7 +80,9 @@ def _ignore(_error: RaftError) -> None:
 def verify_segment(files: Files, segment: Path, index: SegmentIndex) -> None:
     """Read a whole segment and check that no byte has changed since its index was written.
 
-    Raises: Damaged: a record or the index is altered; OSError: the disk fails.
+    Raises:
+        Damaged: A record or the index is altered.
+        OSError: The disk fails.
     """
     if not is_unchanged(files, segment, index):
         check_index(files, segment, index)
@@ -88,7 +91,7 @@ def verify_segment(files: Files, segment: Path, index: SegmentIndex) -> None:
 def is_unchanged(files: Files, segment: Path, index: SegmentIndex) -> bool:
     """Read a whole segment and return whether no byte has changed since its index was written.
 
-    Raises: OSError.
+    May raise OSError.
     """
     descriptor = files.open(segment, write=False)
     try:
@@ -100,7 +103,9 @@ def is_unchanged(files: Files, segment: Path, index: SegmentIndex) -> bool:
 def check_index(files: Files, segment: Path, index: SegmentIndex) -> None:
     """Check each record of a segment, and that the index matches them.
 
-    Raises: Damaged: as `verify_segment`; a wrong index is removed. OSError.
+    Raises:
+        Damaged: As `verify_segment`; a wrong index is removed.
+        OSError: A system call failed.
     """
     data = files.read_whole(segment)
     header, scan = load_segment(data, segment, index.header.previous, Marks(), is_newest=False)

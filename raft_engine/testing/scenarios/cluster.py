@@ -1,5 +1,5 @@
 """The cluster of a scenario: real cores, with everything around them under the control of the file.
-Nothing happens by itself. Messages stay in flight until they are delivered, the clock stands until
+Nothing happens by itself. Messages stay in flight until they are delivered, the clock stops until
 it is moved, and a slow disk keeps its writes until it is flushed. All events are recorded in
 `lines`, in their order.
 Source: etcd `rafttest/interaction_env.go`.

@@ -675,7 +675,8 @@ def _usage(word: Callable[[Cluster, Words], None]) -> tuple[str, str]:
 def perform(cluster: Cluster, line: str) -> list[str]:
     """Run one command line. Return what happened.
 
-    Raises: ScenarioError: the line is invalid or cannot be done.
+    Raises:
+        ScenarioError: The line is invalid or cannot be done.
     """
     words = line.split()
     quiet = words[0] == "quiet"

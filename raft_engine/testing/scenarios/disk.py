@@ -1,6 +1,5 @@
 """The content of a log and of a state machine as plain values, for scenarios and for comparison
 with real stores.
-Source: own.
 """
 
 from __future__ import annotations

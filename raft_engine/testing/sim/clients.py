@@ -81,7 +81,11 @@ class Users(Protocol):
         """Send a read."""
 
     def check(self) -> None:
-        """Check all answers together. Raises: AssertionError: they contradict each other."""
+        """Check all answers together.
+
+        Raises:
+            AssertionError: They contradict each other.
+        """
 
 
 class Clients:
@@ -225,7 +229,7 @@ class Clients:
         Then a checker that does not know the log tests each key for linearizability. If it finds
         too many orders to try, the order of the log has already been tested.
 
-        Raises: AssertionError.
+        May raise AssertionError.
         """
         writes = [
             (index, key.decode(), None if value is None else value.decode())

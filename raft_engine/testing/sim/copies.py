@@ -116,7 +116,7 @@ class Copies:
         if node.disk is not image.disk or node.under_repair or node.broken or simulation.chaos.is_over:
             return
         if node.takes_no_part and node.previous_disk is original:
-            simulation.note("original_put_back", f"{node.me} before its copy took part")
+            simulation.note("original_put_back", f"{node.me} before its copy participated")
             simulation.stop(node)
             node.hold(original)
             node.takes_no_part, node.previous_disk = False, None
@@ -132,7 +132,7 @@ class Copies:
         if node.disk is not image.disk or self._simulation.chaos.is_over or not self._may_be_outdated(node):
             moment.end()
             return
-        self._simulation.note("original_put_back", f"{node.me} although its copy took part")
+        self._simulation.note("original_put_back", f"{node.me} although its copy participated")
         self._put_in_place(node, original)
         node.outdated_disk = node.disk
         self._simulation.boot(node)

@@ -162,7 +162,7 @@ class Confirming:
             node.feed(CopyConfirmed(node.tickets.open(self._confirmed), verdict.hard_state))
 
     def _confirmed(self, _outcome: Outcome) -> None:
-        """Let the node take part: the hard state from the other voters is durable."""
+        """Let the node participate: the hard state from the other voters is durable."""
         node = self._node
         node.later(0.0, self._data_dir.confirm_copy)
         node.forget_copy()

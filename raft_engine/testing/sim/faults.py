@@ -150,7 +150,7 @@ class Faults:
     """Reads by clients."""
 
     @property
-    def tells_starts(self) -> bool:
+    def exchanges_starts(self) -> bool:
         """Return whether nodes send the identity of their starts and know those of others, as over
         TCP.
         This is only so where directories are copied. In other runs, a node on an older image of its

@@ -69,9 +69,7 @@ class Operation:
 
 @dataclass(frozen=True)
 class Verdict:
-    """`ok`: every key's history is linearizable. Otherwise `why` names the key and where the search
-    failed.
-    """
+    """Whether every key's history is linearizable. If not, `why` names the key and the place."""
 
     ok: bool
     undecided: bool = False

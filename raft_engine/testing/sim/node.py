@@ -156,7 +156,10 @@ class World(Surroundings, Protocol):
 
 
 class SimNode:
-    """A machine with a disk. While `engine` is set, a node runs on it."""
+    """A machine with a disk. While `engine` is set, a node runs on it.
+
+    Args: clone: number of a second machine for the same node, beside the one at its address.
+    """
 
     takes_no_part = False
     """The directory is a copy that is not confirmed yet, or the node is fenced."""
@@ -168,9 +171,6 @@ class SimNode:
     """The directory that a copy has replaced, while the copy has acknowledged nothing."""
 
     def __init__(self, simulation: World, node_id: NodeId, clone: int = 0) -> None:
-        """Args: clone: number of a second machine for the same node, beside the one at its
-        address.
-        """
         self.simulation = simulation
         self.node_id = node_id
         self.me = PeerId(node_id, _NO_INCARNATION)
@@ -182,7 +182,7 @@ class SimNode:
         """Number of starts so far."""
         self.greeter: Greeter | None = None
         """Reports the starts of the running process, if starts are compared
-        (`Faults.tells_starts`)."""
+        (`Faults.exchanges_starts`)."""
         self.confirming: Confirming | None = None
         self.view = DiskImage()
         """The content of the log, durable or not, according to the core's commands."""
@@ -355,7 +355,7 @@ class SimNode:
     # -- starting ----------------------------------------------------------------------------------
 
     def open(self, *, stores: bool, starts: bool = True) -> DataDir:
-        """Return the opened data directory. Raises: RaftError, ProcessEnds."""
+        """Return the opened data directory. May raise RaftError or ProcessEnds."""
         return DataDir(
             DATA,
             CLUSTER,
@@ -412,7 +412,7 @@ class SimNode:
         restored = restore_node(data_dir.log, data_dir.snapshots, self.machine)
         self._look_at_log(data_dir, restored)
         simulation = self.simulation
-        if simulation.faults.tells_starts:
+        if simulation.faults.exchanges_starts:
             self.greeter = Greeter(self, data_dir)
             self.confirming = Confirming(self, data_dir, self.greeter.boots)
             restored = msgspec.structs.replace(restored, excluded=self.confirming.directory.excluded)
@@ -637,9 +637,7 @@ class _LogWorker(LogWorker):
 
 
 class _Threads(IoThreads):
-    """`IoThreads` in virtual time. Work is done at one moment, and its result is used at a later
-    one.
-    """
+    """The `IoThreads` in virtual time. Work is done at one moment, and its result is used later."""
 
     def __init__(self, node: SimNode) -> None:
         self._node = node
@@ -663,7 +661,7 @@ class _Threads(IoThreads):
 
 
 class _Transport(Transport):
-    """`Transport` over the simulated network."""
+    """A `Transport` over the simulated network."""
 
     def __init__(self, node: SimNode) -> None:
         self._node = node

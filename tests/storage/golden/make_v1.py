@@ -21,7 +21,7 @@ from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_cases.given import membership, membership_entry, stored
 from raft_engine.transport.codec import FrameWriter
-from raft_engine.transport.handshake import Answer, BootstrapHello, PeerHello, Refused, Welcome, encode_greeting
+from raft_engine.transport.handshake import Answer, BootstrapHello, PeerHello, Refused, Welcome, encode_handshake
 from raft_engine.types.bootstrap import (
     BootstrapAbort,
     BootstrapPrepare,
@@ -173,7 +173,7 @@ def make(directory: Path) -> None:
         (wire / f"{number:02d}-{type(message).__name__}.frame").write_bytes(writer.encode(message))
     for kind, greetings in (("hello", HELLOS), ("reply", REPLIES)):
         for number, greeting in enumerate(greetings):
-            (wire / f"{number:02d}-{type(greeting).__name__}.{kind}").write_bytes(encode_greeting(greeting))
+            (wire / f"{number:02d}-{type(greeting).__name__}.{kind}").write_bytes(encode_handshake(greeting))
 
 
 if __name__ == "__main__":
