@@ -22,7 +22,7 @@ import msgspec
 
 from raft_engine.common.durable import sync, sync_directory
 from raft_engine.common.paths import is_pipe
-from raft_engine.common.throttle import REST_MAX_S, STEP_BYTES, Rests
+from raft_engine.common.throttle import PAUSE_MAX_S, STEP_BYTES, Throttle
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupDescription, BackupReader, file_name, file_stem
 from raftctl.actions.backup_retention import Retention, Stored
@@ -119,11 +119,11 @@ class Target:
 
 def _verifies(path: Path) -> bool:
     """Return whether every checksum of a backup matches. Reads with pauses, as `PartFile` does."""
-    rests = Rests()
+    throttle = Throttle()
     try:
         with path.open("rb") as file:
             for chunk in BackupReader(file.read, str(path)).chunks():
-                rests.after(len(chunk))
+                throttle.after(len(chunk))
             _forget_cached(file.fileno())
     except (StorageError, OSError):
         return False
@@ -167,7 +167,7 @@ def delete(path: Path) -> None:
         if file is not None and _is_ours_alone(file.fileno()):
             for size in reversed(range(FREED_BYTES, os.fstat(file.fileno()).st_size, FREED_BYTES)):
                 file.truncate(size)
-                time.sleep(REST_MAX_S)
+                time.sleep(PAUSE_MAX_S)
 
 
 def _is_ours_alone(descriptor: int) -> bool:
@@ -201,7 +201,7 @@ class PartFile:
             pass  # some network file systems have no locks
         self.size = os.fstat(self._descriptor).st_size
         self._read_upto = 0
-        self._rests = Rests()
+        self._throttle = Throttle()
 
     def start_over(self) -> None:
         with self._written():
@@ -235,7 +235,7 @@ class PartFile:
         """Return the next bytes, from the beginning on, with pauses. Raises: OSError."""
         data = os.pread(self._descriptor, count, self._read_upto)
         self._read_upto += len(data)
-        self._rests.after(len(data))
+        self._throttle.after(len(data))
         return data
 
     def finish(self, final: Path) -> None:

@@ -663,3 +663,10 @@ def test_a_rebuilt_node_that_is_elected_is_compared_with_another_voter(cluster, 
     monkeypatch.setattr(cluster, "_time_goes_by", elected_when_whole)
     proof = raftctl(f"{LINE} -o json").data["proof"]
     assert (proof["leader"], proof["compared_with"]) == (3, 1)
+
+
+def test_space_check_counts_the_store(cluster, raftctl):
+    cluster.nodes[1]["kv"] = {"keys": 1, "bytes": 10**12}
+    error = raftctl("rejoin-node 3 --dry-run -o json", code=5).error
+    assert (["space"], 5) == (error["rule_ids"], error["exit_code"])
+    assert "931.4 GiB" in error["measured"]["space"]["threshold"]

@@ -1,4 +1,4 @@
-"""The embedding example works, and has the promised length: examples/counter.py."""
+"""The embedding example, examples/counter.py."""
 
 from __future__ import annotations
 
@@ -18,23 +18,29 @@ def free_addresses(count: int) -> dict[int, str]:
     return {number: f"127.0.0.1:{port}" for number, port in enumerate(free_ports(count), start=1)}
 
 
-async def test_the_counter_runs_on_three_nodes_and_uses_every_trigger(tmp_path, capsys):
+async def test_counter_example(tmp_path, capsys):
     spec = importlib.util.spec_from_file_location("counter", EXAMPLE)
     counter = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(counter)
     await counter.main(tmp_path, free_addresses(3))
-    printed = capsys.readouterr().out.splitlines()
-    assert printed[0] == "counted to 5 by the leader"
-    assert re.fullmatch(r"answered by \[\d, \d\]", printed[1])
-    assert re.fullmatch(r"snapshot up to \d+", printed[2])
-    assert re.fullmatch(r"purged up to 2", printed[3])
-    assert re.fullmatch(r"node \d leads term \d+", printed[4])
-    assert re.search(r"already", printed[5])
-    assert re.search(r"may revert once", printed[6])
-    assert re.search(r"does not lead", printed[7])
+    printed = capsys.readouterr().out
+    new, term = re.search(r"^node (\d) leads term (\d+)$", printed, re.MULTILINE).groups()
+    old = {"2": 1, "3": 2, "1": 3}[new]
+    snapshot = int(re.search(r"^snapshot up to (\d+)$", printed, re.MULTILINE)[1])
+    assert snapshot >= 3  # the membership, the leader's blank entry and the write
+    assert printed.splitlines() == [
+        "counted to 5 by the leader",
+        f"answered by {sorted({1, 2, 3} - {old})}",
+        f"snapshot up to {snapshot}",
+        "purged up to 2",
+        f"node {new} leads term {term}",
+        f"node {new} leads term {term} already",
+        f"node {old} may revert once",
+        f"node {old} does not lead; node {new} does (term {term})",
+    ]
 
 
-def test_the_program_leaves_nothing_behind(tmp_path, monkeypatch):
+def test_counter_removes_its_directory(tmp_path, monkeypatch):
     during = []
 
     def run(main):
