@@ -12,6 +12,7 @@ import re
 import stat
 from collections.abc import Mapping
 from contextlib import suppress
+from ipaddress import ip_network
 from pathlib import Path
 from shlex import quote
 from typing import TypeVar
@@ -35,6 +36,7 @@ from raft_engine.management.access import (
     load_tokens,
     why_tokens_exposed,
 )
+from raft_engine.management.proxies import Network
 from raft_engine.node_settings import keys_of
 from raft_engine.storage.directory.misplaced_data import holds_data
 from raft_engine.transport.tls_settings import TlsSettings
@@ -279,7 +281,14 @@ def _security(
     except ValueError as error:
         raise ConfigError(f"security.allowed_hosts: {error}") from error
     tokens, alarms = ((), ()) if tokens_file is None else read_tokens(tokens_file)
-    return Security(allowed, tokens, tls), alarms
+    proxies = tuple(map(_proxy_network, _optional(table, "security.trusted_proxies", list) or []))
+    return Security(allowed, tokens, tls, proxies), alarms
+
+
+def _proxy_network(written: object) -> Network:
+    with suppress(ValueError):
+        return ip_network(str(written).strip(), strict=False)
+    raise ConfigError(f'security.trusted_proxies: {written!r} is not an IP address or a network, such as "10.0.0.0/24"')
 
 
 def _check_exposure(

@@ -37,7 +37,12 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         "no tokens: no roles",
     ),
     "security.allowed_hosts": Setting(
-        "More values of the Host header to answer, besides the hosts of listen.management and advertise.management.", "[]"
+        "More values of the Host header to answer, besides localhost and the hosts of listen.management and advertise.management.",
+        "[]",
+    ),
+    "security.trusted_proxies": Setting(
+        "IP addresses or networks of proxies whose X-Forwarded-For names the client, for the audit log and the limit on wrong tokens.",
+        "[]",
     ),
     "security.insecure_allow_plaintext": Setting(
         "Listen on addresses that other machines reach, without encryption. An alarm says so.", "false"

@@ -32,6 +32,7 @@ from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.text import UnreadableTextError, read_text
 from raft_engine.common.tls import is_domain, node_ids, why_exposed
 from raft_engine.errors import ConfigError
+from raft_engine.management.proxies import Network
 from raft_engine.transport.tls_settings import TlsSettings
 
 _DIGEST_PREFIX = "sha256:"
@@ -80,6 +81,7 @@ class Security(msgspec.Struct, frozen=True):
     hosts: frozenset[str]
     tokens: tuple[Token, ...] = ()
     tls: TlsSettings | None = None
+    trusted_proxies: tuple[Network, ...] = ()
 
     def token_of_certificate(self, certificate: Certificate) -> Token | None:
         """Return the line for a verified certificate; None: there is none, or it is not accepted
@@ -132,8 +134,8 @@ def host_name(authority: str) -> str:
 
 
 def allowed_hosts(listen: str, advertised: str, extra: Iterable[str] = ()) -> frozenset[str]:
-    """Return the accepted hosts: the listening one, the advertised one, and the names of the local
-    machine if it is loopback.
+    """Return the accepted hosts: the listening one, the advertised one, and `localhost`, which a
+    forwarded port brings to any address and no web page can rebind.
 
     Args:
         listen: host:port.
@@ -141,8 +143,7 @@ def allowed_hosts(listen: str, advertised: str, extra: Iterable[str] = ()) -> fr
         extra: further names from the node file.
     """
     hosts = {host_name(listen), host_name(advertised.partition("://")[2].partition("/")[0]), *map(host_name, extra)}
-    if is_loopback(host_name(listen)):
-        hosts.update(_LOOPBACK_NAMES)
+    hosts.update(_LOOPBACK_NAMES)
     return frozenset(hosts - {"", "0.0.0.0", "::"})  # noqa: S104 (taken out: no host has this name)
 
 

@@ -26,13 +26,16 @@ from raft_engine.management.endpoint import Call, Endpoint
 from raft_engine.management.events import EventLog
 from raft_engine.management.page import PAGE
 from raft_engine.management.problems import ProblemError, as_problem, leader_body, left_unanswered, malformed
+from raft_engine.management.proxies import client_address
 from raft_engine.management.request_response import (
     AFTER_REDIRECT,
+    EVENT_STREAM,
     JSON_BODY_BYTES_MAX,
     PLAIN_HEADERS,
     ClientGoneError,
     Fields,
     HeaderList,
+    Message,
     Receive,
     Reply,
     Scope,
@@ -51,6 +54,7 @@ from raft_engine.management.request_response import (
     send_stream,
     wants_redirect,
 )
+from raft_engine.management.revocation import OpenRequests
 from raft_engine.management.routes.kv import KeyValueRoutes
 from raft_engine.management.routes.openapi import DESCRIPTION
 from raft_engine.management.routes.table import ENDPOINTS
@@ -69,6 +73,7 @@ class ManagementApp:
         self.context: Final = Context(node)
         self.events: Final = EventLog(self.context)
         self._key_values = KeyValueRoutes(self.context)
+        self._open = OpenRequests(self.context, self._reply_problem)
         rows = [_Row(self, endpoint) for endpoint in (PAGE, *ENDPOINTS, DESCRIPTION)]
         self._routes = [
             Route(row.endpoint.path.replace("membership/{id}", "membership/{id:int}"), row, methods=row.methods)
@@ -84,8 +89,11 @@ class ManagementApp:
         assert scope["type"] == "http", scope["type"]
         scope["counted_as"] = NOT_MATCHED
         receive = scope["arriving"] = arriving = Arriving(receive, self.context.bodies)
+        self._open.add(scope, send)
         try:
             scope["fields"] = fields = read_fields(scope["headers"])
+            if fields.x_forwarded_for is not None:
+                self._use_forwarded_address(scope, fields.x_forwarded_for)
             admit_origin(self.context.node.security, fields, is_1_0=scope["http_version"] == "1.0")
             admit_cluster(self.context.node.cluster_id, fields)
             if self._key_values.takes(scope["raw_path"]):
@@ -99,6 +107,9 @@ class ManagementApp:
         except ClientGoneError:
             return
         except asyncio.CancelledError:
+            if "revoked" in scope:
+                await self._end_revoked(scope, send)
+                return
             if not self.context.stopping:
                 raise
             # The server stops and waits no longer; the client gets a reply instead of a closed
@@ -109,16 +120,62 @@ class ManagementApp:
         except Exception as error:  # noqa: BLE001 (the last resort: everything has an answer)
             await self._reply_problem(scope, send, as_problem(error))
         finally:
+            self._open.discard(scope)
             arriving.close()
             # breaks a reference cycle with `receive`, which the garbage collector would have to
             # free
             del scope["arriving"]
 
-    async def reply(self, scope: Scope, send: Send, reply: Reply, standing: HeaderList) -> None:
+    def _use_forwarded_address(self, scope: Scope, forwarded_for: bytes) -> None:
+        """Replace the address of a trusted proxy with that of its client."""
+        peer, trusted = scope.get("client"), self.context.node.security.trusted_proxies
+        if peer and trusted and (client := client_address(peer[0], forwarded_for, trusted)) != peer[0]:
+            scope["proxy"], scope["client"] = peer[0], (client, 0)
+
+    async def _end_revoked(self, scope: Scope, send: Send) -> None:
+        """End a request that was cancelled as its client has lost access."""
+        task = asyncio.current_task()
+        if task is not None:
+            task.uncancel()
+        if "stream" in scope:
+            await self._end_stream(scope, send, scope["revoked"])
+        else:
+            await self._reply_problem(scope, send, scope["revoked"])
+
+    async def stream(self, scope: Scope, receive: Receive, send: Send, reply: Reply) -> None:
+        """Send a reply in pieces, as long as its client has access."""
+        if "answering" in scope:
+            await self.reply(scope, send, reply, PLAIN_HEADERS)
+            return
         self.count(scope, reply)
+        scope["stream"] = reply.content_type
+
+        async def send_if_admitted(message: Message) -> None:
+            if message.get("body") and (problem := self.context.why_revoked(scope)) is not None:
+                raise problem
+            await send(message)
+
+        try:
+            await send_stream(receive, send_if_admitted, reply, self.context.standing(fresh=True))
+        except ProblemError as problem:
+            await self._end_stream(scope, send, problem)
+
+    async def _end_stream(self, scope: Scope, send: Send, problem: ProblemError) -> None:
+        """End events regularly. Any other stream stays incomplete, so that its client notices."""
+        self._open.discard(scope)
+        self.context.node.audit.refuse(scope, problem)
+        if scope["stream"] == EVENT_STREAM:
+            await send({"type": "http.response.body", "body": b""})
+
+    async def reply(self, scope: Scope, send: Send, reply: Reply, standing: HeaderList) -> None:
+        self._open.discard(scope)
         change = scope.pop("change", None)
         if change is not None:
             await self.context.node.audit.end(change, reply)
+        if "answering" in scope:
+            await scope["answering"]
+            return
+        self.count(scope, reply)
         if not self.context.knows(scope):
             standing = PLAIN_HEADERS
         if _leaves_body(scope):
@@ -197,9 +254,10 @@ class _Row:
             reply = await self._mutate(scope, await read_body(receive, fields, JSON_BODY_BYTES_MAX), call, caller)
         else:
             reply = await endpoint.handle(call)
+            if (problem := app.context.why_revoked(scope)) is not None:
+                raise problem
         if reply.stream is not None and scope["method"] != "HEAD":
-            app.count(scope, reply)
-            await send_stream(receive, send, reply, app.context.standing(fresh=True))
+            await app.stream(scope, receive, send, reply)
             return
         await app.reply(scope, send, reply, app.context.standing(fresh=True))
 

@@ -84,6 +84,7 @@ class AuditLog:
             who=caller.name,
             by=caller.by,
             **{"from": _address_of(scope)},
+            proxy=scope.get("proxy"),
             method=scope["method"],
             path=scope["path"],
             asked=_shown(asked),

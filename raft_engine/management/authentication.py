@@ -18,7 +18,7 @@ import msgspec
 
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.networks import network_of
-from raft_engine.management.access import Role, Security
+from raft_engine.management.access import Role, Security, Token
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import AFTER_REDIRECT
 
@@ -42,6 +42,12 @@ class Caller(msgspec.Struct, frozen=True):
 
 
 NOBODY: Final = Caller()
+
+
+class Trust(msgspec.Struct):
+    """Shared by the requests of a connection. `has_ended`: the TLS settings no longer allow it."""
+
+    has_ended: bool = False
 
 
 class Authentication:
@@ -87,13 +93,9 @@ class Authentication:
         self._tried.move_to_end((client, digest))
         if len(self._tried) > TRIED_MAX:
             self._tried.popitem(last=False)
-        if known is None:
-            if is_new:
-                self._count_guess(client)
-            raise _unauthorized("the request has a token that this node does not know")
-        if known.role < needed:
-            raise ProblemError("forbidden", f"the role of token {known.name} is {known.role}, this request needs {needed}")
-        return Caller(known.name, "token")
+        if known is None and is_new:
+            self._count_guess(client)
+        return _admit_token(known, needed)
 
     def was_tried(self, client: str, digest: bytes) -> bool:
         """Return whether this token was sent from this address within the last hour."""
@@ -111,6 +113,29 @@ class Authentication:
         self._guessing[network] = max(self._guessing.pop(network, 0.0), self._now()) + SECONDS_PER_GUESS
         if len(self._guessing) > NETWORKS_MAX:
             self._guessing.popitem(last=False)
+
+
+def check_again(security: Security, authorization: bytes | None, needed: Role, certificate: Certificate | None) -> None:
+    """Check the credentials of a request that was admitted earlier, which are no guess.
+
+    Raises: ProblemError: unauthorized or forbidden.
+    """
+    if not security.tokens:
+        return
+    if authorization is None and certificate is not None:
+        _admit_certificate(security, certificate, needed)
+    elif (digest := digest_of(authorization)) is None:
+        raise _unauthorized("the request has no token")
+    else:
+        _admit_token(security.token_of(digest), needed)
+
+
+def _admit_token(known: Token | None, needed: Role) -> Caller:
+    if known is None:
+        raise _unauthorized("the request has a token that this node does not know")
+    if known.role < needed:
+        raise ProblemError("forbidden", f"the role of token {known.name} is {known.role}, this request needs {needed}")
+    return Caller(known.name, "token")
 
 
 def _admit_certificate(security: Security, certificate: Certificate, needed: Role) -> Caller:

@@ -15,12 +15,13 @@ from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
 from raft_engine.management.access import Role
 from raft_engine.management.admission import Bodies
-from raft_engine.management.authentication import NOBODY, Authentication, Caller
+from raft_engine.management.authentication import NOBODY, Authentication, Caller, check_again
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import expectation_of, metrics_of, unmet_expectation
 from raft_engine.management.idempotency import Replays
 from raft_engine.management.kept_backups import KeptBackups
 from raft_engine.management.problems import ProblemError
+from raft_engine.management.readiness import Readiness
 from raft_engine.management.request_response import Fields, HeaderList, Scope, standing_headers
 from raft_engine.management.schema import ExpectBody
 from raft_engine.types.ids import NodeId, Term
@@ -44,6 +45,7 @@ class Context:
         self.lifecycle_lock: Final = asyncio.Lock()
         """Serialises the operations that stop, start, wipe or initialise the node."""
         self.authentication: Final = Authentication()
+        self.readiness: Final = Readiness(node)
         self.replays: Final = Replays()
         self.bodies: Final = Bodies()
         self.backups: Final = KeptBackups()
@@ -80,6 +82,24 @@ class Context:
         """
         if needed is Role.OPEN:
             return NOBODY
+        caller = self._identify(scope, needed)
+        scope["role"] = max(needed, scope.get("role", needed))
+        return caller
+
+    def why_revoked(self, scope: Scope) -> ProblemError | None:
+        """Return why a request that was admitted would be refused now; None: it would not."""
+        if "role" not in scope:
+            return None
+        if "trust" in scope and scope["trust"].has_ended:
+            return ProblemError("unauthorized", "the TLS settings have changed, and do not allow this connection")
+        try:
+            check_again(self.node.security, scope["fields"].authorization, scope["role"], scope.get("certificate"))
+        except ProblemError as problem:
+            scope["is_known"] = problem.code == "forbidden"
+            return problem.with_traceback(None)
+        return None
+
+    def _identify(self, scope: Scope, needed: Role) -> Caller:
         client = scope.get("client")
         fields: Fields = scope["fields"]
         scope["is_known"] = False
@@ -101,7 +121,7 @@ class Context:
             return True
         if "is_known" not in scope and "fields" in scope:
             with suppress(ProblemError):
-                self.admit(scope, Role.MONITOR)
+                self._identify(scope, Role.MONITOR)
         return bool(scope.get("is_known"))
 
     def check_expectation(self, expect: ExpectBody | None) -> None:

@@ -34,6 +34,7 @@ HeaderList = list[tuple[bytes, bytes]]
 _log: Final = logging.getLogger("raft_engine.management.exchange")
 
 JSON: Final = b"application/json"
+EVENT_STREAM: Final = b"text/event-stream"
 JSON_BODY_BYTES_MAX: Final = 1024 * 1024
 WAIT_S_MAX: Final = 600.0
 """The longest time that a request may wait."""
@@ -44,7 +45,7 @@ _DURATION: Final = re.compile(rb"(\d{1,9}(?:\.\d{1,6})?)(ms|s|m)")
 _UNIT_S: Final = {b"ms": 0.001, b"s": 1.0, b"m": 60.0}
 _BROKEN_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _IDEMPOTENCY_KEY: Final = re.compile(rb"(?! )[\x20-\x7e]{1,255}(?<! )")
-_LISTS: Final = {"if_match", "if_none_match", "transfer_encoding", "upgrade", "expect"}
+_LISTS: Final = {"if_match", "if_none_match", "transfer_encoding", "upgrade", "expect", "x_forwarded_for"}
 """Headers that may be split into several lines (RFC 9110 5.3)."""
 
 _encode: Final = msgspec.json.Encoder().encode
@@ -89,6 +90,7 @@ class Fields(msgspec.Struct):
     if_range: bytes | None = None
     sec_fetch_site: bytes | None = None
     sec_fetch_user: bytes | None = None
+    x_forwarded_for: bytes | None = None
     x_raft_cluster: bytes | None = None
     x_raft_reason: bytes | None = None
     x_raft_run: bytes | None = None
@@ -136,7 +138,7 @@ def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) ->
     if not security.answers_for(fields.host.decode("latin-1")):
         raise ProblemError(
             "host_refused",
-            "the Host header names a host this endpoint does not answer for",
+            f"this endpoint does not answer for the Host {printable(fields.host.decode('latin-1'))}",
             hint="use an advertised address, or add the name to security.allowed_hosts of the node file",
         )
 
@@ -393,12 +395,14 @@ async def send_stream(receive: Receive, send: Send, reply: Reply, standing: Head
     """Send a reply in pieces until its stream ends or the client disconnects.
 
     If the stream fails, the reply stays incomplete, and the server closes the connection.
+    X-Accel-Buffering makes nginx pass each piece on at once.
     """
     assert reply.stream is not None
-    headers = [*standing, *reply.headers, (b"content-type", reply.content_type)]
+    headers = [*standing, *reply.headers, (b"content-type", reply.content_type), (b"x-accel-buffering", b"no")]
     await send({"type": "http.response.start", "status": reply.status, "headers": headers})
     gone = asyncio.ensure_future(_gone(receive))
     pieces = aiter(reply.stream)
+    piece: asyncio.Future[bytes | None] | None = None
     try:
         while True:
             piece = asyncio.ensure_future(_next(pieces))
@@ -418,6 +422,8 @@ async def send_stream(receive: Receive, send: Send, reply: Reply, standing: Head
         await send({"type": "http.response.body", "body": b""})
     finally:
         gone.cancel()
+        if piece is not None:
+            piece.cancel()
 
 
 async def _next(pieces: AsyncIterator[bytes]) -> bytes | None:

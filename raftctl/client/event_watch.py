@@ -35,6 +35,8 @@ KINDS: Final = (
 connection.
 """
 RETRY_S: Final = 1.0
+FIRST_EVENT_S: Final = 5.0
+"""A stream begins with the status, so a longer silence is reported."""
 _QUEUED_MAX: Final = 10_000
 
 
@@ -55,6 +57,7 @@ class Watch:
         self._queue: queue.Queue[tuple[int, RawEvent | str | None]] = queue.Queue(_QUEUED_MAX)
         self._listening: set[int] = set()
         self._lost: set[int] = set()
+        self._heard: set[int] = set()
         self._closed = threading.Event()
 
     def close(self) -> None:
@@ -66,6 +69,9 @@ class Watch:
         if node not in self._listening:
             self._listening.add(node)
             threading.Thread(target=self._listen, args=(node,), daemon=True, name=f"watch-{node}").start()
+            timer = threading.Timer(FIRST_EVENT_S, self._queue.put, [(node, None)])
+            timer.daemon = True
+            timer.start()
 
     def _listen(self, node: int) -> None:
         last_id: str | None = None
@@ -95,6 +101,14 @@ class Watch:
             yield from self._events(node, received)
 
     def _events(self, node: int, received: RawEvent | str | None) -> Iterator[Event]:
+        """Yield the events for an item of the queue: an event, why the stream has ended, or None
+        when the first event is due.
+        """
+        if received is None:
+            if node in self._heard:
+                return
+            received = f"no status within {FIRST_EVENT_S:g} s; does a proxy buffer the stream?"
+        self._heard.add(node)
         if isinstance(received, RawEvent):
             if node in self._lost:
                 self._lost.discard(node)

@@ -55,6 +55,14 @@ def untouched(directory: Path, capsys, *arguments: str, code: int) -> str:
 # -- done ------------------------------------------------------------------------------------------
 
 
+def test_inspect_escapes_the_control_characters_of_a_reason(directory, capsys):
+    assert main(["wipe", str(directory), *UNTIL, *NAMED, "--reason", "a\x1b[31m\nb\u202e"]) == 0
+    capsys.readouterr()
+    main(["inspect", str(directory)])
+    assert r"a\x1b[31m\x0ab\u202e" in capsys.readouterr().out
+    assert r"b\u202e" in (directory / "audit.jsonl").read_text()
+
+
 def test_the_vote_is_kept_and_the_rest_retired(directory, capsys):
     assert main(["wipe", str(directory), *UNTIL, *NAMED, "--reason", "a bad disk"]) == 0
     out, err = capsys.readouterr()

@@ -82,7 +82,7 @@ class Stub:
                     reply = page()
                     self.answer(200, reply.body, reply.content_type.decode(), reply.headers)
                 elif stub.token and self.headers["Authorization"] != f"Bearer {stub.token}":
-                    self.answer(401, json.dumps({"detail": "no such token"}).encode())
+                    self.answer(401, json.dumps({"detail": "no such token"}).encode(), "application/problem+json")
                 elif self.path == "/v1/cluster":
                     self.answer(200, json.dumps(stub.cluster).encode())
                 else:

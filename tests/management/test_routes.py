@@ -25,7 +25,7 @@ from raft_engine.types.metrics import (
     RuntimeFlags,
     ServerState,
 )
-from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, RefusalCode, TriggerOutcome
+from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, ReadOutcome, Refusal, RefusalCode, TriggerOutcome
 from tests.management.fakes import INCARNATION, PEERS, leader_metrics, log_id
 
 LOG_ID_12 = {"term": 7, "node_id": 1, "index": 12}
@@ -105,6 +105,7 @@ async def test_a_serving_node_is_alive_and_ready(client):
         ("not initialised", lambda node: setattr(node, "bootstrap_state", BootstrapState.BLANK)),
         ("not initialised", lambda node: setattr(node, "bootstrap_state", BootstrapState.PREPARED)),
         ("recovering", lambda node: node.raft.change(recovery=Recovery(log_id(20), "wiped"))),
+        ("installing", lambda node: node.raft.change(restoring=RestoringMetrics(log_id(11), 10, 40))),
         ("no leader", lambda node: node.raft.change(leader=None)),
     ],
 )
@@ -114,6 +115,28 @@ async def test_a_node_that_cannot_serve_is_alive_but_not_ready_and_says_why(node
     assert (reply.status_code, reply.json()["code"]) == (503, "not_ready")
     assert reason in reply.json()["detail"]
     assert (await client.get("/livez")).status_code == 200
+
+
+async def test_a_node_is_ready_once_it_has_caught_up_after_each_return(node, client, monkeypatch):
+    monkeypatch.setattr("raft_engine.management.readiness.PROBE_WAIT_S", 0.001)
+    reads = []
+    node.raft.submit_read = lambda _lease, _wait_ms, done: reads.append(done) or len(reads)
+
+    async def probes() -> list[int]:
+        return [(await client.get("/readyz")).status_code for _ in range(2)]
+
+    assert await probes() == [503, 503]
+    reads[0](refused(RefusalCode.NO_LEADER))
+    assert await probes() == [503, 503]
+    reads[1](ReadOutcome(12))
+    assert (await probes(), len(reads)) == ([200, 200], 2)
+    node.engine_starts += 1
+    assert await probes() == [503, 503]
+    reads[2](ReadOutcome(12))
+    node.raft.change(leader=None)
+    await probes()
+    node.raft.change(leader=2)
+    assert (await probes(), len(reads)) == ([503, 503], 4)
 
 
 # --- status ---------------------------------------------------------------------------------------

@@ -10,6 +10,7 @@ import socket
 import ssl
 import time
 import weakref
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -184,3 +185,26 @@ def test_status_and_metrics_have_only_certificates_in_use(tmp_path):
     shown = status_body(node, metrics_of(node), Counts(0, 0)).tls
     assert (["CN=Issuing"], [2]) == ([one.subject for one in shown.intermediates], list(shown.peers))
     assert shown.authority == shown.authorities[1]
+
+
+@pytest.mark.parametrize("cause", ["refused", "expired", "authority"])
+async def test_a_stream_ends_with_the_access_of_its_certificate(endpoint, authority, cause, monkeypatch, tmp_path):
+    monkeypatch.setattr("raft_engine.management.revocation.CHECK_INTERVAL_S", 0.01)
+    reader, writer = await endpoint.connect("reader")
+    writer.write(b"GET /v1/events HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
+    async with asyncio.timeout(120):
+        await reader.readuntil(b"event: status")
+        (certificate,) = read_certificates(authority.folder / "client-reader.crt")
+        if cause == "refused":
+            settings = settings_of(authority, refuse=frozenset({certificate.fingerprint}))
+            endpoint.node.security = msgspec.structs.replace(endpoint.node.security, tls=settings)
+        elif cause == "expired":
+            monkeypatch.setattr(
+                "raft_engine.management.access.time", SimpleNamespace(time=lambda: certificate.not_after + 1)
+            )
+        else:
+            other = Authority(tmp_path)
+            other.node(1)
+            endpoint.node.tls.use(load_tls(settings_of(other), 1))
+        assert (await reader.read()).endswith(b"\r\n0\r\n\r\n")
+    writer.close()

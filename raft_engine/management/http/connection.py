@@ -247,6 +247,11 @@ class Connection(ParsingConnection):
         else:
             super().shutdown()
 
+    def distrust(self) -> None:
+        """Close a connection that the TLS settings no longer allow, and end its streams and waits."""
+        self.trust.has_ended = True
+        self.shutdown()
+
     def give_up(self) -> None:
         """Answer unfinished requests with an error, and close the connection."""
         for slot in [slot for slot in self._slots if slot.reply is None]:

@@ -19,6 +19,7 @@ import httptools
 import msgspec
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 
+from raft_engine.management.authentication import Trust
 from raft_engine.management.http.lingering_close import LingeringTransport
 from raft_engine.management.http.response_cycle import Cycle
 from raft_engine.management.problems import PROBLEM_JSON, PROBLEMS, ProblemError, malformed, problem_headers
@@ -61,6 +62,7 @@ class ParsingConnection(HttpToolsProtocol):
         """Further input is ignored."""
         self.has_ended = False
         """The client has closed its half of the connection."""
+        self.trust = Trust()
         self._is_in_headers = False
         self._header_bytes = 0
         self._unfinished_bytes = 0
@@ -188,6 +190,7 @@ class ParsingConnection(HttpToolsProtocol):
         if self.parser.get_http_version() == "1.0" and any(name == b"transfer-encoding" for name, _ in self.headers):
             self._stop(malformed("HTTP/1.0 has no Transfer-Encoding"))  # RFC 9112 6.1
         self.scope["certificate"] = self.certificate  # type: ignore[typeddict-unknown-key]
+        self.scope["trust"] = self.trust  # type: ignore[typeddict-unknown-key]
         super().on_headers_complete()
         self._is_in_headers = False
         self._unfinished_bytes = 0

@@ -122,7 +122,7 @@ class ManagementServer:
             client = cast("Connection", connection)
             context = client.socket.get_extra_info("sslcontext")
             if not self._tls.accepts_client(context, has_certificate=client.certificate is not None):
-                client.shutdown()
+                client.distrust()
 
     def _on_failed_handshake(self, error: Exception, host: str) -> None:
         why = self._tls.count_refused("management", error, f"a client at {host}")

@@ -41,7 +41,7 @@ function size(bytes) {
 async function get(path, options = {}) {
   const token = sessionStorage.getItem(TOKEN);
   const headers = { ...options.headers, ...(token ? { Authorization: `Bearer ${token}` } : {}) };
-  return fetch(base + path, { cache: "no-store", credentials: "omit", ...options, headers });
+  return fetch(base + path, { cache: "no-store", credentials: "same-origin", redirect: "manual", ...options, headers });
 }
 
 // --- what the reply means --------------------------------------------------------------------
@@ -333,7 +333,11 @@ async function run() {
   for (;;) {
     try {
       const reply = await get("v1/cluster", { signal: AbortSignal.timeout(5000) });
-      if (reply.status === 401 || reply.status === 403) {
+      const isRefused = reply.status === 401 || reply.status === 403;
+      if (reply.type === "opaqueredirect" || (isRefused && !reply.headers.get("content-type")?.includes("problem+json"))) {
+        throw new Error("A proxy in front of this node refuses the request. Reload the page to log in.");
+      }
+      if (isRefused) {
         await askForToken(await explained(reply));
         continue;
       }

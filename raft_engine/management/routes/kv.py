@@ -231,7 +231,10 @@ class KeyValueRoutes:
             elif is_allowed:
                 return outcome
             else:
-                raise condition_failed(ConditionFailed(key, revision))
+                problem = condition_failed(ConditionFailed(key, revision))
+                if wanted.if_match is not None and b"%d" % (revision or 0) in wanted.if_match.weak:
+                    problem.hint = f'a weak tag never matches; proxies that compress add the W/: send If-Match: "{revision}"'
+                raise problem
         detail = "the key changed repeatedly; nothing was written"
         raise ProblemError(RefusalCode.OVERLOADED.value, detail, hint="try again later")
 

@@ -7,15 +7,13 @@ from typing import Final
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.conditions import read_preconditions
-from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.endpoint import Call, Endpoint
 from raft_engine.management.problems import ProblemError, malformed
-from raft_engine.management.request_response import Reply, json_reply, parse_text
+from raft_engine.management.request_response import EVENT_STREAM, Reply, json_reply, parse_text
 from raft_engine.management.routes.cluster_status import poll_members
 from raft_engine.management.routes.prometheus import exposition
 from raft_engine.management.store_reads import count_keys, last_backup
-from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.outcomes import RefusalCode
 
 
@@ -24,27 +22,10 @@ async def livez(_call: Call) -> Reply:
 
 
 async def readyz(call: Call) -> Reply:
-    reason = why_not_ready(call.context)
+    reason = await call.context.readiness.why_not_ready()
     if reason is not None:
         raise ProblemError("not_ready", reason)
     return json_reply(schema.ProbeReply("ready"))
-
-
-def why_not_ready(context: Context) -> str | None:
-    """Return why this node cannot serve requests; None: it can."""
-    node = context.node
-    metrics = metrics_of(node)
-    if node.fatal is not None or metrics.fatal is not None:
-        return f"the Raft engine failed: {node.fatal or metrics.fatal}"
-    if node.raft is None:
-        return "the Raft engine is stopped"
-    if node.bootstrap_state is not BootstrapState.STARTED:
-        return "the node is not initialised: it belongs to no cluster yet"
-    if metrics.recovery is not None:
-        return f"the node is recovering until its log holds {metrics.recovery.until}: {metrics.recovery.reason}"
-    if metrics.leader is None:
-        return "no leader is known"
-    return None
 
 
 async def metrics_text(call: Call) -> Reply:
@@ -92,7 +73,7 @@ async def cluster(call: Call) -> Reply:
 async def events(call: Call) -> Reply:
     last = call.fields.last_event_id
     stream = call.events.listen(None if last is None else parse_text(last, "Last-Event-ID"))
-    return Reply(200, content_type=b"text/event-stream", headers=((b"cache-control", b"no-cache"),), stream=stream)
+    return Reply(200, content_type=EVENT_STREAM, headers=((b"cache-control", b"no-cache"),), stream=stream)
 
 
 STATUS_ENDPOINTS: Final = (
@@ -108,7 +89,7 @@ STATUS_ENDPOINTS: Final = (
         method="GET",
         path="/readyz",
         role=Role.OPEN,
-        summary="The node is ready to serve requests; otherwise 503 with the reason.",
+        summary="The node can serve requests and has caught up with the leader; otherwise 503 with the reason.",
         handle=readyz,
         replies={200: schema.ProbeReply},
         codes=("not_ready",),

@@ -1,0 +1,40 @@
+"""The address of a client behind proxies that are named as trusted.
+
+Each proxy appends the address of its own client to X-Forwarded-For. So the header is read from its
+end, up to the first address that is not trusted: what stands before that may be invented.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
+from typing import Final
+
+Network = IPv4Network | IPv6Network
+
+HOPS_MAX: Final = 16
+
+
+def client_address(peer: str, forwarded_for: bytes, trusted: Sequence[Network]) -> str:
+    """Return the client's address; `peer` is the address of the connection."""
+    client, address = peer, _parsed(peer)
+    for hop in reversed(forwarded_for.decode("latin-1").split(",")[-HOPS_MAX:]):
+        if address is None or not any(address in network for network in trusted):
+            break
+        address = _parsed(hop.strip())
+        if address is not None:
+            client = str(address)
+    return client
+
+
+def _parsed(text: str) -> IPv4Address | IPv6Address | None:
+    """Return an address without the port that some proxies add, or its zone; None: it is none."""
+    if text.startswith("["):
+        text = text[1:].partition("]")[0]
+    elif text.count(":") == 1:
+        text = text.partition(":")[0]
+    try:
+        address = ip_address(text.partition("%")[0])
+    except ValueError:
+        return None
+    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address

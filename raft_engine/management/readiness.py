@@ -1,0 +1,85 @@
+"""Whether a node is ready: it can serve requests, and has caught up since it last could not.
+
+A follower's own commit index does not show how far it is behind. A linearizable read does: it
+completes when the node has applied what the leader had committed when it was asked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from raft_engine.api.raft import Raft
+from raft_engine.management.control import NodeControl
+from raft_engine.management.convert import metrics_of
+from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.ids import Ticket
+from raft_engine.types.outcomes import Outcome, ReadOutcome
+
+PROBE_WAIT_S: Final = 0.5
+"""How long a probe waits for the read: half the default timeout of Kubernetes."""
+_CATCH_UP_MS: Final = 3_600_000.0
+"""The read outlasts the probes, so that its index stays the same under load."""
+
+
+class Readiness:
+    """Answers the probes of one node, with at most one read in progress."""
+
+    def __init__(self, node: NodeControl) -> None:
+        self._node = node
+        self._engine_starts = node.engine_starts
+        self._read: asyncio.Future[bool] | None = None
+        """Its result is whether the node has caught up."""
+        self._ticket: Ticket | None = None
+
+    async def why_not_ready(self) -> str | None:
+        """Return why the node is not ready; None: it is."""
+        node = self._node
+        reason = _why_not_serving(node)
+        if reason is not None or node.raft is None:
+            self._forget()
+            return reason
+        if self._engine_starts != node.engine_starts:
+            self._forget()
+        if self._read is None or (self._read.done() and not self._read.result()):
+            self._read = self._begin_read(node.raft)
+        read = self._read
+        if not read.done():
+            await asyncio.wait([read], timeout=PROBE_WAIT_S)
+        if read.done() and read.result():
+            return _why_not_serving(node)
+        applied = metrics_of(node).applied.index
+        return f"the node is not known to have caught up with the leader: it has applied the log up to {applied}"
+
+    def _begin_read(self, raft: Raft) -> asyncio.Future[bool]:
+        read: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+        def done(outcome: Outcome) -> None:
+            if not read.done():
+                read.set_result(isinstance(outcome, ReadOutcome))
+
+        self._ticket = raft.submit_read(False, _CATCH_UP_MS, done)
+        return read
+
+    def _forget(self) -> None:
+        """Make the next probe ask the leader again."""
+        raft = self._node.raft
+        if raft is not None and self._ticket is not None and self._engine_starts == self._node.engine_starts:
+            raft.forget(self._ticket)
+        self._read = self._ticket = None
+        self._engine_starts = self._node.engine_starts
+
+
+def _why_not_serving(node: NodeControl) -> str | None:
+    metrics = metrics_of(node)
+    if node.fatal is not None or metrics.fatal is not None:
+        return f"the Raft engine failed: {node.fatal or metrics.fatal}"
+    if node.raft is None:
+        return "the Raft engine is stopped"
+    if node.bootstrap_state is not BootstrapState.STARTED:
+        return "the node is not initialised: it belongs to no cluster yet"
+    if metrics.recovery is not None:
+        return f"the node is recovering until its log holds {metrics.recovery.until}: {metrics.recovery.reason}"
+    if metrics.leader is None:
+        return "no leader is known"
+    return None if metrics.restoring is None else "the node is installing a snapshot"

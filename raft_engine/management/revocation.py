@@ -1,0 +1,70 @@
+"""Ends requests in progress when their client loses access: streams, downloads and long waits.
+
+It applies to every route, without the handler's help. A read is cancelled. A change is never
+interrupted: its client gets `outcome_unknown` instead of the result, and the change continues.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from raft_engine.management.context import Context
+from raft_engine.management.problems import ProblemError
+from raft_engine.management.request_response import DEFAULT_WAIT_S, Scope, Send
+from raft_engine.types.outcomes import RefusalCode
+
+CHECK_INTERVAL_S: Final = 0.5
+CHANGE_GRACE_S: Final = DEFAULT_WAIT_S
+"""A change that takes no longer than this gets its result."""
+
+
+class OpenRequests:
+    """The requests whose reply has not begun, or is a stream.
+
+    It sets `scope["revoked"]` to the problem when it cancels a request, and `scope["answering"]` to
+    the task that replies in place of a change's handler.
+    """
+
+    def __init__(self, context: Context, refuse: Callable[[Scope, Send, ProblemError], Coroutine[Any, Any, None]]) -> None:
+        self._context = context
+        self._refuse = refuse
+        self._open: dict[int, tuple[Scope, Send, asyncio.Task[Any] | None, float]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def add(self, scope: Scope, send: Send) -> None:
+        """Watch the request that the current task handles."""
+        loop = asyncio.get_running_loop()
+        self._open[id(scope)] = (scope, send, asyncio.current_task(loop), loop.time())
+        if self._timer is None:
+            self._timer = loop.call_later(CHECK_INTERVAL_S, self._check)
+
+    def discard(self, scope: Scope) -> None:
+        self._open.pop(id(scope), None)
+
+    def _check(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(CHECK_INTERVAL_S, self._check) if self._open else None
+        for scope, send, task, begun in list(self._open.values()):
+            is_read = _changes_nothing(scope)
+            if task is None or loop.time() - begun < (CHECK_INTERVAL_S if is_read else CHANGE_GRACE_S):
+                continue
+            problem = self._context.why_revoked(scope)
+            if problem is None:
+                continue
+            self.discard(scope)
+            if is_read:
+                scope["revoked"] = problem
+                task.cancel()
+            else:
+                detail = f"access has ended while the request waited: {problem.detail}; it may still take effect"
+                unknown = ProblemError(RefusalCode.OUTCOME_UNKNOWN.value, detail, hint="read before you retry")
+                without_change = {name: value for name, value in scope.items() if name != "change"}
+                scope["answering"] = loop.create_task(self._refuse(without_change, send, unknown))
+
+
+def _changes_nothing(scope: Scope) -> bool:
+    """Return whether the request is a read, only sends its stream, or still waits for its body."""
+    arriving = scope["arriving"]
+    return scope["method"] in {"GET", "HEAD"} or "stream" in scope or (arriving.has_begun and not arriving.is_complete)
