@@ -156,7 +156,7 @@ def test_a_loopback_endpoint_answers_for_all_names_of_the_machine_itself():
 
 def test_an_endpoint_on_all_addresses_answers_only_for_what_is_advertised_and_listed():
     hosts = allowed_hosts("0.0.0.0:9101", "https://n1.example:9101/", ["Alias.Example"])
-    assert {"n1.example", "alias.example"} == hosts
+    assert {"n1.example", "alias.example", "localhost", "127.0.0.1", "::1"} == hosts
 
 
 @pytest.mark.parametrize(

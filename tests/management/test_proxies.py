@@ -182,9 +182,7 @@ async def test_the_page_works_behind_a_login_and_a_prefix(node, site, tmp_path):
             asyncio.run_coroutine_threadsafe(node.raft.watched.wait(), loop).result(60)
             loop.call_soon_threadsafe(lambda: node.raft.change(term=8))
             browser.shows("term 8 began")
-            browser.driver.save_screenshot("/tmp/http_1.png")
             browser.driver.delete_all_cookies()
             browser.shows("Reload the page to log in")
-            browser.driver.save_screenshot("/tmp/http_2.png")
 
     await asyncio.to_thread(visit)

@@ -126,7 +126,7 @@ async def test_a_node_is_ready_once_it_has_caught_up_after_each_return(node, cli
         return [(await client.get("/readyz")).status_code for _ in range(2)]
 
     assert await probes() == [503, 503]
-    reads[0](refused(RefusalCode.NO_LEADER))
+    reads[0](Refusal(RefusalCode.NO_LEADER, "none is known"))
     assert await probes() == [503, 503]
     reads[1](ReadOutcome(12))
     assert (await probes(), len(reads)) == ([200, 200], 2)

@@ -194,7 +194,7 @@ async def test_a_stream_ends_with_the_access_of_its_certificate(endpoint, author
     writer.write(b"GET /v1/events HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
     async with asyncio.timeout(120):
         await reader.readuntil(b"event: status")
-        (certificate,) = read_certificates(authority.folder / "client-reader.crt")
+        (certificate,) = read_certificates((authority.folder / "client-reader.crt").read_bytes())
         if cause == "refused":
             settings = settings_of(authority, refuse=frozenset({certificate.fingerprint}))
             endpoint.node.security = msgspec.structs.replace(endpoint.node.security, tls=settings)
