@@ -17,6 +17,7 @@ from raftctl.client.http import Http, is_plain, no_node_answers
 from raftctl.client.http_types import Tls
 from raftctl.client.interface import ClusterClient
 from raftctl.client.tls import ending
+from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
 from raftctl.config.file import ConfigFile, ContextEntry
@@ -106,6 +107,7 @@ class Session:
     def _client(self, endpoints: Sequence[str], entry: ContextEntry | None, tls: Tls | None = None) -> ClusterClient:
         if self.settings.engine is Engine.ETCD:
             return self._client_of_etcd(endpoints, tls)
+        load_httpx()
         settings = self.settings
         self.changes.reason = self.flags.reason or self.changes.reason
         is_own = tls is None
@@ -133,7 +135,7 @@ class Session:
     def _client_of_etcd(self, endpoints: Sequence[str], tls: Tls | None) -> ClusterClient:
         check_supported(self.command)
         settings = self.settings
-        tls = tls or Tls(settings.cacert, settings.cert, settings.key, always=settings.always_tls)
+        tls = tls or Tls(settings.cacert, settings.cert, settings.key, always=settings.always_tls, direct=True)
         if self.warns_of_credentials:
             self._warn_of_credentials(tls)
         needs_quota = self.command in {"doctor.doctor", "etcd.clear_alarms"}

@@ -57,7 +57,7 @@ class HttpClusterClient:
         self._nodes = Discovery(http, endpoints, identity or ClusterIdentity())
 
     def close(self) -> None:
-        """Every request closes its connection."""
+        self._http.close()
 
     @property
     def cluster(self) -> str:

@@ -15,10 +15,9 @@ from contextlib import contextmanager, suppress
 from typing import Final
 from urllib.parse import quote
 
-from raftctl.client import socket_transport
-from raftctl.client.http_types import NO_TLS_FILES, REPLY_BYTES_MAX, Reply, Tls
-from raftctl.client.socket_transport import NO_CONNECTION, NO_HOST, NoReplyError, NotSentError
+from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
 from raftctl.client.tls import context_of, explained, stamps_of
+from raftctl.client.transport import NO_CONNECTION, NO_HOST, NoReplyError, NotSentError, Transport
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.config.endpoint_url import ENDPOINT_HINT
 from raftctl.deadline import Deadline
@@ -75,6 +74,7 @@ class Http:
         self._read_only = read_only
         self._verbose = verbose
         self._changes = changes or UnconfirmedChanges()
+        self._transport = Transport(direct=tls.direct)
         self.always_tls = tls.always
         self.cluster = ""
         """Id of the cluster that requests are for: another one refuses them. Polls ask any node."""
@@ -112,7 +112,7 @@ class Http:
             within_s: replaces the request timeout.
         Raises: CtlError: `unreachable` (it never arrived, or it was a GET), `reply_lost` (it may
             have been carried out), `out_of_time` (the deadline has passed, and it was not sent);
-            NoTimeError: as `unreachable`, of a GET.
+            NoTimeLeftError: as `unreachable`, of a GET.
         """
         url = self.as_asked(url)
         if self._read_only and method != "GET":
@@ -124,9 +124,12 @@ class Http:
         timeout_s = self._request_timeout_s if within_s is None else within_s
         connect_timeout_s, timeout_s = min(timeout_s, left_s), min(timeout_s + wait_s, left_s)
         cut_by = self._deadline.option if timeout_s < _ENOUGH_S and left_s < self._request_timeout_s else None
+        tls = None if is_plain(url) else self._context
         track = self._changes.track(method, url)
         with track as answered, self._translated_errors(method, url, cut_by), self._shown(method, url) as seen:
-            reply = self._exchange(method, url, body or b"", all_headers, connect_timeout_s, timeout_s)
+            reply = self._transport.send(
+                method, url, all_headers, body or b"", connect_timeout_s=connect_timeout_s, timeout_s=timeout_s, tls=tls
+            )
             seen.append(str(reply.status))
             answered(reply.status)
         return reply
@@ -158,7 +161,7 @@ class Http:
                 sys.stderr.write(f"{method} {url} -> {what} {'after' if what.endswith(',') else 'in'} {took_ms:.0f} ms\n")
 
     def _headers(self, url: str, headers: Mapping[str, str] | None) -> dict[str, str]:
-        all_headers = dict(headers or {})
+        all_headers = {**_OURS, **(headers or {})}
         if self.cluster and not url.endswith(_POLLS):
             all_headers["x-raft-cluster"] = self.cluster
         if self._token is not None and not url.endswith(_PROBE):
@@ -172,28 +175,6 @@ class Http:
             return {}
         return {name: quote(text) for name, text in fields.items() if text}
 
-    def _exchange(
-        self, method: str, url: str, body: bytes, headers: Mapping[str, str], connect_timeout_s: float, timeout_s: float
-    ) -> Reply:
-        answer = socket_transport.ask(
-            url,
-            {**_OURS, **headers},
-            method=method,
-            body=body,
-            connect_timeout_s=connect_timeout_s,
-            timeout_s=timeout_s,
-            tls=None if is_plain(url) else self._context,
-        )
-        try:
-            whole = bytearray()
-            for piece in answer.body():
-                whole += piece
-                if len(whole) > REPLY_BYTES_MAX:
-                    raise NoReplyError(f"the reply is longer than {REPLY_BYTES_MAX} bytes")
-        finally:
-            answer.close()
-        return Reply(answer.status, answer.headers, bytes(whole))
-
     def pieces(self, url: str, *, headers: Mapping[str, str], silent_s: float) -> Iterator[bytes]:
         """Yield the body of an endless stream as it arrives. Thread-safe.
 
@@ -202,23 +183,16 @@ class Http:
         Raises: CtlError: `unreachable`.
         """
         url = self.as_asked(url)
-        all_headers = {**_OURS, **self._headers(url, headers)}
+        tls = None if is_plain(url) else self._context
         with self._translated_errors("GET", url), self._shown("GET", url) as seen:
-            answer = socket_transport.ask(
-                url,
-                all_headers,
-                connect_timeout_s=self._request_timeout_s,
-                timeout_s=silent_s,
-                is_stream=True,
-                tls=None if is_plain(url) else self._context,
+            yield from self._transport.stream(
+                url, self._headers(url, headers), connect_timeout_s=self._request_timeout_s, silent_s=silent_s, tls=tls
             )
-            try:
-                if answer.status != 200:
-                    raise NoReplyError(f"status {answer.status}")
-                yield from answer.body()
-                seen.append("the stream ended,")
-            finally:
-                answer.close()
+            seen.append("the stream ended,")
+
+    def close(self) -> None:
+        """Close the kept connections."""
+        self._transport.close()
 
     def check_tls(self) -> None:
         """Load the certificates, before anything is sent. Raises: CtlError: config."""

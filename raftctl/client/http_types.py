@@ -1,4 +1,4 @@
-"""What is asked with, and a reply."""
+"""TLS settings and the response type of the HTTP client."""
 
 from __future__ import annotations
 
@@ -13,12 +13,18 @@ REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class Tls(msgspec.Struct, frozen=True):
-    """`always`: every node is asked over TLS, whatever its URL in the membership says."""
+    """How to connect over TLS.
+
+    Args:
+        always: every node is asked over TLS, whatever its URL in the membership says.
+        direct: no proxy is used. gRPC uses none, so neither do the other requests to etcd.
+    """
 
     cacert: Path | None = None
     cert: Path | None = None
     key: Path | None = None
     always: bool = False
+    direct: bool = False
 
 
 NO_TLS_FILES: Final = Tls()

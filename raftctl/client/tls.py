@@ -1,5 +1,4 @@
-"""TLS of requests: whom raftctl trusts, who it says it is, and why a handshake failed. Loaded for
-https only.
+"""TLS of requests: whom raftctl trusts, who it says it is, and why a handshake failed.
 
 Source: docs/security.md (errors).
 """
@@ -18,7 +17,7 @@ from raft_engine.common.certificates import Certificate, read_certificate
 from raft_engine.common.file_stamp import Stamp, stamp_of
 from raft_engine.common.tls import TlsFileError, client_context, explain, read_credentials
 from raftctl.client.http_types import Tls
-from raftctl.client.socket_transport import NoReplyError, NotSentError, connected, secured
+from raftctl.client.transport import NoReplyError, NotSentError, Transport, cause_of
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.credentials.renewal import folder_of, renewing
 from raftctl.errors import CtlError
@@ -81,15 +80,15 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
     After TLS 1.3 a node looks at the certificate of its client when that has sent its request
     already. If it refuses the certificate, it has not read the request.
     """
-    cause = _of_tls(error)
+    cause = cause_of(error)
     place = host_and_port(url)
-    if cause is None or place is None:
+    if not isinstance(cause, ssl.SSLError) or place is None:
         return None
     host, port = place
     theirs = None
     if isinstance(cause, ssl.SSLCertVerificationError):
         with contextlib.suppress(NotSentError):
-            theirs = _presented(host, port, _PROBE_TIMEOUT_S)
+            theirs = _presented(url, files, _PROBE_TIMEOUT_S)
     own = None
     with contextlib.suppress(TlsFileError):  # they were read before, and are being replaced
         own = read_credentials(files.cert, files.key, files.cacert)
@@ -121,17 +120,16 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
 
     Raises: CtlError: config, unreachable.
     """
-    host, port = host_and_port(url) or ("", 0)
     context = context_of(files)
     try:
-        about = _presented(host, port, within_s)
+        about = _presented(url, files, within_s)
     except NotSentError as error:
         why = explained(error, url, files)
         if why is None or _is_closed(error):
             why = CtlError("unreachable", f"{url}: {error}", hint="it may speak no TLS")
         raise why from error
     try:
-        secured(connected(host, port, within_s), context, host, within_s).close()
+        Transport(direct=files.direct).certificate_of(url, context, within_s)
     except NotSentError as error:
         why = explained(error, url, files)
         return about, why.message if why is not None else str(error)
@@ -140,25 +138,16 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
 
 def _is_closed(error: BaseException) -> bool:
     """Whether the server ended the connection without a reason."""
-    return isinstance(error.__cause__, ssl.SSLEOFError | ConnectionError)
+    return isinstance(cause_of(error), ssl.SSLEOFError | ConnectionError)
 
 
-def _presented(host: str, port: int, within_s: float) -> Certificate:
+def _presented(url: str, files: Tls, within_s: float) -> Certificate:
     """Return the certificate that a server presents, without trusting it. Raises: NotSentError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    with secured(connected(host, port, within_s), context, host, within_s) as connection:
-        presented = connection.getpeercert(binary_form=True)
+    presented = Transport(direct=files.direct).certificate_of(url, context, within_s)
     try:
-        return read_certificate(presented or b"")
+        return read_certificate(presented)
     except ValueError as error:
         raise NotSentError(str(error)) from error
-
-
-def _of_tls(error: BaseException) -> ssl.SSLError | None:
-    """Return the error of OpenSSL that is behind an error of ours."""
-    cause: BaseException | None = error
-    while cause is not None and not isinstance(cause, ssl.SSLError):
-        cause = cause.__cause__ or cause.__context__
-    return cause

@@ -13,7 +13,6 @@ import pytest
 
 from raftctl import deadline, signals
 from raftctl.cli.program import run
-from raftctl.client import socket_transport
 from tests.raftctl.fake_cluster import FakeCluster, url
 from tests.raftctl.killing import Clock
 
@@ -70,10 +69,9 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch):
-    fake = FakeCluster()
-    monkeypatch.setattr(socket_transport, "ask", fake.ask)
-    return fake
+def cluster():
+    with FakeCluster().serving() as fake:
+        yield fake
 
 
 @pytest.fixture
@@ -86,4 +84,5 @@ def raftctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     monkeypatch.setenv("RAFTCTL_DEV_DIR", str(tmp_path / "dev"))
     for name in ("RAFTCTL_CONTEXT", "RAFTCTL_ENDPOINT", "RAFTCTL_TOKEN", "RAFTCTL_OUTPUT", "RAFTCTL_TIMEOUT"):
         monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("no_proxy", "*")
     return Program(capsys, config)

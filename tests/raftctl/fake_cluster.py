@@ -1,4 +1,4 @@
-"""A cluster of three that stands for `socket_transport.ask`: it keeps a state, answers as the
+"""A cluster of three behind respx: it keeps a state, answers as the
 endpoint does, and remembers every request.
 
 A test changes `nodes[n]` before the command runs, or puts into `scripted` what a path answers
@@ -9,17 +9,18 @@ from __future__ import annotations
 
 import base64
 import json
-import ssl
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any, Self
+from unittest import mock
 from urllib.parse import unquote_to_bytes
 
 import httpx
+import respx
 
 from raftctl import __version__
-from raftctl.client.socket_transport import NoReplyError, NotSentError, no_answer
+from raftctl.client import transport
 
 Json = dict[str, Any]
 Answer = httpx.Response | Exception | Callable[[httpx.Request], httpx.Response]
@@ -46,17 +47,12 @@ def problem(status: int, code: str, detail: str = "because", **more: Any) -> htt
     return httpx.Response(status, json=body, headers={"content-type": "application/problem+json"})
 
 
-@dataclass
-class PlainAnswer:
-    status: int
-    headers: dict[str, str]
-    content: bytes
+def node_of(request: httpx.Request) -> int:
+    return (request.url.port or 0) - 9100
 
-    def body(self) -> Iterator[bytes]:
-        yield self.content
 
-    def close(self) -> None:
-        """There is no connection."""
+def timeout_of(request: httpx.Request) -> float:
+    return request.extensions["timeout"]["read"]
 
 
 class FakeCluster:
@@ -71,6 +67,8 @@ class FakeCluster:
         """(method, node, path without query, body)"""
         self.headers: list[httpx.Headers] = []
         self.scripted: dict[tuple[int | None, str, str], deque[Answer]] = {}
+        self.hooks: list[Callable[[httpx.Request], object]] = []
+        """Each is called with every request first; it may take time, or raise an error of httpx."""
         self.down: dict[int, Exception] = {}
         self.keys: dict[bytes, tuple[bytes, int]] = {}
         self.voters = list(ids)
@@ -182,7 +180,7 @@ class FakeCluster:
     # -- answering ---------------------------------------------------------------------------------
 
     def _answer(self, request: httpx.Request) -> httpx.Response:
-        node, path = (request.url.port or 0) - 9100, request.url.path
+        node, path = node_of(request), request.url.path
         is_json = "json" in request.headers.get("content-type", "")
         body = json.loads(request.content) if request.content and is_json else {}
         self.requests.append((request.method, node, path, body))
@@ -207,32 +205,21 @@ class FakeCluster:
             return reply
         return self._act(node, path, body)
 
-    def ask(
-        self,
-        url: str,
-        headers: Mapping[str, str],
-        *,
-        connect_timeout_s: float,
-        timeout_s: float,
-        method: str = "GET",
-        body: bytes = b"",
-        is_stream: bool = False,
-        tls: ssl.SSLContext | None = None,
-    ) -> PlainAnswer:
-        """What stands for `socket_transport.ask`."""
-        assert (tls is not None) == url.startswith("https:")
-        times = {"timeout": {"connect": connect_timeout_s, "read": timeout_s}}
-        request = httpx.Request(method, url, headers=dict(headers), content=body, extensions=times)
-        assert method == "GET" or request.url.host in self.hosts, url
-        try:
-            response = self._answer(request)
-        except (httpx.ConnectError, httpx.ConnectTimeout) as error:
-            raise NotSentError("connection refused" if "refused" in str(error) else str(error)) from error
-        except httpx.TimeoutException as error:
-            raise NoReplyError(no_answer(timeout_s)) from error
-        except httpx.HTTPError as error:
-            raise NoReplyError(str(error)) from error
-        return PlainAnswer(response.status_code, dict(response.headers), response.content)
+    def handle(self, request: httpx.Request) -> httpx.Response:
+        assert request.method == "GET" or request.url.host in self.hosts, request.url
+        for hook in self.hooks:
+            hook(request)
+        return self._answer(request)
+
+    @contextmanager
+    def serving(self) -> Iterator[Self]:
+        """Answer every request of httpx, on the thread that sends it, so that real time does not count."""
+        with (
+            respx.mock(assert_all_called=False) as router,
+            mock.patch.object(transport, "in_background", lambda work: work()),
+        ):
+            router.route().mock(side_effect=self.handle)
+            yield self
 
     def _act(self, node: int, path: str, body: Json) -> httpx.Response:
         name = path.removeprefix("/v1/").replace("trigger/", "").replace("node/", "").replace("-", "_").replace("/", "_")

@@ -17,7 +17,6 @@ import pytest
 
 import raftctl as package
 from raft_engine.common.certificates import read_certificates, utc
-from raftctl.client import socket_transport
 from raftctl.runbook import runner
 from tests.raftctl.fake_cluster import Json, log_id
 from tests.raftctl.rejoin_cluster import RejoinCluster
@@ -114,10 +113,9 @@ class World(RejoinCluster):
 @contextmanager
 def world_of(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
     """A world that raftctl finds wherever it looks."""
-    world = World()
-    monkeypatch.setattr(socket_transport, "ask", world.ask)
     monkeypatch.setattr(runner, "TRANSIENT_S", 0.0)
-    yield world
+    with World().serving() as world:
+        yield world
 
 
 ENDLESS = {"watch": ["--count", "1"], "top": ["--count", "1"]}
@@ -148,10 +146,7 @@ class Operator:
         if "curl " in fix:
             _curl, _h, kind, _d, body, address = shlex.split(fix[fix.index("curl ") :])
             name, _, value = kind.partition(":")
-            done = self.world.ask(
-                address, {name: value.strip()}, connect_timeout_s=5, timeout_s=5, method="POST", body=body.encode()
-            )
-            assert 200 == done.status
+            assert 200 == httpx.post(address, headers={name: value.strip()}, content=body, verify=False).status_code
         for line in re.findall(r"raftctl ([^;]+)", fix):
             words = shlex.split(line.partition(", or")[0].partition(", unless")[0])
             sure = [] if words[0] in READS else ["--yes", "--confirm", "demo"]

@@ -10,7 +10,6 @@ from contextlib import contextmanager
 import httpx
 import pytest
 
-from raftctl.client import socket_transport
 from tests.raftctl.fake_cluster import FakeCluster, Json, log_id, problem
 
 NEW = "4=127.0.0.1:9204,http://127.0.0.1:9104"
@@ -19,9 +18,8 @@ NEW = "4=127.0.0.1:9204,http://127.0.0.1:9104"
 @contextmanager
 def mocked(monkeypatch: pytest.MonkeyPatch) -> Iterator[OperationsCluster]:
     """A cluster that raftctl finds wherever it looks."""
-    fake = OperationsCluster()
-    monkeypatch.setattr(socket_transport, "ask", fake.ask)
-    yield fake
+    with OperationsCluster().serving() as fake:
+        yield fake
 
 
 class OperationsCluster(FakeCluster):

@@ -16,7 +16,6 @@ from typing import Any
 import httpx
 import pytest
 
-from raftctl.client import socket_transport
 from raftctl.runbook import runner
 from tests.raftctl.fake_cluster import DIGEST, FakeCluster, Json, log_id, problem
 
@@ -26,10 +25,9 @@ BROKEN = "ee" * 32
 @contextmanager
 def mocked(monkeypatch: pytest.MonkeyPatch, count: int = 3) -> Iterator[RejoinCluster]:
     """A cluster of so many voters that raftctl finds wherever it looks."""
-    fake = RejoinCluster(range(1, count + 1))
-    monkeypatch.setattr(socket_transport, "ask", fake.ask)
     monkeypatch.setattr(runner, "TRANSIENT_S", 0.0)  # nothing passes here by itself
-    yield fake
+    with RejoinCluster(range(1, count + 1)).serving() as fake:
+        yield fake
 
 
 class CommandError(Exception):

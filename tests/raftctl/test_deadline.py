@@ -12,16 +12,14 @@ import re
 import httpx
 import pytest
 
-from raftctl.client import socket_transport
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.endpoint_selection import ALONE_S
 from raftctl.client.http import Http
-from raftctl.client.socket_transport import NoReplyError, no_answer
-from raftctl.config.endpoint_url import host_and_port
+from raftctl.client.transport import no_answer
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.session import no_answer_error
-from tests.raftctl.fake_cluster import log_id, problem, url
+from tests.raftctl.fake_cluster import log_id, node_of, problem, timeout_of, url
 from tests.raftctl.rejoin_cluster import mocked
 
 pytestmark = pytest.mark.usefixtures("cluster")
@@ -40,18 +38,16 @@ def cluster(clock, hanging, monkeypatch):
     """
 
     def never(request):
-        clock.sleep(request.extensions["timeout"]["read"])
+        clock.sleep(timeout_of(request))
         raise httpx.ReadTimeout("paused", request=request)
 
-    def ask(where, headers, *, timeout_s, **more):
-        if host_and_port(where)[1] - 9100 in hanging:
-            clock.sleep(timeout_s)
-            raise NoReplyError(no_answer(timeout_s))
-        return fake.ask(where, headers, timeout_s=timeout_s, **more)
+    def hang(request):
+        if node_of(request) in hanging:
+            never(request)
 
     with mocked(monkeypatch) as fake:
         fake.never = never
-        monkeypatch.setattr(socket_transport, "ask", ask)
+        fake.hooks.append(hang)
         for module in ("discovery", "endpoint_selection", "parallel"):
             monkeypatch.setattr(f"raftctl.client.{module}.ParallelCalls", functools.partial(ParallelCalls, clock))
         yield fake
@@ -211,11 +207,7 @@ def test_a_change_is_not_sent_when_the_time_is_over_and_a_question_is_not_asked(
 
 
 def test_a_run_that_has_begun_is_not_cut_short(cluster, raftctl, clock, monkeypatch):
-    def ask(*words, **more):
-        clock.sleep(1.0)
-        return cluster.ask(*words, **more)
-
-    monkeypatch.setattr(socket_transport, "ask", ask)
+    cluster.hooks.append(lambda _: clock.sleep(1.0))
     raftctl("rejoin-node 3 --yes --confirm demo --timeout 10s")
     assert clock.now > BEGUN + 10
 
@@ -259,12 +251,8 @@ def test_a_leader_that_is_no_endpoint_is_found_without_waiting_for_an_endpoint_t
 
 
 def test_members_are_asked_as_soon_as_one_endpoint_names_them(cluster, raftctl, clock, hanging, monkeypatch):
-    def ask(where, *words, **more):
-        asked.append((where, clock.now))
-        return usual(where, *words, **more)
-
-    usual, asked = socket_transport.ask, []
-    monkeypatch.setattr(socket_transport, "ask", ask)
+    asked = []
+    cluster.hooks.insert(0, lambda request: asked.append((str(request.url), clock.now)))
     hanging.add(8)
     output = raftctl(f"status -e {url(8)} -e {url(1)} --timeout 2s").out
     assert [(f"{url(node)}/v1/status", BEGUN) for node in (8, 1, 2, 3)] == asked
@@ -285,12 +273,7 @@ def late(cluster, clock, monkeypatch):
     """Node 1 answers when all the time of the command is over: the others cannot be asked any
     more.
     """
-
-    def ask(where, *words, **more):
-        clock.sleep(3.0)
-        return cluster.ask(where, *words, **more)
-
-    monkeypatch.setattr(socket_transport, "ask", ask)
+    cluster.hooks.append(lambda _: clock.sleep(3.0))
 
 
 @pytest.mark.usefixtures("late")

@@ -9,7 +9,6 @@ import certifi
 import httpx
 import pytest
 
-from raftctl.client import socket_transport
 from raftctl.client.http import Http, NoTimeLeftError
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import context_of
@@ -41,7 +40,7 @@ def test_the_error_for_an_argument_that_is_no_host_says_what_an_endpoint_is(raft
     def resolve(*_words, **_more):
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    monkeypatch.setattr(socket, "create_connection", resolve)
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
     error = raftctl(f"{line} -o json", code=4).err
     assert "unknown host foo (Name or service not known)" in error
     assert "as http://127.0.0.1:9101 (HOST alone means port 80); a context is named with -c NAME" in error
@@ -124,12 +123,8 @@ def test_a_probe_carries_no_token(cluster, raftctl, monkeypatch):
     assert {"/livez": False, "/v1/kv/colour": True} == with_token
 
 
-def test_no_connection_at_the_end_of_the_time_says_nothing_about_the_node(monkeypatch):
+def test_no_connection_at_the_end_of_the_time_says_nothing_about_the_node(cluster, clock):
     """The reason of an earlier attempt is then the one that is shown."""
-
-    def ask(*_words, **_more):
-        raise socket_transport.NotSentError(socket_transport.no_connection(0.0007))
-
-    monkeypatch.setattr(socket_transport, "ask", ask)
+    cluster.down[1] = httpx.ConnectTimeout("silent")
     with pytest.raises(NoTimeLeftError):
         Http(request_timeout_s=5.0, deadline=Deadline(0.09)).send("GET", "http://127.0.0.1:9101/v1/kv/a")

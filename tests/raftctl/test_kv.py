@@ -10,12 +10,11 @@ import httpx
 import pytest
 
 from raftctl import deadline
-from raftctl.client import socket_transport
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.commands import kv
 from raftctl.output.render import Output
-from tests.raftctl.fake_cluster import problem, url
+from tests.raftctl.fake_cluster import problem, timeout_of, url
 from tests.raftctl.killing import Clock
 
 
@@ -138,13 +137,7 @@ def test_a_leader_that_an_endpoint_names_is_followed_without_asking_all_and_reme
 
 def test_nodes_are_probed_for_a_second_and_in_parallel_when_one_is_silent(cluster, raftctl, monkeypatch):
     probes = []
-
-    def ask(where, headers, *, method, timeout_s, **more):
-        if method == "GET":
-            probes.append((where, timeout_s))
-        return cluster.ask(where, headers, method=method, timeout_s=timeout_s, **more)
-
-    monkeypatch.setattr(socket_transport, "ask", ask)
+    cluster.hooks.append(lambda one: one.method == "GET" and probes.append((str(one.url), timeout_of(one))))
     cluster.lead(2)
     raftctl("kv get colour", code=13)  # from now on the cluster of the context is known
     probes.clear()

@@ -10,7 +10,6 @@ import httpx
 import pytest
 
 from raftctl import deadline
-from raftctl.client import socket_transport
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.runbook import runner
@@ -176,11 +175,10 @@ def test_a_dry_run_only_reads_and_leaves_no_journal(cluster, raftctl):
 def test_a_dry_run_sends_nothing_but_questions(cluster, raftctl, monkeypatch, line):
     """The transport fails on anything but GET."""
 
-    def ask(where, headers, *, method, **more):
-        assert method == "GET", f"{method} {where}"
-        return cluster.ask(where, headers, **more)
+    def only_get(request):
+        assert request.method == "GET", request
 
-    monkeypatch.setattr(socket_transport, "ask", ask)
+    cluster.hooks.append(only_get)
     if "blank" in line:
         cluster.lose(3)
     plan = raftctl(f"{line} --dry-run -o json").data

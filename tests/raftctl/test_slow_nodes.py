@@ -7,9 +7,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from raftctl.client import socket_transport
-from raftctl.client.socket_transport import NoReplyError, no_answer
-from tests.raftctl.fake_cluster import problem, url
+from tests.raftctl.fake_cluster import node_of, problem, timeout_of, url
 from tests.raftctl.rejoin_cluster import mocked
 
 TAKES_S = 1.5
@@ -27,12 +25,11 @@ def slow(cluster, monkeypatch):
     """The nodes that take so long for each answer."""
     nodes = set()
 
-    def ask(where, headers, *, timeout_s, **more):
-        if int(where.partition(":910")[2][0]) in nodes and timeout_s < TAKES_S:
-            raise NoReplyError(no_answer(timeout_s))
-        return cluster.ask(where, headers, timeout_s=timeout_s, **more)
+    def time_out(request):
+        if node_of(request) in nodes and timeout_of(request) < TAKES_S:
+            raise httpx.ReadTimeout("slow")
 
-    monkeypatch.setattr(socket_transport, "ask", ask)
+    cluster.hooks.append(time_out)
     return nodes
 
 

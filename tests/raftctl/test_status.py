@@ -8,9 +8,8 @@ import httpx
 import pytest
 
 from raftctl import deadline
-from raftctl.client import socket_transport
 from raftctl.commands import status as command
-from tests.raftctl.fake_cluster import log_id
+from tests.raftctl.fake_cluster import log_id, node_of, timeout_of
 from tests.raftctl.killing import Clock
 
 REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
@@ -21,12 +20,7 @@ PAUSED = httpx.ReadTimeout("paused")
 def timeouts(cluster, monkeypatch):
     """How many seconds each node was given for each answer."""
     given = {1: [], 2: [], 3: []}
-
-    def ask(url, headers, *, timeout_s, **more):
-        given[int(url.partition(":910")[2][0])].append(timeout_s)
-        return cluster.ask(url, headers, timeout_s=timeout_s, **more)
-
-    monkeypatch.setattr(socket_transport, "ask", ask)
+    cluster.hooks.append(lambda request: given[node_of(request)].append(timeout_of(request)))
     return given
 
 
@@ -394,11 +388,6 @@ def test_plans_and_errors_break_no_word_on_a_narrow_terminal(cluster, raftctl, m
 def test_a_wait_for_health_that_ends_in_vain_shows_the_last_poll_that_had_its_time(cluster, raftctl, monkeypatch):
     clock = Clock()
     monkeypatch.setattr(deadline, "time", clock)
-
-    def slowly(*words, **more):
-        clock.sleep(0.1)
-        return cluster.ask(*words, **more)
-
-    monkeypatch.setattr(socket_transport, "ask", slowly)
+    cluster.hooks.append(lambda _: clock.sleep(0.1))
     cluster.down[3] = REFUSED
     assert "node 3 is down" in raftctl("health --wait --timeout 2s", code=10).out

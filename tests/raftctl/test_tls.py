@@ -13,7 +13,6 @@ import threading
 
 import pytest
 
-from raftctl.client import socket_transport
 from raftctl.client.http import Http
 from raftctl.client.http_types import Tls
 from raftctl.errors import CtlError
@@ -145,14 +144,15 @@ def test_a_caller_that_is_refused_is_12_and_nothing_was_carried_out(raftctl, aut
 
 
 def test_the_reason_is_found_when_the_node_has_closed_before_the_request_is_sent(raftctl, authority, node, monkeypatch):
-    def send_late(connection, request):
-        closed = select.poll()
-        closed.register(connection, select.POLLRDHUP)
-        assert closed.poll(20_000)
-        send(connection, request)
+    def send_late(connection, data):
+        if not connection.server_side:
+            closed = select.poll()
+            closed.register(connection, select.POLLRDHUP)
+            assert closed.poll(20_000)
+        return send(connection, data)
 
-    send = socket_transport._send
-    monkeypatch.setattr(socket_transport, "_send", send_late)
+    send = ssl.SSLSocket.send
+    monkeypatch.setattr(ssl.SSLSocket, "send", lambda connection, data, _flags=0: send_late(connection, data))
     with node.serving(authority.node(1), authority.file, ssl.CERT_REQUIRED) as url:
         assert "only clients with a certificate" in raftctl(f"-e {url} --cacert {authority.file} status", code=12).err
 

@@ -1,0 +1,284 @@
+"""HTTP requests with httpx, over kept connections, each limited as a whole.
+
+httpx limits each wait, not the request, and cannot limit name resolution. So a request runs on a
+thread, which the caller abandons at the deadline. httpx is used below its `Client`: a token must
+reach the intended host only, so there are no redirects, cookies or credentials from `.netrc`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import socket
+import ssl
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from raftctl.client.http_types import REPLY_BYTES_MAX, Reply
+from raftctl.client.proxy import proxy_for
+from raftctl.config.endpoint_url import host_and_port
+
+if TYPE_CHECKING:
+    import httpx
+
+T = TypeVar("T")
+
+NO_HOST: Final = "unknown host"
+"""Start of the message for an unknown host."""
+NO_CONNECTION: Final = "no connection in"
+"""Start of the message if there was no time to connect."""
+_KEEP_S: Final = 5.0
+"""How long an idle connection is kept: far less than nodes and proxies keep it."""
+
+
+class NotSentError(Exception):
+    """The request certainly did not arrive; the text says why."""
+
+
+class NoReplyError(Exception):
+    """The request may have arrived, but there was no complete reply; the text says why."""
+
+
+def load_httpx() -> None:
+    """Import httpx. That takes a tenth of a second, so call it before any timeout starts."""
+    sys.modules.setdefault("httpx._main", None)  # type: ignore[arg-type]  # its own command line loads Rich, Click and Pygments
+    import httpcore  # noqa: F401, PLC0415
+    import httpx  # noqa: F401, PLC0415
+
+
+def in_background(work: Callable[[], None]) -> None:
+    """Run `work` on a thread that does not keep the program from ending."""
+    threading.Thread(target=work, daemon=True).start()
+
+
+class Transport:
+    """A pool of connections. Thread-safe. The methods raise NotSentError and NoReplyError."""
+
+    def __init__(self, *, direct: bool = False) -> None:
+        self.direct = direct
+        """Whether `HTTPS_PROXY` is ignored."""
+        self._pools: dict[tuple[ssl.SSLContext | None, str | None], httpx.HTTPTransport] = {}
+        self._lock = threading.Lock()
+        weakref.finalize(self, _close_all, self._pools).atexit = False
+
+    def close(self) -> None:
+        """Close the kept connections."""
+        _close_all(self._pools)
+
+    def send(
+        self,
+        method: str,
+        url: str,
+        headers: Mapping[str, str],
+        body: bytes,
+        *,
+        connect_timeout_s: float,
+        timeout_s: float,
+        tls: ssl.SSLContext | None,
+    ) -> Reply:
+        """Return the reply, whatever its status. `timeout_s` covers everything up to its last byte."""
+        exchange: _Exchange[Reply] = _Exchange(self, url, tls, connect_timeout_s, timeout_s)
+
+        def work() -> Reply:
+            with contextlib.closing(exchange.request(method, headers, body)) as response:
+                whole = bytearray()
+                for piece in response.iter_raw():
+                    whole += piece
+                    if len(whole) > REPLY_BYTES_MAX or exchange.is_abandoned:
+                        raise NoReplyError(f"the reply is longer than {REPLY_BYTES_MAX} bytes")
+            return Reply(response.status_code, dict(response.headers), bytes(whole))
+
+        return exchange.run(work)
+
+    def stream(
+        self, url: str, headers: Mapping[str, str], *, connect_timeout_s: float, silent_s: float, tls: ssl.SSLContext | None
+    ) -> Iterator[bytes]:
+        """Yield the body of a GET as it arrives, until nothing has arrived for `silent_s`."""
+        exchange: _Exchange[httpx.Response] = _Exchange(self, url, tls, connect_timeout_s, silent_s)
+        response = exchange.run(lambda: exchange.request("GET", headers, b""))
+        with contextlib.closing(response), exchange.translating():
+            if response.status_code != 200:
+                raise NoReplyError(f"status {response.status_code}")
+            yield from response.iter_raw()
+
+    def certificate_of(self, url: str, tls: ssl.SSLContext, timeout_s: float) -> bytes:
+        """Return the certificate that a server presents in the handshake. No request is sent."""
+        exchange: _Exchange[httpx.Response] = _Exchange(self, url, tls, timeout_s, timeout_s, only_handshake=True)
+        try:
+            exchange.run(lambda: exchange.request("GET", {}, b""))
+        except NotSentError:
+            if not exchange.certificate:
+                raise
+        return exchange.certificate
+
+    def pool(self, tls: ssl.SSLContext | None, proxy: str | None) -> httpx.HTTPTransport:
+        """Return the connections of this TLS context and proxy."""
+        load_httpx()
+        import httpx  # noqa: PLC0415
+
+        with self._lock:
+            if (tls, proxy) not in self._pools:
+                self._pools[tls, proxy] = httpx.HTTPTransport(
+                    verify=tls
+                    or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),  # for http: spares loading the system's authorities
+                    proxy=proxy,
+                    limits=httpx.Limits(keepalive_expiry=_KEEP_S),
+                )
+            return self._pools[tls, proxy]
+
+
+def _close_all(pools: Mapping[Any, httpx.HTTPTransport]) -> None:
+    for pool in list(pools.values()):
+        pool.close()
+
+
+class _Exchange(Generic[T]):
+    """One request. It follows httpx's `trace` events to know whether sending has begun."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        url: str,
+        tls: ssl.SSLContext | None,
+        connect_timeout_s: float,
+        timeout_s: float,
+        *,
+        only_handshake: bool = False,
+    ) -> None:
+        place = host_and_port(url)
+        if place is None:
+            raise NotSentError("not the URL of an endpoint")
+        self._transport = transport  # its connections are closed when it is collected
+        self._url, self._host = url, place[0]
+        self._proxy = None if tls is None or transport.direct else proxy_for(*place)
+        self._pool = transport.pool(tls, self._proxy)
+        self._connect_timeout_s, self._timeout_s = min(connect_timeout_s, timeout_s), timeout_s
+        self._only_handshake = only_handshake
+        self._lock = threading.Lock()
+        self._has_connected = self._has_sent = self.is_abandoned = False
+        self.certificate = b""
+
+    def run(self, work: Callable[[], T]) -> T:
+        """Return the result of `work`, which runs on a thread, or abandon it at the deadline."""
+        result: Future[T] = Future()
+
+        def finish() -> None:
+            try:
+                with self.translating():
+                    result.set_result(work())
+            except BaseException as error:  # noqa: BLE001 (raised in the caller)
+                result.set_exception(error)
+
+        ends_at = time.monotonic() + self._timeout_s
+        try:
+            in_background(finish)
+            with contextlib.suppress(TimeoutError):
+                return result.result(self._connect_timeout_s)
+            with self._lock:
+                if not self._has_sent:
+                    self.is_abandoned = True
+                    raise self._not_sent(no_connection(self._connect_timeout_s))
+            with contextlib.suppress(TimeoutError):
+                return result.result(ends_at - time.monotonic())
+            raise NoReplyError(no_answer(self._timeout_s))
+        finally:
+            self.is_abandoned = True
+
+    def request(self, method: str, headers: Mapping[str, str], body: bytes) -> httpx.Response:
+        """Send the request, and return the reply once its headers have arrived."""
+        import httpx  # noqa: PLC0415
+
+        for name, value in headers.items():
+            if not (value.isascii() and value.isprintable()):  # httpx's own error would show the value, perhaps a token
+                raise NotSentError(f"the value of {name} is not allowed in a header")
+        timeout = httpx.Timeout(self._timeout_s, connect=self._connect_timeout_s).as_dict()
+        fields = {name: value.strip() for name, value in headers.items()} | {"accept-encoding": "identity"}
+        request = httpx.Request(
+            method, self._url, headers=fields, content=body, extensions={"timeout": timeout, "trace": self._trace}
+        )
+        try:
+            response = self._pool.handle_request(request)
+        except (httpx.NetworkError, httpx.RemoteProtocolError):
+            if method != "GET" or self._has_connected or not self._has_sent:
+                raise
+            response = self._pool.handle_request(request)  # the server closed a kept connection just now (RFC 9112, 9.3.1)
+        coding = response.headers.get("content-encoding", "identity")
+        if coding.lower() != "identity":
+            response.close()
+            raise NoReplyError(f"the reply is encoded with {coding}, which was not asked for")
+        return response
+
+    def _trace(self, event: str, info: dict[str, Any]) -> None:
+        if event.endswith("connect_tcp.started"):
+            self._has_connected = True
+            with contextlib.suppress(OSError):  # a silent address must leave time for the next
+                info["timeout"] /= _count_addresses(info["host"], info["port"])
+        elif event.endswith("start_tls.complete"):
+            connection = info["return_value"].get_extra_info("socket")
+            connection.suppress_ragged_eofs = False  # anybody on the way can cut a reply short
+            self.certificate = info["return_value"].get_extra_info("ssl_object").getpeercert(True)
+        elif event.endswith("send_request_headers.started") and info["request"].method != b"CONNECT":
+            with self._lock:
+                if self.is_abandoned or self._only_handshake:
+                    raise NotSentError("abandoned")
+                self._has_sent = True
+
+    @contextlib.contextmanager
+    def translating(self) -> Iterator[None]:
+        """Turn the errors of httpx into NotSentError and NoReplyError."""
+        import httpx  # noqa: PLC0415
+
+        try:
+            yield
+        except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:  # UnicodeError: no host can have the name
+            is_early = not isinstance(error, httpx.HTTPError) or isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
+            is_timeout = isinstance(error, httpx.TimeoutException)
+            if is_early or (self._has_connected and not self._has_sent):
+                raise self._not_sent(
+                    no_connection(self._connect_timeout_s) if is_timeout else self._reason(error)
+                ) from error
+            raise NoReplyError(no_answer(self._timeout_s) if is_timeout else self._reason(error)) from error
+
+    def _not_sent(self, why: str) -> NotSentError:
+        return NotSentError(why if self._proxy is None else f"{why} (through the proxy of HTTPS_PROXY; see also NO_PROXY)")
+
+    def _reason(self, error: Exception) -> str:
+        cause = cause_of(error)
+        if isinstance(cause, socket.gaierror) and self._proxy is None:
+            return f"{NO_HOST} {self._host} ({cause.strerror})"
+        text = (cause is not None and cause.strerror) or str(error)[:200].rstrip(".") or type(error).__name__
+        return "connection refused" if "connection refused" in text.lower() else text
+
+
+def cause_of(error: BaseException | None) -> OSError | None:
+    """Return the error of the socket or of TLS behind an error."""
+    seen = set()  # a chain may have a cycle
+    while error is not None and error not in seen:
+        if isinstance(error, OSError):
+            return error
+        seen.add(error)
+        error = error.__cause__ or error.__context__
+    return None
+
+
+@functools.cache
+def _count_addresses(host: str, port: int) -> int:
+    return len(socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM)) or 1
+
+
+def no_answer(timeout_s: float) -> str:
+    return f"no answer in {_seconds(timeout_s)} s"
+
+
+def no_connection(timeout_s: float) -> str:
+    return f"{NO_CONNECTION} {_seconds(timeout_s)} s"
+
+
+def _seconds(seconds: float) -> str:
+    """Format seconds to three significant digits."""
+    return f"{float(f'{seconds:.3g}'):g}"
