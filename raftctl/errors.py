@@ -109,6 +109,7 @@ EXIT_CODES: Final[Mapping[str, ExitCode]] = {
     "not_in_members": ExitCode.REFUSED,
     "member_unreachable": ExitCode.REFUSED,
     "other_cluster": ExitCode.REFUSED,
+    "other_node": ExitCode.REFUSED,
     "duplicate_id": ExitCode.REFUSED,
     "another_life": ExitCode.REFUSED,
     "incarnation_changed": ExitCode.REFUSED,

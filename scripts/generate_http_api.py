@@ -115,7 +115,7 @@ def _route(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], 
 def _route_facts(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], common: set[str]) -> Iterator[str]:
     yield f"- Role: `{operation['x-role']}`"
     for parameter in operation["parameters"]:
-        if parameter["name"] == "X-Raft-Cluster":
+        if parameter["name"] in {"X-Raft-Cluster", "X-Raft-Node"}:
             continue
         if parameter["in"] != "path" and (name.startswith("GET ") or parameter["name"] not in _COMMON_PARAMETERS):
             text = parameter.get("description", "")

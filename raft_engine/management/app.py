@@ -40,7 +40,7 @@ from raft_engine.management.request_response import (
     Reply,
     Scope,
     Send,
-    admit_cluster,
+    admit_addressee,
     admit_origin,
     decode_json,
     idempotency_key,
@@ -95,7 +95,7 @@ class ManagementApp:
             if fields.x_forwarded_for is not None:
                 self._use_forwarded_address(scope, fields.x_forwarded_for)
             admit_origin(self.context.node.security, fields, is_1_0=scope["http_version"] == "1.0")
-            admit_cluster(self.context.node.cluster_id, fields)
+            admit_addressee(self.context.node.cluster_id, self.context.node.node_id, fields)
             if self._key_values.takes(scope["raw_path"]):
                 reply = await self._key_values.answer(scope, receive, fields)
                 await self.reply(scope, send, reply, self.context.standing())

@@ -97,6 +97,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "not_in_members": Row(409, "This node is not among the members"),
     "prepared_for_another": Row(409, "A member is prepared for another cluster"),
     "other_cluster": Row(409, "The request is meant for another cluster"),
+    "other_node": Row(409, "The request is meant for another node"),
     "another_life": Row(409, "The node lost its data", present_code="incarnation_changed"),
     "member_unreachable": Row(409, "A member cannot be reached"),
     # the state of this process does not allow the request
@@ -216,7 +217,7 @@ def as_problem(error: Exception) -> ProblemError:
             return ProblemError("internal", "this is a bug; the node's log has the details")
 
 
-_TELLING: Final = frozenset({"not_ready", "other_cluster"})
+_TELLING: Final = frozenset({"not_ready", "other_cluster", "other_node"})
 """The codes whose detail says something about the node."""
 
 

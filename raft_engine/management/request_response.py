@@ -92,6 +92,7 @@ class Fields(msgspec.Struct):
     sec_fetch_user: bytes | None = None
     x_forwarded_for: bytes | None = None
     x_raft_cluster: bytes | None = None
+    x_raft_node: bytes | None = None
     x_raft_reason: bytes | None = None
     x_raft_run: bytes | None = None
 
@@ -143,19 +144,26 @@ def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) ->
         )
 
 
-def admit_cluster(cluster_id: str, fields: Fields) -> None:
-    """Refuse a request meant for another cluster. A node that belongs to none accepts any request.
+def admit_addressee(cluster_id: str, node_id: int, fields: Fields) -> None:
+    """Refuse a request meant for another cluster or node. A node that belongs to no cluster accepts
+    the id of any.
 
     Raises: ProblemError.
     """
     meant = fields.x_raft_cluster
-    if meant is None or not cluster_id or meant == cluster_id.encode():
-        return
-    raise ProblemError(
-        "other_cluster",
-        f"the request is meant for cluster {printable(meant.decode('latin-1'))}, this node belongs to {cluster_id}",
-        hint="check the address; if a recovery or a restore made a new cluster, name the id of that one",
-    )
+    if meant is not None and cluster_id and meant != cluster_id.encode():
+        raise ProblemError(
+            "other_cluster",
+            f"the request is meant for cluster {printable(meant.decode('latin-1'))}, this node belongs to {cluster_id}",
+            hint="check the address; if a recovery or a restore made a new cluster, name the id of that one",
+        )
+    meant = fields.x_raft_node
+    if meant is not None and meant != b"%d" % node_id:
+        raise ProblemError(
+            "other_node",
+            f"the request is meant for node {printable(meant.decode('latin-1'))}, this is node {node_id}",
+            hint="use the node's own address; through a load balancer, repeat the request",
+        )
 
 
 def read_query(query_string: bytes, known: Collection[str]) -> dict[str, bytes]:

@@ -11,11 +11,13 @@ from __future__ import annotations
 import calendar
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
 
+from raftctl.client.addressing import send_to_node
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.discovery import Discovery
 from raftctl.client.endpoint_selection import EndpointSelector
@@ -70,14 +72,21 @@ class HttpClusterClient:
     # -- reads -------------------------------------------------------------------------------------
 
     def status(self, node: int) -> NodeStatus:
-        return self._call(self._nodes.url_of(node), "GET", _STATUS, NodeStatus)
+        return self._call(node, "GET", _STATUS, NodeStatus)
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, models.DigestReply | CtlError]:
         where = "" if at is None else f"at={at}&"
         path = f"/v1/digest?{where}wait={_duration(wait_s)}"
-        urls = [self._nodes.url_of(node) for node in nodes]
-        replies = self._nodes.get_at_once(urls, path, wait_s=wait_s)
-        return {node: _digest(reply, url) for node, reply, url in zip(nodes, replies, urls, strict=True)}
+        urls = {node: self._nodes.url_of(node) for node in nodes}
+
+        def ask(node: int) -> Reply | CtlError:
+            try:
+                return send_to_node(self._http, node, "GET", urls[node] + path, wait_s=wait_s)
+            except CtlError as error:
+                return error
+
+        # decoded here: the first use of a type by msgspec is not thread-safe
+        return {node: _digest(reply, urls[node]) for node, reply in zip(nodes, call_all(ask, nodes), strict=True)}
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
         """The `date` header is cut off to whole seconds, so the result is a range of one second and
@@ -144,18 +153,20 @@ class HttpClusterClient:
     def init(self, members: Mapping[int, Address], *, wait_s: float) -> models.ActionReply:
         body = {"members": {str(node_id): msgspec.to_builtins(address) for node_id, address in members.items()}}
         path = f"/v1/init?wait={_duration(wait_s)}"
-        return self._call(self._initiator(members), "POST", path, models.ActionReply, body, wait_s=wait_s)
+        url = self._initiator(members)
+        return decoded(self._send(None, url, "POST", path, body, wait_s), models.ActionReply, url)
 
     def _initiator(self, members: Mapping[int, Address]) -> str:
         places = {host_and_port(address.management) for address in members.values()}
         return next((url for url in self._nodes.endpoints if host_and_port(url) in places), self._nodes.endpoints[0])
 
     def abort_init(self) -> models.ActionReply:
-        return self._call(self._nodes.endpoints[0], "POST", "/v1/init", models.ActionReply, {"abort": True})
+        url = self._nodes.endpoints[0]
+        return decoded(self._send(None, url, "POST", "/v1/init", {"abort": True}, 0.0), models.ActionReply, url)
 
     def set_runtime_config(self, node: int, flags: Mapping[str, bool], *, wait_s: float) -> models.ActionReply:
         path = f"/v1/runtime-config?wait={_duration(wait_s)}"
-        return self._call(self._nodes.url_of(node), "PATCH", path, models.ActionReply, dict(flags), wait_s=wait_s)
+        return self._call(node, "PATCH", path, models.ActionReply, dict(flags), wait_s=wait_s)
 
     def barrier(self, exclude: Sequence[int], *, digest: bool, expect: Expect | None, wait_s: float) -> models.BarrierReply:
         body: dict[str, object] = {"exclude": list(exclude)}
@@ -181,25 +192,23 @@ class HttpClusterClient:
         }
         if expect_run is not None:
             body["expect_life"] = msgspec.to_builtins(expect_run)
-        return self._call(self._nodes.url_of(node), "POST", "/v1/node/wipe", models.WipeReply, body, wait_s=_DISK_WAIT_S)
+        return self._call(node, "POST", "/v1/node/wipe", models.WipeReply, body, wait_s=_DISK_WAIT_S)
 
     def restore(self, node: int, *, cluster: str, retired: str) -> models.RestoreReply:
         body = {"confirm_node": node, "confirm_cluster": cluster, "retired": retired}
-        return self._call(
-            self._nodes.url_of(node), "POST", "/v1/node/restore", models.RestoreReply, body, wait_s=_DISK_WAIT_S
-        )
+        return self._call(node, "POST", "/v1/node/restore", models.RestoreReply, body, wait_s=_DISK_WAIT_S)
 
     # -- backups -----------------------------------------------------------------------------------
 
     def begin_backup(self, node: int, *, stale: bool, wait_s: float) -> models.BackupReply:
         path = f"/v1/backup?wait={_duration(wait_s)}"
-        return self._call(self._nodes.url_of(node), "POST", path, models.BackupReply, {"stale": stale}, wait_s=wait_s)
+        return self._call(node, "POST", path, models.BackupReply, {"stale": stale}, wait_s=wait_s)
 
     def backup_part(self, node: int, backup_id: str, begin: int, count: int, *, wait_s: float) -> models.BackupPart:
         url = self._nodes.url_of(node)
         path = f"/v1/backup/{_escaped(backup_id.encode())}?wait={_duration(wait_s)}"
         headers = {"range": f"bytes={begin}-{begin + count - 1}"}
-        reply = self._http.send("GET", url + path, headers=headers, wait_s=wait_s, within_s=_PART_WITHIN_S)
+        reply = send_to_node(self._http, node, "GET", url + path, headers=headers, wait_s=wait_s, within_s=_PART_WITHIN_S)
         require_success(reply, url)
         size = reply.headers.get("content-range", "").rpartition("/")[2]
         if reply.status != 206 or not size.isdecimal():
@@ -208,13 +217,13 @@ class HttpClusterClient:
 
     def drop_backup(self, node: int, backup_id: str) -> models.ActionReply:
         path = f"/v1/backup/{_escaped(backup_id.encode())}"
-        return self._call(self._nodes.url_of(node), "DELETE", path, models.ActionReply, {})
+        return self._call(node, "DELETE", path, models.ActionReply, {})
 
     def begin_with_backup(
         self, node: int, *, checksum: bytes, size_bytes: int, offset: int, data: bytes, wait_s: float
     ) -> models.NewClusterReply:
         body = {"checksum": checksum, "size_bytes": size_bytes, "offset": offset, "data": data}
-        return self._call(self._nodes.url_of(node), "PUT", "/v1/new-cluster", models.NewClusterReply, body, wait_s=wait_s)
+        return self._call(node, "PUT", "/v1/new-cluster", models.NewClusterReply, body, wait_s=wait_s)
 
     # -- data --------------------------------------------------------------------------------------
 
@@ -334,11 +343,11 @@ class HttpClusterClient:
         whole = dict(body) | _expectation(expect)
         if node is None:
             return self._to_leader("POST", path, models.ActionReply, whole, wait_s=wait_s)
-        return self._call(self._nodes.url_of(node), "POST", path, models.ActionReply, whole, wait_s=wait_s)
+        return self._call(node, "POST", path, models.ActionReply, whole, wait_s=wait_s)
 
     def _call(
         self,
-        url: str,
+        node: int,
         method: str,
         path: str,
         kind: type[T],
@@ -346,21 +355,26 @@ class HttpClusterClient:
         *,
         wait_s: float = 0.0,
     ) -> T:
-        return decoded(self._send(url, method, path, body, wait_s), kind, url)
+        url = self._nodes.url_of(node)
+        return decoded(self._send(node, url, method, path, body, wait_s), kind, url)
 
-    def _send(self, url: str, method: str, path: str, body: Mapping[str, object] | None, wait_s: float) -> Reply:
+    def _send(
+        self, node: int | None, url: str, method: str, path: str, body: Mapping[str, object] | None, wait_s: float
+    ) -> Reply:
+        """Send to one node; None: to any node at `url`."""
         if method != "GET":
             self._nodes.identity.check_is_one()
         content = None if body is None else msgspec.json.encode(body)
-        reply = self._http.send(method, url + path, body=content, headers=None if body is None else _JSON, wait_s=wait_s)
+        send = self._http.send if node is None else partial(send_to_node, self._http, node)
+        reply = send(method, url + path, body=content, headers=None if body is None else _JSON, wait_s=wait_s)
         return require_explanation(reply, method, url)
 
     def _to_leader(self, method: str, path: str, kind: type[T], body: Mapping[str, object], *, wait_s: float) -> T:
-        url = self._nodes.leader_url()
-        reply = self._send(url, method, path, body, wait_s)
+        url = self._nodes.url_of(self._nodes.leader())
+        reply = self._send(self._nodes.leader(), url, method, path, body, wait_s)
         if reply.status == 421:
             url = self._nodes.leader_of(reply, url)
-            reply = self._send(url, method, path, body, wait_s)
+            reply = self._send(self._nodes.leader(), url, method, path, body, wait_s)
         return decoded(reply, kind, url)
 
 

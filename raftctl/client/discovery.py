@@ -44,6 +44,9 @@ class Discovery:
         self.endpoints = [http.as_asked(endpoint.rstrip("/")) for endpoint in endpoints]
         self._inventory = {place for endpoint in self.endpoints if (place := host_and_port(endpoint)) is not None}
         self.urls: dict[int, str] = {}
+        self._homes: dict[int, str] = {}
+        """The members' own URLs; in `urls` a node may stand under an endpoint that led to it."""
+        self._is_at: dict[tuple[int, str], bool] = {}
         self._leader: int | None = None
         self._surveyed = False
         self.known = EndpointHistory(self.endpoints)
@@ -198,21 +201,12 @@ class Discovery:
         """Return the status of each node, or its error."""
         if not urls:
             return {}
-        replies = self.get_at_once(urls, _STATUS, within_s=within_s)
+        replies = call_all(lambda url: self.get(url + _STATUS, within_s=within_s), urls)
         return {url: self._answer(reply, url) for url, reply in zip(urls, replies, strict=True)}
 
-    def get_at_once(
-        self, urls: Sequence[str], path: str, *, wait_s: float = 0.0, within_s: float | None = None
-    ) -> list[Reply | CtlError]:
-        """Send one GET to several nodes in parallel. The caller decodes: the first use of a type by
-        msgspec is not thread-safe.
-        """
-
-        return call_all(lambda url: self.get(url + path, wait_s=wait_s, within_s=within_s), urls)
-
-    def get(self, url: str, *, wait_s: float = 0.0, within_s: float | None = None) -> Reply | CtlError:
+    def get(self, url: str, *, within_s: float | None = None) -> Reply | CtlError:
         try:
-            return self._http.send("GET", url, wait_s=wait_s, within_s=within_s)
+            return self._http.send("GET", url, within_s=within_s)
         except CtlError as error:
             return error
 
@@ -243,17 +237,18 @@ class Discovery:
         self.urls = {
             node.node_id: node.management for node in observed.nodes if node.node_id is not None and node.management
         }
+        self._homes = {node: address.management.rstrip("/") for node, address in observed.membership.nodes.items()}
         self._leader = observed.leader.node_id if observed.leader is not None else None
         self._surveyed = True
 
-    def leader_url(self) -> str:
+    def leader(self) -> int:
         if self._leader is None:
             self.observe()
         if self._leader is None:
             if not self.urls:
                 raise CtlError("unreachable", f"none of {', '.join(self.endpoints)} answers", hint="see: raftctl status")
             raise CtlError("no_leader", "no node leads", hint="see: raftctl status")
-        return self.urls[self._leader]
+        return self._leader
 
     def leader_of(self, reply: Reply, replying_url: str) -> str:
         """Return the URL of the leader that a 421 names, if it belongs to the cluster.
@@ -278,7 +273,7 @@ class Discovery:
             )
         self._leader = leader.id
         self.urls[leader.id] = url.rstrip("/")
-        return self.urls[leader.id]
+        return self._own_url(leader.id, self.urls[leader.id])
 
     def _is_known(self, url: str | None) -> bool:
         return url is not None and host_and_port(url) in self._inventory
@@ -290,7 +285,20 @@ class Discovery:
         if url is None:
             known = ", ".join(map(str, sorted(self.urls))) or "none answered"
             raise CtlError("node_not_found", f"there is no node {node}; known nodes: {known}", hint="see: raftctl nodes")
-        return url
+        return self._own_url(node, url)
+
+    def _own_url(self, node: int, url: str) -> str:
+        """Return the member's own URL if the node answers there, else `url`, which may be a
+        balancer.
+        """
+        home = self._homes.get(node)
+        if not home or home == url:
+            return url
+        if (node, home) not in self._is_at:
+            status, _raw = self._ask_all([home], self._http.poll_timeout_s)[home]
+            is_ours = not isinstance(status, CtlError) and self.identity.id in {"", status.cluster_id}
+            self._is_at[node, home] = is_ours and not isinstance(status, CtlError) and status.node_id == node
+        return home if self._is_at[node, home] else url
 
 
 def _statuses(answers: Mapping[str, Answer]) -> dict[str, NodeStatus]:

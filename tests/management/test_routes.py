@@ -946,3 +946,10 @@ async def test_head_answers_like_get(client, row):
 async def test_an_unknown_path_is_a_404_problem(client, path):
     reply = await client.get(path)
     assert (reply.status_code, reply.json()["code"]) == (404, "not_found")
+
+
+@pytest.mark.parametrize(("method", "path"), [("GET", "/v1/status"), ("PUT", "/v1/kv/key"), ("POST", "/v1/trigger/elect")])
+async def test_a_request_for_another_node_is_refused(node, client, method, path):
+    refused = await client.request(method, path, headers={"X-Raft-Node": "77"})
+    assert (refused.status_code, refused.json()["code"]) == (409, "other_node")
+    assert (await client.request(method, path, headers={"X-Raft-Node": str(node.node_id)})).status_code < 300

@@ -135,7 +135,7 @@ def _parameters(row: Endpoint | KeyValueEndpoint) -> list[dict[str, Any]]:
     ]
     found += [{"name": name, "in": "query", "description": _PARAMETERS[name], "schema": text} for name in row.parameters]
     headers = list(row.headers) if isinstance(row, KeyValueEndpoint) else []
-    headers.append("X-Raft-Cluster")
+    headers += ["X-Raft-Cluster", "X-Raft-Node"]
     if row.mutates:
         headers.append("Idempotency-Key")
     return found + [{"name": name, "in": "header", "schema": text} for name in headers]
