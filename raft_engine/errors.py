@@ -103,16 +103,16 @@ class NodeNotFound(Refused):
 
 
 class QuorumNotEnough(ForwardToLeader):
-    """This node leads, but has no answer from a quorum. `cluster` and `got` are set for a read that
-    waited.
-    """
+    """This node is the leader, but no quorum answers it. Nothing was done."""
 
     @property
     def cluster(self) -> object:
+        """The voters that were asked, if a read waited for them; otherwise None."""
         return self.refusal.extra.get("cluster")
 
     @property
     def got(self) -> object:
+        """The voters that answered, if a read waited for them; otherwise None."""
         return self.refusal.extra.get("got")
 
 
@@ -132,10 +132,12 @@ class InProgress(ChangeMembershipError):
 
     @property
     def committed(self) -> object:
+        """The id of the last committed entry, if it was reported."""
         return self.refusal.extra.get("committed")
 
     @property
     def membership_log_id(self) -> object:
+        """The id of the membership entry that is in progress, if it was reported."""
         return self.refusal.extra.get("membership_log_id")
 
 

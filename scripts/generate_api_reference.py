@@ -22,6 +22,9 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 
 PUBLIC: Final = {
     "raft_engine": "*",
+    "raft_engine.errors": "QuorumNotEnough InProgress EmptyMembership LearnerNotFound LearnerLagging VoteChanged "
+    "LogNotFlushed TermMismatch LeaderMismatch LastLogIdMismatch MembershipLogIdMismatch NotInMembers RolledBack "
+    "DirectoryLocked NoSuchDirectory WrongDirectory NewerFormat WouldLose",
     "raft_engine.storage.interface": "ChecksWrites MayTakeLong NeedsThread WorksBeside KnowsSizes SealsLater "
     "HoldsSnapshots HeldSnapshot",
     "raft_engine.storage.snapshot_format": "new_snapshot_id encode_snapshot read_chunks check_snapshot",
@@ -36,6 +39,7 @@ PUBLIC: Final = {
     "raft_engine.testing.log_scripts": "log_subject script",
     "raft_engine.testing.snapshot_scripts": "snapshot_subject",
     "raft_engine.testing.simulator": "Simulation:run Faults:",
+    "raft_engine.testing.sim_workload": "Workload",
     "raft_engine.testing.minimising": "Schedule",
     "raft_engine.testing.failure_report": "explain",
 }
@@ -92,7 +96,7 @@ class Item:
         if not isinstance(self.node, ast.ClassDef) or self.name in NOT_CONSTRUCTED:
             return None
         if "Args" not in self.sections and any(re.search("Error|Exception|Fatal", ast.unparse(b)) for b in self.node.bases):
-            return None
+            return None  # an exception that applications only catch
         return next((node for node in self.node.body if isinstance(node, _Function) and node.name == "__init__"), None)
 
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import tomllib
 from pathlib import Path
 from shlex import quote
 from typing import Final
 
 import msgspec
+import tomli
 
 from raft_engine.errors import ConfigError
 from raft_engine.node_config import NodeConfig, load_node_config
@@ -119,7 +119,7 @@ def _without_token(path: Path, error: str) -> str:
     if "security.tokens" not in error:
         return error
     try:
-        written = tomllib.loads(path.read_text("utf-8"))["security"]["tokens"]
+        written = tomli.loads(path.read_text("utf-8"))["security"]["tokens"]
         is_file = any((folder / Path(written).expanduser()).is_file() for folder in (path.parent, path.resolve().parent))
     except KeyError:
         return error

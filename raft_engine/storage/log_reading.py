@@ -2,7 +2,7 @@
 in memory at a time.
 
 No file is written and no lock is taken.
-Source: as `storage/inspection`.
+Source: as `storage/inspect`.
 """
 
 from __future__ import annotations

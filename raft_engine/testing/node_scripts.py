@@ -4,7 +4,7 @@ with its vote kept, restore the retired data, and open directories of earlier ve
 A start makes log and snapshot consistent, as the engine does.
 These must never be lost: incarnation, boot counter, vote, durable entries and snapshots, and data
 that a wipe has retired.
-See `storage/data_dir`, `storage/wipe`.
+See `storage/directory/data_dir`, `storage/directory/wipe`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The scripts with which `crash_points` tests the replacement of a whole data directory.
 The new data belong to a new cluster or to an empty node that will be added. Then the old data are
 restored.
-See `storage/replacement`, `storage/new_cluster`.
+See `storage/directory/replacement`, `storage/directory/new_cluster`.
 """
 
 from __future__ import annotations

@@ -36,18 +36,21 @@ READ_WAIT_MS: Final = 1000.0
 
 
 class Workload(Protocol):
-    """A state machine and the writes of its clients. The module's docstring has an example."""
+    """The interface through which a `Simulation` runs a state machine of your own."""
 
     def new_machine(self) -> StateMachine:
-        """Return an empty state machine for a process that starts. The snapshot and the log fill
-        it.
-        """
+        """Return an empty state machine for a starting process, to be filled from snapshot and log."""
 
     def command(self, number: int, chance: random.Random) -> bytes:
-        """Return the data of a write. Use no randomness but `chance`."""
+        """Return the data of a client's write.
+
+        Args:
+            number: The number of the write.
+            chance: The only source of randomness that the method may use.
+        """
 
     def content(self, machine: Any) -> object:
-        """Return the whole state as a value that can be compared."""
+        """Return the whole state of `machine` as a value that can be compared."""
 
 
 class WorkloadUsers:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from raft_engine.common.backup_record import BackupRecord
 from raft_engine.kv.database import TABLES
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.identity import Identity
@@ -26,10 +27,11 @@ from raft_engine.transport.handshake import (
     StatusReply,
     Welcome,
 )
+from raftctl.config.known_clusters import KnownCluster
 from tests.repo.test_tree import ROOT
 
 PAGE = (ROOT / "docs" / "formats.md").read_text("utf-8")
-NUMBERS = re.findall(r"^\| (\d+) \| `(raft_engine[\w.]+)\.(\w+)` \|", PAGE, re.MULTILINE)
+NUMBERS = re.findall(r"^\| (\d+) \| `(raft[\w.]+)\.(\w+)` \|", PAGE, re.MULTILINE)
 LAYOUTS = re.findall(r"<!-- layout (raft_engine[\w.]+)\.(\w+) -->\n\n(.*?)\n\n", PAGE + "\n", re.DOTALL)
 
 
@@ -96,7 +98,7 @@ def test_every_message_has_its_number():
     [PeerHello, BootstrapHello, ForwardHello, StatusHello, Welcome, Answer, StatusReply, Refused],
     ids=lambda kind: kind.__name__,
 )
-def test_every_field_of_a_greeting_is_named(kind):
+def test_every_field_of_a_handshake_is_named(kind):
     (row,) = re.findall(rf"^\| `{kind.__struct_config__.tag}` \| \w+ \| (.*) \|$", PAGE, re.MULTILINE)
     assert [name for name in kind.__struct_fields__ if f"`{name}`" not in row] == []
 
@@ -104,6 +106,12 @@ def test_every_field_of_a_greeting_is_named(kind):
 def test_every_field_of_an_identity_an_index_and_a_backup_is_named():
     names = [*Identity.__struct_encode_fields__, *SegmentIndex.__struct_fields__, *BackupDescription.__struct_fields__]
     assert [name for name in names if f"`{name}`" not in PAGE] == []
+
+
+@pytest.mark.parametrize("kind", [BackupRecord, KnownCluster])
+def test_fields_of_raftctl_are_named(kind):
+    section = PAGE.partition("## Files and keys of raftctl")[2]
+    assert [name for name in kind.__struct_fields__ if f"`{name}`" not in section] == []
 
 
 def test_the_tables_of_the_database_have_the_columns_that_are_shown():

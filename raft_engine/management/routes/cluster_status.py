@@ -98,7 +98,7 @@ class _Alarm(msgspec.Struct, frozen=True):
 
 
 _EXCLUDED = frozenset({"older_copy", "copied_directory", "displaced"})
-"""Alarms of an excluded node: see `runtime/copied_directory`."""
+"""Alarms of an excluded node: see `lifecycle/copied_directory`."""
 
 
 class _Status(msgspec.Struct, frozen=True):

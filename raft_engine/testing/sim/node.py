@@ -164,7 +164,7 @@ class SimNode:
     takes_no_part = False
     """The directory is a copy that is not confirmed yet, or the node is fenced."""
     is_put_back = False
-    """It continues to lead with an older memory (`sim/memory`)."""
+    """It continues to lead with an older memory (`sim/memory_rollback`)."""
     outdated_disk: SimDisk | None = None
     """A disk that lacks what the node has acknowledged on another one. The node cannot know it."""
     previous_disk: SavedDisk | None = None
@@ -375,7 +375,7 @@ class SimNode:
         data_dir.close()
 
     def bootstrap_directory(self, membership: Membership) -> None:
-        """Write the identity that the bootstrap of a cluster leaves (`runtime/bootstrap`)."""
+        """Write the identity that the bootstrap of a cluster leaves (`lifecycle/bootstrap`)."""
         data_dir = self.open(stores=False)
         identity = data_dir.identity
         data_dir.save_identity(
