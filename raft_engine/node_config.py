@@ -24,7 +24,7 @@ from raft_engine.common.hosts import host_named
 from raft_engine.common.paths import expand
 from raft_engine.common.quantities import unquoted
 from raft_engine.common.text import UnreadableTextError, parse_toml, read_text
-from raft_engine.common.tls import default_domain, is_domain
+from raft_engine.common.tls import default_domain, is_domain, with_https
 from raft_engine.config import Config, config_from_mapping, nearest
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import (
@@ -182,6 +182,7 @@ def _advertise(
     management = _optional(table, "advertise.management", str)
     management = management or f"{scheme}://{_own(listen_management, 'management', f'{scheme}://')}"
     raft = _optional(table, "advertise.raft", str) or _own(listen_raft, "raft", "")
+    management = with_https(management) if scheme == "https" else management
     return check_address(NodeAddress(raft, management.rstrip("/")), "advertise")
 
 

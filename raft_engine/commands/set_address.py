@@ -60,5 +60,5 @@ def _parse(text: str) -> tuple[NodeId, NodeAddress]:
     node_id, _, addresses = text.partition("=")
     raft, _, management = addresses.partition(",")
     if not (node_id.isascii() and node_id.isdecimal() and int(node_id) and raft):
-        raise ConfigError(f"{text!r} is not a member; write ID=RAFT,URL, as in 2=10.0.1.2:7101,http://10.0.1.2:9101")
+        raise ConfigError(f"{text!r} is not a member; write ID=RAFT,URL, as in 2=10.0.1.2:7101,https://10.0.1.2:9101")
     return NodeId(int(node_id)), check_address(NodeAddress(raft, management.rstrip("/")), f"node {node_id}")

@@ -90,6 +90,11 @@ def is_domain(text: str) -> bool:
     return len(text) <= _NAME_CHARACTERS_MAX and all(_LABEL.fullmatch(label) for label in text.lower().split("."))
 
 
+def with_https(url: str) -> str:
+    """Return an http URL with the scheme https, and any other as it is."""
+    return f"https{url[4:]}" if url[:5].lower() == "http:" else url
+
+
 def node_name(node_id: int, domain: str) -> str:
     """Return the DNS name that the certificate of a node has."""
     return f"node-{node_id}.{domain.lower()}"

@@ -456,6 +456,7 @@ class Member:
 
     async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
         """Form the cluster with these first members. Raises: InitializeError."""
+        members = {node_id: self._tls.secured(address) for node_id, address in members.items()}
         await bootstrap.initialise(self.identity.cluster, self.me.node_id, members, self._ask, self._first.data_elsewhere)
         await self._restarted()
 

@@ -42,7 +42,7 @@ class Received(NamedTuple):
 class UploadedBackup:
     """Receives the parts for one member, one after the other."""
 
-    def __init__(self, member: Member, address: NodeAddress, kind: Callable[[], StateKind]) -> None:
+    def __init__(self, member: Member, address: Callable[[], NodeAddress], kind: Callable[[], StateKind]) -> None:
         self._member = member
         self._address = address
         self._kind = kind
@@ -94,7 +94,7 @@ class UploadedBackup:
 
     def _begin(self, cluster_id: str) -> None:
         identity = self._member.identity
-        site = Site(self._member.data_dir.path, identity.cluster, identity.node_id, self._address)
+        site = Site(self._member.data_dir.path, identity.cluster, identity.node_id, self._address())
         try:
             with opened(self._path) as read:
                 begin_with_backup(site, self._kind(), read, "the uploaded backup", identity, cluster_id=cluster_id)

@@ -216,13 +216,15 @@ class ManagementApp:
             self.context.node.audit.refuse(scope, problem)
         metrics = metrics_of(self.context.node)
         if problem.code == RefusalCode.NOT_LEADER and scope.get("redirect"):
-            leader = leader_body(metrics, problem.leader or metrics.leader)
+            leader = leader_body(metrics, problem.leader or metrics.leader, self.context.node.tls)
             if leader is not None and leader.management is not None:
                 _redirect(problem, leader.management, scope)
                 if self.context.node.security.tokens:
                     problem.hint = AFTER_REDIRECT
         visible = metrics if self.context.knows(scope) else None
-        await self.reply(scope, send, problem_reply(problem, visible), self.context.standing(fresh=True))
+        await self.reply(
+            scope, send, problem_reply(problem, visible, self.context.node.tls), self.context.standing(fresh=True)
+        )
 
 
 class _Row:

@@ -27,6 +27,7 @@ from raft_engine.errors import (
     WouldLose,
 )
 from raft_engine.management import schema
+from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import NOBODY, NodeId
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode
@@ -221,20 +222,23 @@ _TELLING: Final = frozenset({"not_ready", "other_cluster", "other_node"})
 """The codes whose detail says something about the node."""
 
 
-def leader_body(metrics: RaftMetrics, leader: NodeId | None) -> schema.LeaderBody | None:
+def leader_body(metrics: RaftMetrics, leader: NodeId | None, tls: NodeTls | None) -> schema.LeaderBody | None:
     """Return the leader, with its management address if the membership has one."""
     if leader is None or leader == NOBODY:
         return None
     address = metrics.membership.membership.nodes.get(leader)
+    if address is not None and tls is not None:
+        address = tls.secured(address)
     return schema.LeaderBody(leader, address.management if address else None)
 
 
-def problem_body(problem: ProblemError, metrics: RaftMetrics | None) -> schema.Problem:
+def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTls | None = None) -> schema.Problem:
     """Return the body. It names the leader in the refusal, or otherwise the one that this node
     knows.
 
     Args:
         metrics: None: the client is unknown, and learns nothing about the node.
+        tls: that of the node, which decides the scheme of the leader's URL.
     """
     title = PROBLEMS[problem.code].title
     if metrics is None:
@@ -243,7 +247,7 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None) -> schema.P
         return schema.Problem(
             type=_TYPE_PREFIX + problem.code, title=title, status=problem.status, detail=detail, code=problem.code, hint=hint
         )
-    leader = leader_body(metrics, problem.leader or metrics.leader)
+    leader = leader_body(metrics, problem.leader or metrics.leader, tls)
     return schema.Problem(
         type=_TYPE_PREFIX + problem.code,
         title=title,

@@ -21,6 +21,7 @@ from raft_engine.common.text import UnreadableTextError, decode
 from raft_engine.management.access import Security
 from raft_engine.management.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
 from raft_engine.management.schema import ExpectBody
+from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import NOBODY, NodeId, Term
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.unreadable import UNREADABLE
@@ -366,8 +367,8 @@ def json_reply(value: object, status: int = 200, headers: tuple[tuple[bytes, byt
     return Reply(status, _encode(value), JSON, headers)
 
 
-def problem_reply(problem: ProblemError, metrics: RaftMetrics | None) -> Reply:
-    return Reply(problem.status, _encode(problem_body(problem, metrics)), PROBLEM_JSON, tuple(problem_headers(problem)))
+def problem_reply(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTls | None = None) -> Reply:
+    return Reply(problem.status, _encode(problem_body(problem, metrics, tls)), PROBLEM_JSON, tuple(problem_headers(problem)))
 
 
 PLAIN_HEADERS: Final[HeaderList] = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]

@@ -92,7 +92,7 @@ class OperatedNode(ABC):
             tls=self.tls,
         )
 
-        self._upload = UploadedBackup(self._member, config.advertise, lambda: self.state_kind)
+        self._upload = UploadedBackup(self._member, lambda: self.advertised, lambda: self.state_kind)
 
     @property
     def state_kind(self) -> StateKind:
@@ -166,7 +166,7 @@ class OperatedNode(ABC):
 
     @property
     def advertised(self) -> NodeAddress:
-        return self._config.advertise
+        return self.tls.secured(self._config.advertise)
 
     @property
     def election_timeout_max_ms(self) -> float:

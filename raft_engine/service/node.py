@@ -103,6 +103,7 @@ class ServiceNode(OperatedNode):
 
         Raises: StorageError, TransportError, Fatal.
         """
+        self.tls.has_endpoint = listen_management is not None
         await self._member.start_raft()
         if self._config.tokens_file is not None:
             self._watching.append(self._watch_tokens())

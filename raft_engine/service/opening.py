@@ -144,7 +144,8 @@ async def open_here(
         raise
     log_differing_addresses(raft.metrics(), addresses)
     if any(address.management for address in addresses.values()):
-        raft.on_leader_change(functools.partial(add_management_addresses, raft, addresses), _nothing)
+        secured = {member: node.tls.secured(address) for member, address in addresses.items()}
+        raft.on_leader_change(functools.partial(add_management_addresses, raft, secured), _nothing)
     return raft
 
 

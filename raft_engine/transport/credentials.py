@@ -28,10 +28,12 @@ from raft_engine.common.tls import (
     read_credentials,
     server_context,
     why_exposed,
+    with_https,
 )
 from raft_engine.transport.tls_port import PlaintextError, PortTls
 from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
+from raft_engine.types.membership import NodeAddress
 
 _FLIGHTS_MAX: Final = 6
 """A handshake has fewer messages one after the other."""
@@ -107,6 +109,8 @@ class NodeTls:
     def __init__(self, loaded: LoadedTls | None = None) -> None:
         self.loaded = loaded
         """None: the node speaks no TLS."""
+        self.has_endpoint = True
+        """False: an application serves the management endpoint, with or without TLS of its own."""
         self.refused: Counter[tuple[str, str]] = Counter()
         """Failed handshakes by port (`raft`, `management`) and reason."""
         self.peers: dict[NodeId, Certificate] = {}
@@ -183,6 +187,14 @@ class NodeTls:
     @property
     def _allows_plaintext(self) -> bool:
         return self.loaded is None or self.loaded.settings.mode == "allow"
+
+    def secured(self, address: NodeAddress) -> NodeAddress:
+        """Return the address of a member as this node stores it and names it to clients: with https
+        if the endpoint requires TLS, as a client would send its token before it is refused.
+        """
+        if self._allows_plaintext or not self.has_endpoint:
+            return address
+        return NodeAddress(address.raft, with_https(address.management))
 
     def count_refused(self, port: str, error: Exception, other: str) -> Explanation | None:
         """Count a failed handshake at a port, and return the reason. None: the other side has only

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import re
 import socket
 import ssl
 import time
@@ -25,6 +26,7 @@ from raft_engine.management.http.server import ManagementServer
 from raft_engine.management.routes.prometheus import exposition
 from raft_engine.management.store_reads import Counts
 from raft_engine.transport.credentials import NodeTls, TlsSettings, load_tls
+from raft_engine.types.outcomes import Refusal, RefusalCode
 from tests.certificates import DAY, Authority
 from tests.management.fakes import FakeNode
 
@@ -208,3 +210,18 @@ async def test_a_stream_ends_with_the_access_of_its_certificate(endpoint, author
             endpoint.node.tls.use(load_tls(settings_of(other), 1))
         assert (await reader.read()).endswith(b"\r\n0\r\n\r\n")
     writer.close()
+
+
+@pytest.mark.parametrize("header", [b"", ACCEPT_ALL], ids=["fast path", "parser"])
+@pytest.mark.parametrize(("mode", "scheme"), [("require", "https"), ("allow", "http")])
+async def test_a_node_that_requires_tls_sends_no_client_to_plaintext(endpoint, authority, header, mode, scheme):
+    endpoint.node.tls.use(load_tls(settings_of(authority, mode=mode), 1))
+    endpoint.node.raft.write_answer = Refusal(RefusalCode.NOT_LEADER, "node 2 leads", 2)
+    for query, status in ((b"", b"421"), (b"?forward=redirect", b"307")):
+        reader, writer = await endpoint.connect("writer")
+        writer.write(b"PUT /v1/kv/k%b HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n%b\r\nv" % (query, header))
+        head = await reader.readuntil(b"\r\n\r\n")
+        body = await reader.readexactly(int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0]))
+        writer.close()
+        assert status == head.split()[1]
+        assert {scheme.encode()} == set(re.findall(rb"(https?)://127", head + body))

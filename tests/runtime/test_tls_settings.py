@@ -348,3 +348,9 @@ def test_check_config_judges_wildcards_as_clients_do(tmp_path, capsys, host, war
     assert main(["check-config", "--config", str(path)]) == 0
     said = capsys.readouterr().err
     assert (warns, host == "raft-0.raft") == (f"does not name {host}" in said, "needs two labels" in said)
+
+
+@pytest.mark.parametrize(("text", "scheme"), [(FILES, "https"), (ALLOW, "http")], ids=["require", "allow"])
+def test_a_node_that_requires_tls_advertises_https(tmp_path, text, scheme):
+    config = load(tmp_path, f'{text}[advertise]\nmanagement = "http://n1:9101"\n')
+    assert config.advertise.management == f"{scheme}://n1:9101"

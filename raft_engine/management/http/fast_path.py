@@ -275,7 +275,7 @@ class FastPath:
 
     def problem(self, method: str, problem: ProblemError) -> bytes:
         metrics = metrics_of(self.context.node)
-        return self.whole(method, problem_reply(problem, metrics), fresh=True)
+        return self.whole(method, problem_reply(problem, metrics, self.context.node.tls), fresh=True)
 
     def whole(self, method: str, reply: Reply, *, fresh: bool = False) -> bytes:
         """Return the bytes of a complete reply."""

@@ -70,7 +70,7 @@ async def poll_members(node: NodeControl) -> schema.Cluster:
         asked=node.node_id,
         view=view,
         members={
-            node_id: _member(membership.nodes[node_id], node_id in voters, answer)
+            node_id: _member(node.tls.secured(membership.nodes[node_id]), node_id in voters, answer)
             for node_id, answer in sorted(statuses.items())
         },
         voters=quorum.voters,

@@ -36,14 +36,14 @@ _CHANGES: Final = (
 async def add_learner(call: Call) -> Reply:
     body: schema.LearnerRequest = call.body
     check_address(str(body.id), body.raft, body.management)
-    node_id, address = NodeId(body.id), NodeAddress(body.raft, body.management)
+    node_id, address = NodeId(body.id), call.context.node.tls.secured(NodeAddress(body.raft, body.management))
     raft = _leading(call)
     peer = await call.context.node.identify(node_id, body.raft)
     _check_not_a_lost_voter(call, peer)
     outcome = await raft.change_membership(
         add_learners={peer: address}, blocking=body.blocking, wait_s=call.wait_s, expect=expectation_of(body.expect)
     )
-    requested: dict[str, object] = {"id": body.id, "raft": body.raft, "management": body.management}
+    requested: dict[str, object] = {"id": body.id, "raft": body.raft, "management": address.management}
     return acted(call, "add_learner", {**requested, "blocking": body.blocking}, outcome)
 
 
@@ -99,12 +99,13 @@ async def set_address(call: Call) -> Reply:
     body: schema.AddressRequest = call.body
     node_id = NodeId(body.id)
     check_address(str(node_id), body.raft, body.management)
+    address = call.context.node.tls.secured(NodeAddress(body.raft, body.management))
     outcome = await call.context.raft().change_membership(
-        set_addresses={node_id: NodeAddress(body.raft, body.management)},
+        set_addresses={node_id: address},
         wait_s=call.wait_s,
         expect=expectation_of(body.expect),
     )
-    return acted(call, "set_address", {"id": node_id, "raft": body.raft, "management": body.management}, outcome)
+    return acted(call, "set_address", {"id": node_id, "raft": body.raft, "management": address.management}, outcome)
 
 
 async def remove_member(call: Call) -> Reply:
