@@ -23,7 +23,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.errors import Damaged
-from raft_engine.storage.interface import ChecksWrites, MayTakeLong, StateMachine
+from raft_engine.storage.interface import ChecksWrites, MayTakeLong, StateMachine, check_of
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
@@ -157,7 +157,7 @@ class ExactlyOnce:
     def __init__(self, inner: StateMachine, sessions_max: int = SESSIONS_MAX, results_max: int = RESULTS_MAX) -> None:
         self.inner = inner
         self.table = SessionTable(sessions_max, results_max)
-        if isinstance(inner, ChecksWrites):
+        if check_of(inner) is not None:
             self.check = self._check
 
     def _check(self, data: bytes) -> None:

@@ -12,7 +12,7 @@ from raft_engine.api.requests import Requests
 from raft_engine.errors import Overloaded, Rejected, refused
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.runtime.tickets import NO_TICKET, Done, WriteDone, resolve
-from raft_engine.storage.interface import ChecksWrites, StateMachine
+from raft_engine.storage.interface import StateMachine, check_of
 from raft_engine.types.entry import DATA_BYTES_MAX
 from raft_engine.types.ids import Ticket
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Outcome, Refusal, RefusalCode, WriteOutcome
@@ -24,7 +24,7 @@ class Writes(Requests):
     def __init__(self, loop: EngineLoop, state_machine: StateMachine) -> None:
         super().__init__(loop)
         self._thread = self._home.thread
-        self._check = state_machine.check if isinstance(state_machine, ChecksWrites) else None
+        self._check = check_of(state_machine)
         self._write_unchecked = loop.write_from_loop
         """For the endpoint of the key-value store, which has checked the data itself."""
 

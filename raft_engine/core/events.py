@@ -96,9 +96,10 @@ class Applied(msgspec.Struct, frozen=True):
 
 
 class SnapshotBuilt(msgspec.Struct, frozen=True):
-    """A snapshot is durable. None: the state machine deferred it."""
+    """A snapshot is durable. None: the state machine deferred it, or had this `failure`."""
 
     meta: SnapshotMeta | None
+    failure: str = ""
 
 
 class SnapshotChunkStored(msgspec.Struct, frozen=True):

@@ -74,7 +74,7 @@ def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: 
     state.snapshot_pause_until = now + PAUSE_PER_BUILD * (now - state.snapshot_begun_at)
     if event.meta is None:
         for waiter in state.snapshot_waiters:
-            detail = "the state machine deferred the snapshot"
+            detail = event.failure or "the state machine deferred the snapshot"
             out.respond(waiter.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint="ask again later"))
         state.snapshot_waiters.clear()
         return

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import builtins
+import copy
+import dis
 import functools
 import inspect
+from collections import deque
 from collections.abc import Callable
 from threading import get_ident
 from types import GenericAlias
@@ -13,8 +16,9 @@ from typing import Any, Final, Protocol, get_type_hints
 import msgspec
 
 from raft_engine import errors
-from raft_engine.errors import OutcomeUnknown, RaftError
-from raft_engine.recipes.encoding import encode
+from raft_engine.errors import OutcomeUnknown, RaftError, Rejected
+from raft_engine.recipes.encoding import NESTING_MAX, encode_in_order, is_too_deep
+from raft_engine.recipes.kinds import SortedSet
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
 
@@ -40,6 +44,11 @@ class Call(msgspec.Struct, frozen=True, array_like=True):
 
 
 decode_call: Final = msgspec.msgpack.Decoder(Call).decode
+
+
+def encode_call(name: str, arguments: dict[str, Any], now_ms: int) -> bytes:
+    """Return the bytes of a `Call`."""
+    return encode_in_order([name, now_ms, arguments])
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -89,6 +98,10 @@ class Method:
     """A command or a query. On an instance it is a function that sends the call."""
 
     def __init__(self, method: Callable[..., Any]) -> None:
+        if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
+            raise TypeError(f"{method.__qualname__} runs while the state is locked and cannot await; use def, not async def")
+        if inspect.isgeneratorfunction(method):
+            raise TypeError(f"{method.__qualname__} is a generator, so a call would do nothing; return a list instead")
         self.method = method
         self.name = method.__name__
         self.signature = inspect.signature(method)
@@ -103,6 +116,11 @@ class Method:
             for parameter in parameters
             if parameter.default is parameter.empty and parameter.kind not in variable
         )
+        self.mutable_defaults = {
+            parameter.name: parameter.default
+            for parameter in parameters
+            if isinstance(parameter.default, list | dict | set | bytearray | deque)
+        }
         self.__doc__ = method.__doc__
 
     @functools.cached_property
@@ -132,6 +150,37 @@ class Method:
         """Return the arguments by name. Raises: TypeError: they do not fit the method."""
         given = self.signature.bind(machine, *args, **kwargs).arguments
         return {name: value for name, value in given.items() if value is not machine}
+
+    def encode(self, arguments: dict[str, Any], now_ms: int) -> bytes:
+        """Return the encoded call. Raises: TypeError, OverflowError, Rejected: it cannot be sent."""
+        try:
+            return encode_call(self.name, arguments, now_ms)
+        except RecursionError:
+            raise Rejected(self._too_deep()) from None
+        except (TypeError, OverflowError) as error:
+            raise type(error)(f"an argument of {self.name} cannot be sent: {error}") from None
+
+    def _too_deep(self) -> str:
+        return f"an argument of {self.name} is nested more than {NESTING_MAX} levels deep"
+
+    def checked(self, arguments: dict[str, Any], size: int) -> dict[str, Any]:
+        """Return `typed` for a call of `size` bytes that is not in the log yet.
+
+        Raises: UnknownCall, ValueError, msgspec.ValidationError.
+        """
+        if size > NESTING_MAX and is_too_deep(arguments):
+            raise ValueError(self._too_deep())
+        self.must_fit(arguments)
+        return self.typed(arguments)
+
+    def make_repeatable(self, typed: dict[str, Any]) -> None:
+        """Make sets iterate in sorted order, and give the call its own copy of mutable defaults."""
+        for name, default in self.mutable_defaults.items():
+            if name not in typed:
+                typed[name] = copy.deepcopy(default)
+        for name, value in typed.items():
+            if type(value) is set:
+                typed[name] = SortedSet(value)
 
     def typed(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Convert decoded arguments to their annotated types. Raises: msgspec.ValidationError."""
@@ -212,6 +261,27 @@ class Command(Method):
         return self.decode_result(kept)
 
 
+def failure_of(error: BaseException) -> Failure | None:
+    """Return the result of a command that raised `error`, or None if it is a fault of this node,
+    which the other nodes would not have: the system or the interpreter raised it, not the code.
+    """
+    is_systems = isinstance(error, OSError) and error.errno is not None
+    if (is_systems or isinstance(error, MemoryError | KeyboardInterrupt)) and not _is_from_raise(error):
+        return None
+    if isinstance(error, Exception):
+        return Failure(error)
+    harmless = RuntimeError(f"the command raised {error!r}")  # the original would end the caller's task or loop
+    harmless.__cause__ = error
+    return Failure(harmless)
+
+
+def _is_from_raise(error: BaseException) -> bool:
+    last = error.__traceback__
+    while last is not None and last.tb_next is not None:
+        last = last.tb_next
+    return last is not None and last.tb_frame.f_code.co_code[last.tb_lasti] == dis.opmap["RAISE_VARARGS"]
+
+
 def as_reply(outcome: Reply | Failure) -> Reply:
     """Return an outcome as it is sent to another process."""
     if isinstance(outcome, Reply):
@@ -226,7 +296,7 @@ def reply_to_command(result: object) -> Reply:
     if isinstance(result, Failure):
         return as_reply(result)
     try:
-        return Reply(encode(result))
+        return Reply(encode_in_order(result))
     except Exception as error:  # noqa: BLE001 (the caller is told)
         return Reply(
             error=OutcomeUnknown.__name__, text=f"the command was carried out, but its result cannot be sent: {error}"

@@ -1,5 +1,4 @@
-"""Encodes a replicated state: equal states give equal bytes, whatever the insertion order of dicts
-and sets.
+"""Encodes arguments, results, and states of version 2 as plain msgpack.
 
 A large state is encoded in slices. An encoder keeps the interpreter to itself while it works, so a
 single call for everything would delay the heartbeats, even from another thread.
@@ -7,29 +6,59 @@ single call for everything would delay the heartbeats, even from another thread.
 
 from __future__ import annotations
 
-from bisect import bisect
+import gc
+from collections import deque
 from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
 
+from raft_engine.recipes.kinds import SCALARS, in_order, sorted_in_slices
+
 SLICE: Final = 1000
 """The number of items that are encoded in one call, in well under a millisecond."""
-SORTED_AT_ONCE: Final = 2000
-"""The average size of a range."""
 CHUNK_BYTES: Final = 64 * 1024
-_CONTAINERS: Final = frozenset({dict, list, tuple, set, frozenset})
+NESTING_MAX: Final = 400
+"""Of lists and dicts in an argument. Python compares and copies values by recursion."""
+_CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 
 _ordered: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 _plain: Final = msgspec.msgpack.Encoder().encode
 
 
 def encode(value: object) -> bytes:
-    """Encode a small value."""
+    """Encode a small value with its dicts and sets sorted."""
     try:
         return _ordered(value)
     except TypeError:  # the encoder orders only dicts with string keys
         return _plain(_in_order(value))
+
+
+def encode_in_order(value: object) -> bytes:
+    """Encode a value with its sets sorted, and its dicts in their own order."""
+    return _plain(_with_sorted_sets(value))
+
+
+def _with_sorted_sets(value: Any) -> Any:
+    if isinstance(value, dict):
+        if SCALARS.issuperset(map(type, value.values())) and type(value) is dict:
+            return value
+        return dict(zip(value, map(_with_sorted_sets, value.values()), strict=True))
+    if isinstance(value, set | frozenset):
+        return [*map(_with_sorted_sets, in_order(value))]
+    if type(value) in (list, tuple, deque) and (type(value) is deque or not SCALARS.issuperset(map(type, value))):
+        return [*map(_with_sorted_sets, value)]
+    return value
+
+
+def is_too_deep(decoded: object) -> bool:
+    """Return whether a decoded value has more than `NESTING_MAX` levels."""
+    level = [decoded]
+    for _ in range(NESTING_MAX + 1):
+        level = gc.get_referents(*level)  # the items of its lists and dicts
+        if not level:
+            return False
+    return True
 
 
 def encode_in_slices(state: dict[str, Any]) -> Iterator[bytes]:
@@ -63,7 +92,7 @@ def _batches(pairs: Iterator[tuple[Any, Any]], collect: Any) -> Iterator[bytes]:
     batch: list[tuple[Any, Any]] = []
     weight = 0
     for key, item in pairs:
-        size = len(item) if type(item) in _CONTAINERS else 0
+        size = _size(item) if isinstance(item, _CONTAINERS) else 0
         if size > SLICE:
             yield _without_head(batch, collect)
             batch, weight = [], 0
@@ -77,6 +106,18 @@ def _batches(pairs: Iterator[tuple[Any, Any]], collect: Any) -> Iterator[bytes]:
             yield _without_head(batch, collect)
             batch, weight = [], 0
     yield _without_head(batch, collect)
+
+
+def _size(container: Any) -> int:
+    """Count the items at all levels, but not much further than `SLICE`."""
+    size, todo = 0, [container]
+    while todo:
+        found = todo.pop()
+        size += len(found)
+        if size > SLICE:
+            break
+        todo += [item for item in (found.values() if isinstance(found, dict) else found) if isinstance(item, _CONTAINERS)]
+    return size
 
 
 def _without_head(batch: list[tuple[Any, Any]], collect: Any) -> bytes:
@@ -97,19 +138,7 @@ def _head(count: int, short: int, long: int) -> bytes:
 
 
 def _sorted(keys: Any) -> Iterator[Any]:
-    """Yield distinct keys in order. Many are first divided into ranges, for the same reason as
-    above.
-    """
-    unsorted = list(keys)
-    key = _rank if len({*map(type, unsorted)}) > 1 else None
-    borders = sorted(unsorted[::SORTED_AT_ONCE], key=key)
-    if key is not None:
-        borders = [*map(key, borders)]
-    ranges: list[list[Any]] = [[] for _ in range(len(borders) + 1)]
-    for item in unsorted:
-        ranges[bisect(borders, item if key is None else key(item))].append(item)
-    for part in ranges:
-        yield from sorted(part, key=key)
+    return sorted_in_slices(iter(keys), lambda types: _rank if len(types) > 1 else None)
 
 
 def _in_order(value: Any) -> Any:

@@ -14,7 +14,7 @@
     await stock.add("apples", 5)
 
 If a command raises an exception, its caller gets it, and the engine continues: the result is the
-same on every node. The command must raise before it changes anything.
+same on every node. What the command has changed before it raised stays changed.
 
 Each call is carried out once, also if the leader ends before it has replied: `recipes/once.py`
 repeats it, and the sessions in the replicated state have the results of earlier attempts.
@@ -23,17 +23,18 @@ repeats it, and the sessions in the replicated state have the results of earlier
 from __future__ import annotations
 
 import asyncio
-import copy
+import contextlib
 import functools
 import time
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from threading import get_ident
-from typing import Any, ClassVar, Final, Protocol, get_origin, get_type_hints
+from typing import Any, ClassVar, Final, Protocol, cast
 
 import msgspec
 
-from raft_engine.api.exactly_once import OPEN, Expired, SessionTable, split, split_data
+from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import Damaged, RaftError, Rejected
+from raft_engine.recipes.attributes import check_definition
 from raft_engine.recipes.calls import (
     OTHER_VERSION,
     Call,
@@ -46,11 +47,14 @@ from raft_engine.recipes.calls import (
     as_reply,
     command,
     decode_call,
+    encode_call,
+    failure_of,
     query,
     reply_to_command,
 )
-from raft_engine.recipes.encoding import encode, encode_in_slices
+from raft_engine.recipes.encoding import encode, encode_in_order
 from raft_engine.recipes.once import OnceWriter
+from raft_engine.recipes.state import CLUSTER, EXACT, SORTED, State, detached
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -61,14 +65,10 @@ __all__ = ["Client", "NotYetSupported", "Replicated", "UnknownCall", "command", 
 RETRY_S: Final = 1.0
 RECIPES_VERSION: Final = 3
 """Of the entries of this package. 1: commands. 2: also sessions, and locks with a queue.
-3: also the commands marked with `recipe_command(since=3)`."""
-SESSIONS_MAX: Final = 1000
-"""Each process has one. Beyond this, the one unused for longest is dropped."""
+3: exact snapshots, and the commands marked with `recipe_command(since=3)`."""
 FAILURES_MAX: Final = 100
 _VERSION: Final = ""
 """The name of the command with which a node reports what it knows."""
-_SESSIONS: Final = "-sessions"
-"""The sessions in a snapshot, beside the attributes."""
 
 
 Finish = Callable[[Reply | Failure], Any]
@@ -124,7 +124,7 @@ class MemberClient:
         return self.handle.run(read)
 
     def read(self, function: Callable[[Any], Any]) -> Any:
-        return self.handle.read(lambda machine: machine.raft_reading(function))
+        return self.handle.read(lambda machine: detached(machine.raft_reading(function), machine))
 
 
 def _members(handle: Handle) -> Collection[int]:
@@ -133,94 +133,98 @@ def _members(handle: Handle) -> Collection[int]:
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The arguments of a node's report: see `Replicated.versions`."""
+    """The arguments of a node's report: see `Replicated.raft_versions`. Version 3 of the state
+    begins with the first report after which all of its `members` know that version.
+    """
 
     node: int
     version: int
+    members: tuple[int, ...] = ()
 
 
 class Replicated(ServedMachine):
-    """The base class. Annotated attributes hold values that msgspec can encode. They begin empty,
-    or with a copy of the class attribute.
+    """The base class of a state machine whose attributes are its state.
+
+    Annotated attributes begin with a copy of the class attribute, or else empty, or else as None.
+    A subclass with its own `__init__` calls `super().__init__()` first.
+
+    Attributes:
+        now_ms: the time of the current command, from the callers' clocks. It never goes back.
+            Commands must not use any other clock.
+        index: the index of the current entry.
+        raft_local: the names of attributes that belong to this process and are in no snapshot.
+
+    Raises:
+        TypeError: an attribute or a command has a reserved name, or a type that cannot be kept.
     """
 
     now_ms: int
-    """The time of the current command, from the callers' clocks. It never goes back. Commands must
-    not use any other clock."""
-    versions: dict[int, int]
-    """Node -> the latest version of the application's commands that it knows, if that is not 1.
-    -Node -> the same for `RECIPES_VERSION`; earlier versions keep this, too."""
+    raft_local: ClassVar[tuple[str, ...]] = ()
     snapshot_in_thread = True  # encoding a large state takes too long for an event loop
-    _commands: ClassVar[dict[str, Command]] = {}
-    _queries: ClassVar[dict[str, Query]] = {}
+    _raft_commands: ClassVar[dict[str, Command]] = {}
+    _raft_queries: ClassVar[dict[str, Query]] = {}
 
-    def __init_subclass__(cls) -> None:
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        check_definition(cls, Replicated)
         found = [value for base in reversed(cls.__mro__) for value in vars(base).values()]
-        cls._commands = {value.name: value for value in found if isinstance(value, Command)}
-        cls._queries = {value.name: value for value in found if isinstance(value, Query)}
+        cls._raft_commands = {value.name: value for value in found if isinstance(value, Command)}
+        cls._raft_queries = {value.name: value for value in found if isinstance(value, Query)}
 
     def __init__(self) -> None:
         self.raft_readers: set[int] = set()
         """The threads that run a query or the function of `look`."""
         self.applying_thread: int | None = None
         self.index = 0
-        """The index of the current entry."""
-        self._client: Client | None = None
-        self._sessions = SessionTable(SESSIONS_MAX)
-        self._failures: dict[tuple[int, int], Failure] = {}
+        self._raft_client: Client | None = None
+        self._raft_failures: dict[tuple[int, int], Failure] = {}
         """The latest ones by session and number. They are no part of the state, as their texts may
         differ between versions of Python."""
-        self._types = {name: kind for name, kind in get_type_hints(type(self)).items() if name[0] != "_"}
-        self._set({})
-
-    def _set(self, state: dict[str, Any]) -> None:
-        """Replace the whole state. What is not given gets its first value."""
-        for name, kind in self._types.items():
-            if name in state:
-                setattr(self, name, state[name])
-            else:
-                setattr(self, name, copy.deepcopy(getattr(type(self), name)) if hasattr(type(self), name) else _empty(kind))
+        self.raft_state = State(self)
+        self.raft_versions = self.raft_state.versions
+        """Node -> the latest version of the application's commands that it knows, if that is not 1.
+        -Node -> the same for `RECIPES_VERSION`. It is also `versions`, unless the class has its own."""
 
     # -- the application's side --------------------------------------------------------------------
 
     def opened(self, client: Any) -> None:
         """Send calls through `client`, the `Handle` of the engine that runs this state machine."""
-        if not (isinstance(self._client, MemberClient) and self._client.handle is client):
-            self._client = MemberClient(self, client)
+        if not (isinstance(self._raft_client, MemberClient) and self._raft_client.handle is client):
+            self._raft_client = MemberClient(self, client)
 
     def raft_connect(self, client: Client) -> None:
         """Send calls through `client`. The state of this object stays empty."""
-        self._client = client
+        self._raft_client = client
 
     @property
     def raft_client(self) -> Client:
         """The client that carries the calls. Raises: RuntimeError: there is none."""
-        if self._client is None:
+        if self._raft_client is None:
             name = type(self).__name__
             detail = f"{name} has no engine yet: pass it to open_raft as state_machine"
             raise RuntimeError(f"{detail}, and not inside ExactlyOnce, as each call of {name} is carried out once anyway")
-        return self._client
+        return self._raft_client
 
     @property
     def has_sessions(self) -> bool:
         """Whether every member knows version 2 of the entries: sessions exist only then, and from
         then on.
         """
-        return len(self._sessions) > 0
+        return len(self.raft_state.sessions) > 0
 
     def raft_all_know(self, version: int, members: Collection[int]) -> bool:
         """Return whether all `members` have reported this `RECIPES_VERSION` or a later one."""
-        return bool(members) and all(self.versions.get(-node_id, 1) >= version for node_id in members)
+        return bool(members) and all(self.raft_versions.get(-node_id, 1) >= version for node_id in members)
 
     def raft_send(self, what: Method, /, *args: Any, **kwargs: Any) -> Any:
         """Send a command or query. Return its result, or raise its error."""
         client = self.raft_client
         arguments = what.arguments(self, args, kwargs)
         if not isinstance(what, Command):
-            return client.query(encode(Call(what.name, 0, arguments)), what.finish)
+            return client.query(what.encode(arguments, 0), what.finish)
         if isinstance(client, MemberClient) and (what.since > 1 or what.recipes_since > 1):
-            self._must_be_supported(what, _members(client.handle))
-        return client.call(encode(Call(what.name, time.time_ns() // 1_000_000, arguments)), what.finish)
+            self._raft_must_be_supported(what, _members(client.handle))
+        return client.call(what.encode(arguments, time.time_ns() // 1_000_000), what.finish)
 
     call = raft_send
 
@@ -228,26 +232,26 @@ class Replicated(ServedMachine):
         """Run a query, and return `then` of its result: awaitable with asyncio, else immediate."""
         if self.applying_thread == get_ident() or get_ident() in self.raft_readers:
             return then(what.method(self, *args))
-        data = encode(Call(what.name, 0, what.arguments(self, args, {})))
+        data = what.encode(what.arguments(self, args, {}), 0)
         return self.raft_client.query(data, lambda outcome: then(what.finish(outcome)))
 
-    def _must_be_supported(self, what: Command, members: Collection[int]) -> None:
+    def _raft_must_be_supported(self, what: Command, members: Collection[int]) -> None:
         """Raises: NotYetSupported: a member does not know the command."""
-        older = sorted(node_id for node_id in members if self.versions.get(node_id, 1) < what.since)
+        older = sorted(node_id for node_id in members if self.raft_versions.get(node_id, 1) < what.since)
         if older:
             raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {older}")
-        older = sorted(node_id for node_id in members if self.versions.get(-node_id, 1) < what.recipes_since)
+        older = sorted(node_id for node_id in members if self.raft_versions.get(-node_id, 1) < what.recipes_since)
         if older:
             raise NotYetSupported(f"{what.name.lstrip('_')} needs a later raft_engine on every member; not yet on {older}")
 
     @staticmethod
     def encode(name: str, arguments: dict[str, Any], *, now_ms: int) -> bytes:
         """Return the data of the entry for a command, for tests that write it themselves."""
-        return encode(Call(name, now_ms, arguments))
+        return encode_call(name, arguments, now_ms)
 
     def look(self, function: Callable[[Any], Any]) -> Any:
-        """Call `function` with the state and return its result. The read is linearizable and works
-        on any node.
+        """Call `function` with the state and return a copy of its result. The read is linearizable
+        and works on any member. The function must not change the state.
         """
         if self.applying_thread == get_ident() or get_ident() in self.raft_readers:
             return function(self)
@@ -255,23 +259,21 @@ class Replicated(ServedMachine):
 
     async def announce(self, raft: Any) -> None:
         """Report to the other nodes which commands this node knows. Runs on the engine's loop until
-        this has succeeded.
+        all members know this `RECIPES_VERSION`.
         """
         node_id = int(raft.node_id)
-        known = {node_id: max((item.since for item in self._commands.values()), default=1), -node_id: RECIPES_VERSION}
-        while True:
+        own = max((item.since for item in self._raft_commands.values()), default=1)
+        has_reported = False
+        while not raft.is_closed:
             try:
-                reported = await raft.read(lambda machine: {node: machine.versions.get(node, 1) for node in known})
-                for node, version in known.items():
-                    if reported[node] != version:
-                        data = encode(Call(_VERSION, 0, {"node": node, "version": version}))
-                        await raft.client_write(data, forward=True)
-            except RaftError:
-                if raft.is_closed:
+                if not has_reported or self.raft_all_know(EXACT, _members(raft)):
+                    await _report(raft, node_id, own)
+                    has_reported = True
+                if self.raft_state.is_exact:
                     return
-                await asyncio.sleep(RETRY_S)
-            else:
-                return
+            except RaftError:
+                pass
+            await asyncio.sleep(RETRY_S)
 
     # -- the engine's side -------------------------------------------------------------------------
 
@@ -287,15 +289,25 @@ class Replicated(ServedMachine):
         """Run an encoded query while no entry is applied. Raises: Rejected: it is not valid."""
         try:
             call = decode_call(data)
-            what = self._query(call.name)
-            what.must_fit(call.arguments)
-            typed = what.typed(call.arguments)
+            what = self._raft_query(call.name)
+            typed = what.checked(call.arguments, len(data))
         except Exception as error:
             raise Rejected(f"the state machine refuses the query: {error}") from error
         try:
-            return Reply(encode(self.raft_reading(functools.partial(what.run, typed=typed))))
-        except Exception as error:  # noqa: BLE001 (returned to the caller)
-            return Failure(error)
+            return Reply(encode_in_order(self.raft_reading(functools.partial(what.run, typed=typed))))
+        except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
+            return self._raft_failure(error) or Failure(cast("Exception", error))
+
+    def raft_prepare(self) -> None:
+        if "raft_state" not in vars(self):
+            raise TypeError(f"{type(self).__name__}.__init__ must call super().__init__() first")
+        self.raft_state.prepare()
+
+    def raft_content(self) -> Iterator[bytes]:
+        return self.raft_state.content()
+
+    def raft_is_upgrading(self) -> bool:
+        return self.raft_versions.get(CLUSTER) == SORTED
 
     def raft_query(self, data: bytes) -> Reply:
         return as_reply(self.raft_outcome(data))
@@ -307,10 +319,10 @@ class Replicated(ServedMachine):
         if data == OPEN:
             return
         try:
-            what = self._command(decode_call(data if numbered is None else numbered[3]).name)
+            what = self._raft_command(decode_call(data if numbered is None else numbered[3]).name)
         except (UnknownCall, msgspec.MsgspecError, RecursionError) as error:
             raise Rejected(f"the state machine refuses the write: {error}") from error
-        self._must_be_supported(what, members)
+        self._raft_must_be_supported(what, members)
 
     def raft_reply(self, result: object) -> Reply:
         if isinstance(result, Expired):
@@ -325,19 +337,17 @@ class Replicated(ServedMachine):
         if call.name == _VERSION:
             msgspec.convert(call.arguments, Report)
             return
-        what = self._command(call.name)
-        what.must_fit(call.arguments)
-        what.typed(call.arguments)
+        self._raft_command(call.name).checked(call.arguments, len(data))
 
-    def _command(self, name: str) -> Command:
+    def _raft_command(self, name: str) -> Command:
         try:
-            return self._commands[name]
+            return self._raft_commands[name]
         except KeyError:
             raise UnknownCall(f"{type(self).__name__} has no command {name!r} here; {OTHER_VERSION}") from None
 
-    def _query(self, name: str) -> Query:
+    def _raft_query(self, name: str) -> Query:
         try:
-            return self._queries[name]
+            return self._raft_queries[name]
         except KeyError:
             raise UnknownCall(f"{type(self).__name__} has no query {name!r} here; {OTHER_VERSION}") from None
 
@@ -345,37 +355,38 @@ class Replicated(ServedMachine):
         return BEFORE_LOG
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
-        return [self._apply_one(entry) if entry.kind == EntryKind.NORMAL else None for entry in entries]
+        self.raft_state.prepare()
+        return [self._raft_apply_one(entry) if entry.kind == EntryKind.NORMAL else None for entry in entries]
 
-    def _apply_one(self, entry: Entry) -> object:
+    def _raft_apply_one(self, entry: Entry) -> object:
         numbered = split(entry)
         if numbered is None:
             if entry.data != OPEN:
-                return self._run(decode_call(entry.data), entry.index)
-            self._sessions.open(entry.index)
+                return self._raft_run(decode_call(entry.data), entry.index)
+            self.raft_state.sessions.open(entry.index)
             return int(entry.index)
         session, serial, floor, data = numbered
         call = decode_call(data)
-        is_answered, kept = self._sessions.find(session, serial, floor)
+        is_answered, kept = self.raft_state.sessions.find(session, serial, floor)
         if not is_answered:
-            result = self._run(call, entry.index)
-            self._sessions.keep(session, serial, _kept(result))
+            result = self._raft_run(call, entry.index)
+            self.raft_state.sessions.keep(session, serial, _kept(result))
             if isinstance(result, Failure):
-                self._failures[session, serial] = result
-                if len(self._failures) > FAILURES_MAX:
-                    del self._failures[next(iter(self._failures))]
+                self._raft_failures[session, serial] = result
+                if len(self._raft_failures) > FAILURES_MAX:
+                    del self._raft_failures[next(iter(self._raft_failures))]
             return result
         if isinstance(kept, Expired):
             return kept
-        known = self._commands.get(call.name)
-        return self._failures.get((session, serial)) or (known.result_again(kept) if known is not None else None)
+        known = self._raft_commands.get(call.name)
+        return self._raft_failures.get((session, serial)) or (known.result_again(kept) if known is not None else None)
 
-    def _run(self, call: Call, index: int) -> object:
+    def _raft_run(self, call: Call, index: int) -> object:
         if call.name == _VERSION:
-            self.versions[call.arguments["node"]] = call.arguments["version"]
+            self._raft_note(msgspec.convert(call.arguments, Report))
             return None
         # A member that cannot carry out the call must stop here, or its state would differ.
-        what = self._command(call.name)
+        what = self._raft_command(call.name)
         what.must_fit(call.arguments)
         try:
             typed = what.typed(call.arguments)
@@ -383,49 +394,59 @@ class Replicated(ServedMachine):
             raise UnknownCall(f"{error}; {OTHER_VERSION}") from error
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
+        is_exact = self.raft_state.is_exact
+        if is_exact:
+            what.make_repeatable(typed)
         self.applying_thread = get_ident()
         try:
-            return what.run(self, typed)
-        except (MemoryError, OSError):  # these are errors of this node, not of the command
-            raise
-        except Exception as error:  # noqa: BLE001 (returned to the caller)
-            return Failure(error)
+            return detached(what.run(self, typed), self)
+        except BaseException as error:
+            failure = self._raft_failure(error)
+            if failure is None:
+                raise
+            return failure
         finally:
             self.applying_thread = None
+            if is_exact:
+                self.raft_state.after_command()
+
+    def _raft_failure(self, error: BaseException) -> Failure | None:
+        """Return `failure_of` an error, which then has no reference into the state."""
+        with contextlib.suppress(AttributeError):  # it is frozen
+            error.args = tuple(detached(argument, self) for argument in error.args)
+        vars(error).update({name: detached(value, self) for name, value in vars(error).items()})
+        return failure_of(error)
+
+    def _raft_note(self, report: Report) -> None:
+        if report.node != CLUSTER or not self.raft_state.is_exact:
+            self.raft_versions[report.node] = report.version
+        if not self.raft_state.is_exact and self.raft_all_know(EXACT, report.members):
+            self.raft_state.become_exact()
 
     def snapshot(self) -> Iterator[bytes]:
-        state = {name: getattr(self, name) for name in self._types}
-        if self.has_sessions:
-            state[_SESSIONS] = self._sessions.to_bytes()
-        # not lazily, as the state changes afterwards
-        return iter([*encode_in_slices(state)])
+        return self.raft_state.snapshot()
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
-        sessions = SessionTable(SESSIONS_MAX)
         try:
-            state = msgspec.msgpack.decode(b"".join(chunks), type=dict[str, Any])
-            typed = {name: self._attribute(name, value) for name, value in state.items() if name in self._types}
-            if _SESSIONS in state:
-                sessions.replace(state[_SESSIONS])
-        except (msgspec.MsgspecError, ValueError) as error:
+            self.raft_state.restore(chunks)
+        except (RaftError, OSError, MemoryError):  # these are not about the content
+            raise
+        except Exception as error:
             raise Damaged(f"it is not a state of {type(self).__name__}: {error}", path=f"snapshot {last_log_id}") from error
-        self._set(typed)
-        self._sessions = sessions
-
-    def _attribute(self, name: str, value: Any) -> Any:
-        try:
-            return msgspec.convert(value, self._types[name])
-        except msgspec.ValidationError as error:
-            hint = "if its type was changed, change it back and give the new attribute another name"
-            raise msgspec.ValidationError(f"{name}: {error}; {hint}") from None
 
 
-def _empty(kind: Any) -> Any:
-    """Return the empty value of a type, for example 0 for int and {} for dict[…]."""
-    try:
-        return (get_origin(kind) or kind)()
-    except TypeError:
-        return None
+async def _report(raft: Any, node_id: int, own: int) -> None:
+    """Write the reports that the state lacks. `own`: the version of the application."""
+    known = await raft.read(lambda machine: {**machine.raft_versions})
+    members = tuple(_members(raft))
+    reports = [] if known.get(node_id, 1) == own else [Report(node_id, own)]
+    is_new = known.get(-node_id, 1) != RECIPES_VERSION
+    if is_new and CLUSTER not in known and raft.metrics().snapshot.index > 0:
+        reports.append(Report(CLUSTER, SORTED))
+    if is_new or (known.get(CLUSTER) != EXACT and all(known.get(-member, 1) >= EXACT for member in members)):
+        reports.append(Report(-node_id, RECIPES_VERSION, members))
+    for report in reports:
+        await raft.client_write(encode_call(_VERSION, msgspec.structs.asdict(report), 0), forward=True)
 
 
 def _kept(result: object) -> bytes | str | None:

@@ -10,8 +10,10 @@ With `raft_engine.sync.open_raft`, call the same methods without `await`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, ClassVar, Literal
 
+from raft_engine.recipes.calls import recipe_command
+from raft_engine.recipes.encoding import encode_in_order
 from raft_engine.recipes.locks import LockState, SharedLock, Waiter, process_of
 from raft_engine.recipes.replicated import Replicated, command, query
 
@@ -23,6 +25,7 @@ Queues = dict[str, list[Any]]
 Locks = dict[str, LockState]
 Values = dict[str, Any]
 Items = set[Item]
+Kind = Literal["counters", "dicts", "sets", "queues"]
 
 
 class Shared(Replicated):
@@ -105,12 +108,17 @@ class Shared(Replicated):
 
     @command
     def dict_pop(self, name: str, key: str) -> Any:
-        return self.dicts.get(name, {}).pop(key, None)
+        value = self.dicts.get(name, {}).pop(key, None)
+        self._forget_if_empty(self.dicts, name)
+        return value
 
     @command
     def dict_swap(self, name: str, key: str, old: Any, new: Any) -> bool:
         known = self.dicts.setdefault(name, {})
-        if known.get(key) != old:
+        found = known.get(key)
+        # NaN differs from itself, but its encoding does not
+        if found != old and not (self.raft_state.is_exact and encode_in_order(found) == encode_in_order(old)):
+            self._forget_if_empty(self.dicts, name)
             return False
         known[key] = new
         return True
@@ -127,6 +135,7 @@ class Shared(Replicated):
         items = self.sets.get(name, {*()})
         had_it = item in items
         items.discard(item)
+        self._forget_if_empty(self.sets, name)
         return had_it
 
     @command
@@ -138,7 +147,17 @@ class Shared(Replicated):
     @command
     def queue_take(self, name: str) -> Any:
         items = self.queues.get(name)
-        return items.pop(0) if items else None
+        item = items.pop(0) if items else None
+        self._forget_if_empty(self.queues, name)
+        return item
+
+    @recipe_command(since=3)
+    def _delete_name(self, kind: Kind, name: str) -> bool:
+        return getattr(self, kind).pop(name, None) is not None
+
+    def _forget_if_empty(self, values: Values, name: str) -> None:
+        if self.raft_state.is_exact and not values.get(name):  # members of version 2 keep the name
+            values.pop(name, None)
 
     @command
     def lock_take(self, name: str, owner: str, ttl_ms: int, expired: int) -> LockState:
@@ -202,12 +221,29 @@ class Shared(Replicated):
 class _Named:
     """The base class of the named values."""
 
+    _kind: ClassVar[Kind]
+
     def __init__(self, shared: Shared, name: str) -> None:
         self._shared = shared
         self.name = name
 
+    def delete(self) -> Any:
+        """Remove the name with everything in it.
+
+        Returns:
+            Whether the name existed.
+
+        Raises:
+            NotYetSupported: A member runs raft_engine 0.2.
+        """
+        return self._shared._delete_name(self._kind, self.name)
+
 
 class SharedCounter(_Named):
+    """An integer of up to 63 bits that begins at 0."""
+
+    _kind = "counters"
+
     def add(self, number: int = 1) -> Any:
         """Return the sum."""
         return self._shared.counter_add(self.name, number)
@@ -217,6 +253,10 @@ class SharedCounter(_Named):
 
 
 class SharedDict(_Named):
+    """A dict with string keys. What it returns is a copy."""
+
+    _kind = "dicts"
+
     def set(self, key: str, value: Any) -> Any:
         return self._shared.dict_set(self.name, key, value)
 
@@ -237,6 +277,10 @@ class SharedDict(_Named):
 
 
 class SharedSet(_Named):
+    """A set of strings and integers."""
+
+    _kind = "sets"
+
     def add(self, item: Item) -> Any:
         """Return whether the item is new."""
         return self._shared.set_add(self.name, item)
@@ -251,6 +295,8 @@ class SharedSet(_Named):
 
 
 class SharedQueue(_Named):
+    _kind = "queues"
+
     def put(self, item: Any) -> Any:
         """Return the new number of items."""
         return self._shared.queue_put(self.name, item)

@@ -12,6 +12,7 @@ A thread writes a snapshot from a view of the state, while more entries are appl
 snapshot is also restored by a thread; no entries are applied meanwhile. Both are abandoned when the
 engine ends, as the next start does not need them.
 An exception of the state machine ends the engine: its state may differ from that of other nodes.
+Only one during a snapshot does not; that is an alarm until a later snapshot succeeds.
 Source: openraft `core/sm/`; dissertation 5.1.
 """
 
@@ -30,9 +31,11 @@ from raft_engine.errors import Panicked, SnapshotDeferred, Stopped
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.state_machine_errors import (
+    SnapshotFailed,
     raise_state_machine_error,
+    snapshot_errors,
     state_machine_errors,
-    with_state_machine_errors,
+    with_snapshot_errors,
 )
 from raft_engine.storage.interface import LogStorage, MayTakeLong, NeedsThread, SnapshotStorage, StateMachine
 from raft_engine.types.counters import Counters
@@ -95,6 +98,8 @@ class ApplyWorker:
         self._is_abandoned = False
         self.restoring: RestoringMetrics | None = None
         """The progress of the snapshot that is being restored."""
+        self.snapshot_failure = ""
+        """Why the latest snapshot could not be built, if so."""
 
     def put(self, command: StateMachineCommand) -> None:
         self._queue.append(command)
@@ -234,25 +239,21 @@ class ApplyWorker:
         self._building = True
         applied, membership = self._applied, self._membership
 
-        def what() -> str:
-            return f"creating its snapshot at {applied}"
-
-        def take_view() -> Iterator[bytes] | None:
+        def take_view() -> Iterator[bytes] | SnapshotDeferred:
             try:
-                with state_machine_errors(what):
+                with snapshot_errors(applied):
                     return self._state_machine.snapshot()
-            except SnapshotDeferred:
-                return None
+            except SnapshotDeferred as error:
+                return error
 
-        def write(chunks: Iterator[bytes] | None) -> None:
-            if chunks is None:
-                self._built(None)
-                return
-            wanted = self._until_abandoned(with_state_machine_errors(chunks, what))
-            self._threads.run(lambda: self._snapshots.build(applied, membership, wanted), self._built)
+        def write(view: Iterator[bytes] | SnapshotDeferred) -> None:
+            if isinstance(view, SnapshotDeferred):
+                self._built(view)
+            else:
+                self._threads.run(partial(self._store, applied, membership, view), self._built)
 
-        def write_and_go_on(chunks: Iterator[bytes] | None) -> None:
-            write(chunks)
+        def write_and_go_on(view: Iterator[bytes] | SnapshotDeferred) -> None:
+            write(view)
             self._go_on()
 
         if not self._may_take_long():
@@ -265,9 +266,23 @@ class ApplyWorker:
         self._busy = True
         self._threads.run(take_view, write_and_go_on)
 
-    def _built(self, meta: SnapshotMeta | None) -> None:
+    def _store(self, applied: LogId, membership: StoredMembership, view: Iterator[bytes]) -> SnapshotMeta | SnapshotDeferred:
+        """Write a snapshot, in a thread."""
+        try:
+            return self._snapshots.build(applied, membership, self._until_abandoned(with_snapshot_errors(view, applied)))
+        except SnapshotDeferred as error:
+            return error
+
+    def _built(self, outcome: SnapshotMeta | SnapshotDeferred) -> None:
         self._building = False
-        self._post(SnapshotBuilt(meta))
+        if isinstance(outcome, SnapshotFailed):
+            self.snapshot_failure = str(outcome)
+            self._post(SnapshotBuilt(None, self.snapshot_failure))
+        elif isinstance(outcome, SnapshotDeferred):
+            self._post(SnapshotBuilt(None))
+        else:
+            self.snapshot_failure = ""
+            self._post(SnapshotBuilt(outcome))
         if not self._busy:
             self._work()
 

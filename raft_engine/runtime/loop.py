@@ -482,6 +482,10 @@ class EngineLoop:
         if self._final is not None:
             return self._final
         metrics = self._engine.metrics(now_ms())
+        failure = self._apply_worker.snapshot_failure
+        if failure:
+            hint = "the log is kept and grows; correct the state machine or its state, then raftctl trigger snapshot"
+            metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, Alarm("snapshot_failed", failure, hint)))
         restoring = self._apply_worker.restoring
         return metrics if restoring is None else msgspec.structs.replace(metrics, restoring=restoring)
 

@@ -7,10 +7,16 @@ needed here.
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Callable, Iterable, Iterator
 
 from raft_engine.errors import Fatal, Panicked, SnapshotDeferred, StorageError
 from raft_engine.storage.interface import NeedsThread
+from raft_engine.types.log_id import LogId
+
+_NOT_THE_MACHINES = (Fatal, StorageError, OSError, SnapshotDeferred, NeedsThread)
+
+logger = logging.getLogger("raft_engine.engine")
 
 
 def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None:
@@ -19,7 +25,7 @@ def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None
 
     May raise Panicked.
     """
-    if not isinstance(error, (Fatal, StorageError, OSError, SnapshotDeferred, NeedsThread)):
+    if not isinstance(error, _NOT_THE_MACHINES):
         message = f"the state machine raised {type(error).__name__} on {what()}: {error}"
         raise Panicked(f"{message}; its state may be wrong, so the node stops") from error
 
@@ -34,7 +40,26 @@ def state_machine_errors(what: Callable[[], str]) -> Iterator[None]:
         raise
 
 
-def with_state_machine_errors(chunks: Iterable[bytes], what: Callable[[], str]) -> Iterator[bytes]:
+class SnapshotFailed(SnapshotDeferred):
+    """The state machine raised an exception for a snapshot. Its state is still right, and the log
+    has every entry, so the node continues.
+    """
+
+
+@contextlib.contextmanager
+def snapshot_errors(applied: LogId) -> Iterator[None]:
+    """Mark the exceptions of building a snapshot. Raises: SnapshotFailed."""
+    try:
+        yield
+    except _NOT_THE_MACHINES:
+        raise
+    except Exception as error:
+        detail = f"the state machine raised {type(error).__name__} on creating its snapshot at {applied}: {error}"
+        logger.exception("%s", detail)
+        raise SnapshotFailed(detail) from error
+
+
+def with_snapshot_errors(chunks: Iterable[bytes], applied: LogId) -> Iterator[bytes]:
     """Yield `chunks` of the state machine, and mark its exceptions."""
-    with state_machine_errors(what):
+    with snapshot_errors(applied):
         yield from chunks

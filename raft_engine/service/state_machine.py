@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from threading import Lock, get_ident
 from time import monotonic
 from typing import Any, TypeVar
 
-from raft_engine.errors import ConfigError, SnapshotDeferred
+from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred, StorageError
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.operator_keys import MARK, OperatorKeys, is_marked
 from raft_engine.service.local_results import LocalResults
@@ -33,6 +34,8 @@ SLOW_S = 0.02
 T = TypeVar("T")
 _OPTIONAL = ("may_take_long", "watch_failure", "check")
 
+logger = logging.getLogger("raft_engine.node")
+
 
 class ServedMachine:
     """The base of a state machine that makes its own writes and answers other processes:
@@ -46,6 +49,18 @@ class ServedMachine:
 
     async def announce(self, raft: Any) -> None:
         """Report this node's versions. It runs on the engine's loop after each start."""
+        raise NotImplementedError
+
+    def raft_prepare(self) -> None:
+        """Check the state before the first entry. Raises: TypeError: it cannot be replicated."""
+        raise NotImplementedError
+
+    def raft_content(self) -> Iterator[bytes]:
+        """Return the state for its digest. Unlike a snapshot, it is the same in every release."""
+        raise NotImplementedError
+
+    def raft_is_upgrading(self) -> bool:
+        """Return whether the next entries may convert the whole state, which takes long."""
         raise NotImplementedError
 
     def raft_admit(self, data: bytes, members: Collection[int]) -> None:
@@ -87,10 +102,13 @@ class ServiceMachine:
             keys_file: stores raftctl's keys if the application stores its own state.
         """
         self.inner = inner
+        self._served = inner if isinstance(inner, ServedMachine) else None
+        if self._served is not None:
+            self._served.raft_prepare()
         self._keys_file = keys_file
         self._results = results
         self._loop_thread = get_ident() if views_in_thread else None
-        self.keys = OperatorKeys(self._take_snapshot, views_in_thread=views_in_thread)
+        self.keys = OperatorKeys(self._take_content, views_in_thread=views_in_thread)
         self._gate = Lock()  # a digest may be requested while a thread applies entries
         self.is_slow = False
         self._inner_applied = BEFORE_LOG
@@ -98,10 +116,10 @@ class ServiceMachine:
         marked.
         """
         for name in _OPTIONAL:
-            if hasattr(inner, name):
+            if callable(getattr(inner, name, None)):
                 setattr(self, name, getattr(inner, name))
         if has_own_loop:
-            says_so = getattr(inner, "may_take_long", bool)
+            says_so = getattr(self, "may_take_long", bool)
             self.may_take_long = lambda: self.is_slow or says_so()
 
     def applied(self) -> LogId:
@@ -116,7 +134,8 @@ class ServiceMachine:
         blanks = [at for at, entry in enumerate(entries) if entry.kind == _BLANK]
         ours = [at for at in blanks if is_marked(entries[at]) or entries[at].data == MARK_DATA]
         results: list[object] = []
-        if self._gate.locked() or any(entries[at].data == MARK_DATA for at in ours):
+        is_upgrading = self._served is not None and self._served.raft_is_upgrading()
+        if is_upgrading or self._gate.locked() or any(entries[at].data == MARK_DATA for at in ours):
             self._leave_loop()
         start = 0
         for at in ours:
@@ -181,15 +200,20 @@ class ServiceMachine:
             self.keys.mark_digest(log_id)
         except SnapshotDeferred:  # a request for this digest is answered that there is none
             return
+        except (Fatal, StorageError, OSError):
+            raise
+        except Exception:
+            logger.exception("the state machine gave no snapshot for the digest at %s", log_id)
 
-    def _take_snapshot(self) -> tuple[LogId, Iterator[bytes]]:
+    def _take_content(self) -> tuple[LogId, Iterator[bytes]]:
         """Return the application's state, and the last entry that it has."""
         with self._gate:
-            return self._inner_applied, self.inner.snapshot()
+            return self._inner_applied, self.inner.snapshot() if self._served is None else self._served.raft_content()
 
     def snapshot(self) -> Iterator[bytes]:
         self._leave_loop()
-        _, chunks = self._take_snapshot()
+        with self._gate:
+            chunks = self.inner.snapshot()
         if not self.keys.key_count:
             return chunks
         kept = MARK + b"".join(self.keys.snapshot())

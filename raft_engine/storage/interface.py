@@ -11,6 +11,7 @@ Source: openraft `storage/v2/`; dissertation 11.7.3.
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Protocol, runtime_checkable
 
@@ -128,6 +129,27 @@ class ChecksWrites(Protocol):
         """Raise an exception if `data` is not a valid command. Check the data alone, as the state
         may change before it is applied.
         """
+
+
+def takes_data(check: object) -> bool:
+    """Return whether a state machine's `check` is that of `ChecksWrites`: the application may use
+    the name for something else.
+    """
+    if not callable(check) or inspect.iscoroutinefunction(check):
+        return False
+    try:
+        signature = inspect.signature(check)
+        name = next(iter(signature.bind(b"").arguments))
+    except ValueError:  # a class such as `int` has no signature
+        return True
+    except TypeError:
+        return False
+    return signature.parameters[name].annotation not in (int, str, bool, float, "int", "str", "bool", "float")
+
+
+def check_of(state_machine: object) -> Callable[[bytes], object] | None:
+    """Return the `check` of a state machine that `ChecksWrites`."""
+    return state_machine.check if isinstance(state_machine, ChecksWrites) and takes_data(state_machine.check) else None
 
 
 class HeldSnapshot(Protocol):
@@ -305,6 +327,8 @@ class StateMachine(Protocol):
 
         Raises:
             SnapshotDeferred: No snapshot is possible now; the engine tries again later.
+            Exception: Any other one, except an error of storage, also postpones the snapshot, and
+                raises the alarm `snapshot_failed`.
         """
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:

@@ -6,7 +6,7 @@ import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raft_engine.recipes import encoding
+from raft_engine.recipes import encoding, kinds
 from raft_engine.recipes.locks import LockState, Waiter
 from tests.properties import examples
 
@@ -34,12 +34,12 @@ VALUES = st.recursive(
 @settings(max_examples=examples(60), deadline=None, derandomize=True)
 @given(state=st.dictionaries(st.text(max_size=5), VALUES, max_size=20))
 def test_slices_are_the_same_bytes_as_the_whole(state):
-    slice_was, sorted_was = encoding.SLICE, encoding.SORTED_AT_ONCE
-    encoding.SLICE, encoding.SORTED_AT_ONCE = 3, 4
+    slice_was, sorted_was = encoding.SLICE, kinds.SLICE
+    encoding.SLICE, kinds.SLICE = 3, 4
     try:
         sliced = b"".join(encoding.encode_in_slices(state))
     finally:
-        encoding.SLICE, encoding.SORTED_AT_ONCE = slice_was, sorted_was
+        encoding.SLICE, kinds.SLICE = slice_was, sorted_was
     assert encoding.encode(state) == sliced
     assert msgspec.msgpack.decode(sliced) == msgspec.msgpack.decode(encoding.encode(state))
 

@@ -115,9 +115,9 @@ class Older(Shared):
     async def announce(self, raft):
         """Report nothing."""
 
-    def _apply_one(self, item):
+    def _raft_apply_one(self, item):
         assert item.data[:1] != OPEN[:1], "this version does not know sessions"
-        return super()._apply_one(item)
+        return super()._raft_apply_one(item)
 
 
 async def test_sessions_begin_when_every_member_knows_them(tmp_path, monkeypatch):
@@ -140,7 +140,7 @@ async def test_a_session_that_was_dropped_is_replaced(tmp_path, monkeypatch):
     await services.start()
     shared = services.rafts[1].state_machine
     await shared.counter("hits").add()
-    monkeypatch.setattr(shared._sessions, "_sessions_max", 1)
+    monkeypatch.setattr(shared.raft_state.sessions, "_sessions_max", 1)
     await services.rafts[1].session()
     assert 2 == await shared.counter("hits").add()
     await services.stop()
@@ -204,5 +204,5 @@ def test_the_state_of_each_version_is_read_and_written_unchanged(version):
     read, made = Shared(), Shared()
     read.restore(iter([golden]), at(1, 99))
     make_states.fill(made, version)
-    assert [golden] == [*read.snapshot()] == [*made.snapshot()]
+    assert [golden] == [*read.raft_content()] == [*made.raft_content()]
     assert (version == 2) == read.has_sessions

@@ -302,24 +302,3 @@ def test_shared_data_stays_the_same_on_all_nodes_under_faults(seed):
     simulation = Simulation(seed, faults=Faults(crashes_per_s=1), workload=SharedWork())
     simulation.run(5)
     assert simulation.clients.acknowledged
-
-
-class Mixed(Replicated):
-    by_number: dict[int, set[str]]
-    raw: bytes
-
-    @command
-    def add(self, number: int, text: str) -> None:
-        self.by_number.setdefault(number, set()).add(text)
-        self.raw += text.encode()
-
-
-def test_equal_states_have_equal_snapshots_however_they_came_about():
-    one, two = Mixed(), Mixed()
-    words = [f"word {number}" for number in range(500)]
-    one.by_number = {1: {*words}, 2: set(), 10: {"x"}}
-    two.by_number = {10: {"x"}, 2: set(), 1: {*reversed(words)}}
-    assert [*one.snapshot()] == [*two.snapshot()]
-    three = Mixed()
-    three.restore(one.snapshot(), at(1, 2))
-    assert (one.by_number, one.raw) == (three.by_number, three.raw)

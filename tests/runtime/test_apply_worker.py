@@ -287,17 +287,23 @@ def test_a_state_machine_that_raises_is_named_with_what_it_was_at():
         bench.threads.finish_next()
 
 
-def test_chunks_of_a_snapshot_that_end_in_an_exception_are_the_state_machines():
+def test_a_snapshot_that_fails_is_reported_and_applying_goes_on():
     def chunks():
         yield b"x"
         raise KeyError("k")
 
     bench = Bench()
     bench.apply(0, 3)
-    bench.machine.snapshot = chunks
+    working, bench.machine.snapshot = bench.machine.snapshot, chunks
     bench.worker.put(BuildSnapshot())
-    with pytest.raises(Panicked, match=r"raised KeyError on creating its snapshot at T1-N1\.3: 'k'"):
-        bench.threads.finish_next()
+    bench.threads.finish_next()
+    failure = "the state machine raised KeyError on creating its snapshot at T1-N1.3: 'k'"
+    assert (SnapshotBuilt(None, failure), failure) == (bench.events[-1], bench.worker.snapshot_failure)
+    bench.apply(3, 6)
+    bench.machine.snapshot = working
+    bench.worker.put(BuildSnapshot())
+    bench.threads.finish_next()
+    assert (6, "") == (bench.events[-1].meta.last_log_id.index, bench.worker.snapshot_failure)
 
 
 def test_a_gap_in_what_is_asked_for_is_a_bug():

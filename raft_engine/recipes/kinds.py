@@ -1,0 +1,391 @@
+"""The kinds of values that a replicated state may hold: how each is taken apart and put together.
+
+A snapshot names classes and functions, but restoring it imports nothing, and finds only those that
+`Names` offers.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import inspect
+import ipaddress
+import sys
+from bisect import bisect
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from fractions import Fraction
+from itertools import chain, islice
+from pathlib import PosixPath, PurePosixPath
+from random import Random
+from types import CodeType, FunctionType, MemberDescriptorType, NoneType, SimpleNamespace
+from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+SLICE: Final = 1000
+"""The number of items for one call into C, which keeps the interpreter to itself. It is even."""
+SCALARS: Final = frozenset({NoneType, bool, int, float, str, bytes})
+
+
+class SortedSet(set[Any]):
+    """A set that iterates in sorted order, and so in the same order in every process."""
+
+    __slots__ = ()
+
+    def __iter__(self) -> Iterator[Any]:
+        return in_order(self)
+
+    def pop(self) -> Any:
+        if not self:
+            raise KeyError("pop from an empty set")
+        first = min(set.__iter__(self), key=rank)
+        self.remove(first)
+        return first
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Make copies ordinary sets."""
+        return set, ([*set.__iter__(self)],)
+
+    def __repr__(self) -> str:
+        return "{" + ", ".join(map(repr, self)) + "}" if self else "set()"
+
+
+def _keep_sorted(name: str) -> None:
+    def operation(self: SortedSet, *others: Any) -> Any:
+        result = getattr(set, name)(self, *others)
+        return result if result is NotImplemented else SortedSet(result)
+
+    setattr(SortedSet, name, operation)
+
+
+for _name in ("copy", "union", "intersection", "difference", "symmetric_difference"):
+    _keep_sorted(_name)
+for _name in ("or", "and", "sub", "xor", "ror", "rand", "rsub", "rxor"):
+    _keep_sorted(f"__{_name}__")
+
+
+def in_order(items: set[Any] | frozenset[Any]) -> Iterator[Any]:
+    """Yield the items of a set in an order that is the same in every process."""
+    rest = set.__iter__(items) if isinstance(items, set) else frozenset.__iter__(items)
+    return sorted_in_slices(rest, lambda types: None if types in ({str}, {int}, {bytes}) else rank)
+
+
+def sorted_in_slices(items: Iterator[Any], key_for: Callable[[set[type]], Callable[[Any], Any] | None]) -> Iterator[Any]:
+    """Yield items in order. Many are first divided into ranges, so that no single sort takes long.
+
+    Args:
+        key_for: returns the key function for items of these types.
+    """
+    unsorted: list[Any] = []
+    types: set[type] = set()
+    while part := [*islice(items, SLICE)]:
+        unsorted += part
+        types.update(map(type, part))
+    key = key_for(types)
+    if len(unsorted) <= SLICE:
+        yield from sorted(unsorted, key=key)
+        return
+    borders = sorted(item if key is None else key(item) for item in unsorted[::SLICE])
+    ranges: list[list[Any]] = [[] for _ in range(len(borders) + 1)]
+    while unsorted:
+        item = unsorted.pop()
+        ranges[bisect(borders, item if key is None else key(item))].append(item)
+    ranges.reverse()
+    while ranges:
+        yield from sorted(ranges.pop(), key=key)
+
+
+def rank(value: Any) -> tuple[str, Any]:
+    """Return a key by which any two values can be sorted."""
+    cls: type = type(value)
+    if cls in SCALARS:
+        return ("nan", 0) if value != value else (cls.__name__, 0 if value is None else value)  # noqa: PLR0124
+    if isinstance(value, type | FunctionType):
+        return "type", value.__qualname__
+    kind = kind_of(cls)
+    parts = () if kind is None else chain(fields_of(value).values(), kind.parts(value))
+    return cls.__qualname__, [*map(rank, parts)]
+
+
+class Kind(NamedTuple):
+    """How the instances of a class are taken apart and put together.
+
+    Attributes:
+        parts: returns the contents of a value.
+        build: returns a value of a class from its parts; None if the kind has `fill` instead.
+        fill: puts parts into an empty value. Such a value may contain itself.
+    """
+
+    name: str
+    parts: Callable[[Any], Iterable[Any]]
+    build: Callable[[Any, list[Any]], Any] | None = None
+    fill: Callable[[Any, list[Any]], object] | None = None
+
+
+def _pairs(value: Any) -> Iterable[Any]:
+    return chain.from_iterable((OrderedDict if isinstance(value, OrderedDict) else dict).items(value))
+
+
+def _fill_dict(value: Any, parts: list[Any], first: int = 0) -> None:
+    for at in range(first, len(parts), SLICE):
+        pairs = zip(parts[at : at + SLICE : 2], parts[at + 1 : at + SLICE : 2], strict=True)
+        if isinstance(value, OrderedDict):
+            for key, item in pairs:
+                OrderedDict.__setitem__(value, key, item)
+        else:
+            dict.update(value, pairs)
+
+
+def _fill_defaultdict(value: Any, parts: list[Any]) -> None:
+    value.default_factory = parts[0]
+    _fill_dict(value, parts, 1)
+
+
+def _fill_set(value: Any, parts: list[Any]) -> None:
+    for at in range(0, len(parts), SLICE):
+        set.update(value, parts[at : at + SLICE])
+
+
+def _zone(value: datetime | time) -> Any:
+    """Return the time zone. One of another library becomes its fixed offset."""
+    if value.tzinfo is None or type(value.tzinfo) in (timezone, ZoneInfo):
+        return value.tzinfo
+    offset = value.utcoffset()
+    return None if offset is None else timezone(offset)
+
+
+def _clock(value: datetime | time) -> tuple[Any, ...]:
+    return value.hour, value.minute, value.second, value.microsecond, _zone(value), value.fold
+
+
+def _called(cls: Any, parts: list[Any]) -> Any:
+    return cls(*parts)
+
+
+def _folded(cls: Any, parts: list[Any]) -> Any:
+    return cls(*parts[:-1], fold=parts[-1])
+
+
+def _as_text(name: str) -> Kind:
+    return Kind(name, lambda value: (str(value),), _called)
+
+
+def _derived(base: Any, parts: Callable[[Any], Iterable[Any]]) -> Kind:
+    """Return the kind of a scalar's subclasses."""
+    return Kind(base.__name__, parts, lambda cls, parts: base.__new__(cls, *parts))
+
+
+OBJECT: Final = Kind("object", lambda _: (), fill=lambda _value, _parts: None)
+STRUCT: Final = Kind("struct", lambda _: ())
+ENUM: Final = Kind(
+    "enum",
+    lambda member: (member.value,) if type(member.value) in SCALARS else (None, member.name),
+    lambda cls, parts: cls(parts[0]) if len(parts) == 1 else cls[parts[1]],
+)
+_ADDRESSES: Final = [
+    getattr(ipaddress, f"IPv{version}{what}") for version in (4, 6) for what in ("Address", "Network", "Interface")
+]
+KINDS: Final[dict[type, Kind]] = {
+    list: Kind("list", list.__iter__, fill=list.extend),
+    dict: Kind("dict", _pairs, fill=_fill_dict),
+    OrderedDict: Kind("OrderedDict", _pairs, fill=_fill_dict),
+    Counter: Kind("Counter", _pairs, fill=_fill_dict),
+    defaultdict: Kind("defaultdict", lambda value: chain((value.default_factory,), _pairs(value)), fill=_fill_defaultdict),
+    deque: Kind(
+        "deque",
+        lambda value: chain((value.maxlen,), value),
+        fill=lambda value, parts: deque.__init__(value, parts[1:], parts[0]),
+    ),
+    set: Kind("set", in_order, fill=_fill_set),
+    SortedSet: Kind("SortedSet", in_order, fill=_fill_set),
+    bytearray: Kind("bytearray", lambda value: (bytes(value),), fill=lambda value, parts: value.extend(parts[0])),
+    Random: Kind("Random", Random.getstate, fill=lambda value, parts: value.setstate(tuple(parts))),
+    SimpleNamespace: OBJECT._replace(name="SimpleNamespace"),
+    tuple: Kind("tuple", tuple.__iter__, tuple.__new__),
+    frozenset: Kind("frozenset", in_order, frozenset.__new__),
+    str: _derived(str, lambda value: (str.__str__(value),)),
+    int: _derived(int, lambda value: (int.__int__(value),)),
+    float: _derived(float, lambda value: (float.__float__(value),)),
+    bytes: _derived(bytes, lambda value: (bytes(value),)),
+    complex: Kind("complex", lambda value: (value.real, value.imag), _called),
+    range: Kind("range", lambda value: (value.start, value.stop, value.step), _called),
+    Decimal: _as_text("Decimal"),
+    Fraction: Kind("Fraction", lambda value: (value.numerator, value.denominator), _called),
+    UUID: _as_text("UUID"),
+    PurePosixPath: _as_text("PurePosixPath"),
+    PosixPath: _as_text("PosixPath"),
+    **{cls: _as_text(cls.__name__) for cls in _ADDRESSES},
+    date: Kind("date", lambda value: (value.year, value.month, value.day), _called),
+    time: Kind("time", _clock, _folded),
+    datetime: Kind("datetime", lambda value: (value.year, value.month, value.day, *_clock(value)), _folded),
+    timedelta: Kind("timedelta", lambda value: (value.days, value.seconds, value.microseconds), _called),
+    timezone: Kind("timezone", lambda value: value.__getinitargs__(), _called),
+    ZoneInfo: Kind("ZoneInfo", lambda value: (value.key,), _called),
+    msgspec.msgpack.Ext: Kind("Ext", lambda value: (value.code, bytes(value.data)), _called),
+    msgspec.UnsetType: Kind("UNSET", lambda _: (), lambda _cls, _parts: msgspec.UNSET),
+    functools.partial: Kind(
+        "partial",
+        lambda value: (value.func, value.args, tuple(value.keywords.items())),
+        lambda cls, parts: cls(parts[0], *parts[1], **dict(parts[2])),
+    ),
+}
+BUILT_IN: Final = {kind.name: cls for cls, kind in KINDS.items()}
+BY_NAME: Final = {kind.name: kind for kind in (*KINDS.values(), OBJECT, STRUCT, ENUM)}
+
+
+@functools.lru_cache(maxsize=1024)
+def kind_of(cls: type) -> Kind | None:
+    """Return the kind of a class, or None if its instances cannot be kept."""
+    if cls in KINDS:
+        return KINDS[cls]
+    if issubclass(cls, Enum):
+        return ENUM
+    if issubclass(cls, msgspec.Struct):
+        return STRUCT
+    base = next((base for base in cls.__mro__ if base in KINDS), None)
+    if base is not None:
+        return KINDS[base]
+    is_python = all(
+        "__dict__" in vars(base) or "__slots__" in vars(base) or base.__dictoffset__ for base in cls.__mro__[:-1]
+    )
+    is_standard = cls.__module__.partition(".")[0] in sys.stdlib_module_names and not dataclasses.is_dataclass(cls)
+    is_plain: bool = cls.__new__ is object.__new__
+    return OBJECT if is_python and is_plain and not is_standard else None
+
+
+@functools.lru_cache(maxsize=1024)
+def has_identity(cls: type) -> bool:
+    """Return whether it matters that two places hold the same instance, and not equal ones."""
+    kind = kind_of(cls)
+    config = getattr(cls, "__struct_config__" if kind is STRUCT else "__dataclass_params__", None)
+    if config is not None:
+        return not (config.frozen and config.eq)
+    return kind is not None and kind.fill is not None
+
+
+@functools.lru_cache(maxsize=1024)
+def _layout(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
+    """Return the slots of a class and its cached properties; None if it has no fields to keep."""
+    if issubclass(cls, msgspec.Struct):
+        return cls.__struct_fields__, frozenset()
+    if (cls in KINDS and cls is not SimpleNamespace) or issubclass(cls, Enum):
+        return None
+    members = [item for base in reversed(cls.__mro__) if base not in KINDS for item in vars(base).items()]
+    slots = tuple(name for name, member in members if isinstance(member, MemberDescriptorType))
+    return slots, frozenset(name for name, member in members if isinstance(member, functools.cached_property))
+
+
+def fields_of(value: Any) -> dict[str, Any]:
+    """Return the attributes of an instance, without cached properties, which reads fill in."""
+    layout = _layout(type(value))  # type: ignore[arg-type]
+    if layout is None:
+        return {}
+    slots, cached = layout
+    fields = {name: getattr(value, name) for name in slots if hasattr(value, name)}
+    fields.update(getattr(value, "__dict__", ()))
+    for name in cached:
+        fields.pop(name, None)
+    return fields
+
+
+def _is_record(cls: type) -> bool:
+    return dataclasses.is_dataclass(cls) or issubclass(cls, Enum | msgspec.Struct | tuple)
+
+
+def hints_of(owner: Any) -> dict[str, Any]:
+    """Return the annotations of a class or function, or none if they cannot be resolved."""
+    try:
+        return get_type_hints(owner)
+    except Exception:  # noqa: BLE001 (an annotation is any expression)
+        return {}
+
+
+def classes_in(annotation: Any) -> Iterator[type]:
+    """Yield the classes that an annotation mentions."""
+    origin = get_origin(annotation) or annotation
+    if isinstance(origin, type):
+        yield origin
+    for argument in get_args(annotation):
+        yield from classes_in(argument)
+
+
+class Names:
+    """The classes and functions that the state of one class may refer to, by name.
+
+    These are the classes in its annotations and what its modules define. Their names have no
+    module, as that is `__main__` in some processes. Any other dataclass, struct, enum or named
+    tuple is `module:name`, and is found if that module is imported.
+    """
+
+    def __init__(self, owner: type) -> None:
+        self._by_name: dict[str, Any] = {**BUILT_IN, "bool": bool}
+        self._names: dict[object, str] = {found: name for name, found in self._by_name.items()}
+        bases = [base for base in owner.__mro__ if base is not object]
+        members = [(name, member) for base in bases for name, member in vars(base).items()]
+        methods = [(name, getattr(member, "method", member)) for name, member in members]
+        for annotated in (owner, *(method for _, method in methods if isinstance(method, FunctionType))):
+            self._add_annotations(annotated)
+        for module in dict.fromkeys(base.__module__ for base in bases):
+            for name, found in [*getattr(sys.modules.get(module), "__dict__", {}).items(), *members]:
+                if isinstance(found, type):
+                    self._add_class(found)
+                elif isinstance(found, FunctionType) and found.__module__ == module:
+                    self.add_function(name, found)
+        for name, method in methods:
+            if isinstance(method, FunctionType):
+                self.add_function(name, inspect.unwrap(method))
+
+    def _add_annotations(self, annotated: Any) -> None:
+        for annotation in hints_of(annotated).values():
+            for cls in classes_in(annotation):
+                self._add_class(cls)
+
+    def _add_class(self, cls: type) -> None:
+        if cls in self._names or kind_of(cls) is None:
+            return
+        name = cls.__name__
+        self._add(name if name not in self._by_name else f"{cls.__module__}:{cls.__qualname__}", cls, cls)
+        self._add_annotations(cls)
+        if dataclasses.is_dataclass(cls):
+            for field in dataclasses.fields(cls):
+                if isinstance(field.default_factory, FunctionType):
+                    self.add_function(f"{name}.{field.name}", field.default_factory)
+        subclasses: list[type] = type.__subclasses__(cls)
+        for derived in subclasses:
+            self._add_class(derived)
+
+    def add_function(self, name: str, function: FunctionType) -> None:
+        """Add a function and the lambdas in it, which may be the factory of a `defaultdict`."""
+        self._add(f"{name}()", function.__code__, function)
+        inner = [code for code in function.__code__.co_consts if isinstance(code, CodeType) and code.co_name == "<lambda>"]
+        for number, code in enumerate(inner):
+            if not code.co_freevars and not code.co_argcount:
+                self.add_function(f"{name}.{number}", FunctionType(code, function.__globals__))
+
+    def _add(self, name: str, key: object, found: object) -> None:
+        if key not in self._names and name not in self._by_name:
+            self._names[key], self._by_name[name] = name, found
+
+    def name_of(self, found: Any) -> str | None:
+        """Return the name of a class or function, or None if `find` would not find it."""
+        if isinstance(found, FunctionType):
+            name = self._names.get(found.__code__)
+            return name if name is not None and self._by_name[name].__closure__ == found.__closure__ else None
+        name = self._names.get(found) or f"{found.__module__}:{found.__qualname__}"
+        return name if self.find(name) is found else None
+
+    def find(self, name: str) -> Any:
+        """Return the class or function with this name, or None."""
+        if name in self._by_name:
+            return self._by_name[name]
+        module, _, path = name.partition(":")
+        found: Any = sys.modules.get(module)
+        for part in path.split("."):
+            found = getattr(found, "__dict__", {}).get(part)
+        return found if isinstance(found, type) and _is_record(found) else None
