@@ -119,6 +119,6 @@ def test_a_resumed_backup_says_that_it_lacks_later_writes(shared: Cluster, tmp_p
     shared.put("late", b"v")
     resumed = shared.raftctl("backup", "save", str(tmp_path / "x"), "-o", "json")
     assert (resumed.data["resumed"], resumed.data["up_to_date"]) == (True, False)
-    assert "may lack writes" in resumed.stderr
+    assert "may lack writes" in resumed.stdout  # among the warnings
     again = shared.raftctl("backup", "save", str(tmp_path / "x"), "-o", "json").data
     assert (again["resumed"], again["up_to_date"], "late" in contents(tmp_path / "x")) == (False, True, True)
