@@ -240,14 +240,14 @@ class Planner:
         if self._request.after is None:
             return self._lines(
                 {
-                    Fate.ADDED: "missing from the cluster",
+                    Fate.ADDED: "added",
                     Fate.REPLACED: "written over a newer value (--missing keeps those)",
                     Fate.DELETED: "deleted",
                 }
             )
         return self._lines(
             {
-                Fate.ADDED: "that the cluster never had, or has deleted since",
+                Fate.ADDED: "added, which the cluster never had or has deleted since",
                 Fate.REPLACED: "written over an older value",
                 Fate.DELETED: "deleted",
             }
