@@ -20,6 +20,7 @@ from raft_engine.common.certificates import read_certificates, utc
 from raftctl.runbook import runner
 from tests.raftctl.fake_cluster import Json, log_id
 from tests.raftctl.rejoin_cluster import RejoinCluster
+from tests.raftctl.test_backup import KEYS, backup_of
 
 REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
 NOTHING = {"configs": [], "learners": [], "nodes": {}, "log_id": None, "committed": False}
@@ -252,6 +253,13 @@ class Operator:
         links.update(dict.fromkeys(links, True))
         return True
 
+    def save_backup(self, _node: int, _found: re.Match[str]) -> bool:
+        """The mocked nodes make no backups, so one is only recorded."""
+        file = self.world.config.with_name("new.raftbackup")
+        file.write_bytes(backup_of(KEYS, cluster_id="c" * 32, taken_at=utc(time.time())))
+        self.raftctl(f"backup verify {file} --record")
+        return True
+
     def wait(self, _node: int, _found: re.Match[str]) -> bool:
         return True
 
@@ -274,6 +282,7 @@ BY_HAND = {
     "^renew it where it was made": Operator.have_it_renewed,
     "^install one version": Operator.install,
     "^name the members": Operator.name_members,
+    "^raftctl backup save": Operator.save_backup,
     "^chmod": Operator.change_mode,
     "^if the number does not fall": Operator.take_faster_disk,
     "^none: |^see the findings": Operator.wait,

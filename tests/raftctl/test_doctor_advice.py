@@ -169,6 +169,10 @@ def replaced(world: World) -> None:
     world.config.write_text(world.config.read_text().replace(f'"{url(2)}"', f'"{url(2)}", "{url(3)}"'))
 
 
+def expects_backups(world: World) -> None:
+    world.config.write_text(f'{world.config.read_text()}backup-max-age = "26h"\n')
+
+
 def readable_token(world: World) -> None:
     token = world.config.with_name("my token")
     token.write_text("secret")
@@ -306,6 +310,7 @@ CASES = {
         "an older node": older_node,
         "an older raftctl": lambda w: [status.update(version="99.0") for status in w.nodes.values()],
     },
+    "backup": {"none, though the context expects one": expects_backups},
     "certificates": {
         "they end soon": lambda w: secure(w, days_ago=350),
         "they have expired": lambda w: secure(w, days_ago=400),
