@@ -12,13 +12,13 @@ from __future__ import annotations
 
 import enum
 import os
-import zlib
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from raft_engine.errors import Damaged, DirectoryLocked, NewerFormat, StorageFailed, WrongDirectory
+from raft_engine.errors import Damaged, DirectoryLocked, StorageFailed, WrongDirectory
+from raft_engine.storage import checksummed_json
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.recovery_hints import DIRECTORY_GONE, NEW_INCARNATION_HINT
@@ -89,14 +89,6 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
         return self.log_created or self.bootstrap_state is not BootstrapState.BLANK
 
 
-class _IdentityFile(msgspec.Struct, frozen=True):
-    """The identity as stored, with the CRC-32 of its bytes in the file."""
-
-    format: int
-    checksum: str
-    identity: msgspec.Raw
-
-
 def load_identity(directory: Path, files: Files) -> Identity | None:
     """Return the identity in `directory`, or None if it has none.
 
@@ -116,16 +108,12 @@ def decode_identity(data: bytes, path: str) -> Identity:
     May raise Damaged or NewerFormat.
     """
     try:
-        outer = msgspec.json.decode(data, type=_IdentityFile)
-        if outer.format > FORMAT:
-            raise NewerFormat(f"identity format {outer.format} is newer than this program knows ({FORMAT})", path=path)
-        if outer.checksum != _checksum(bytes(outer.identity)):
-            raise Damaged(
-                "checksum of the identity does not match: the file was altered", path=path, hint=NEW_INCARNATION_HINT
-            )
-        return msgspec.json.decode(outer.identity, type=Identity)
+        identity = checksummed_json.decode(data, "identity", Identity, newest=FORMAT, path=path)
     except UNREADABLE as error:
         raise Damaged(f"the identity cannot be read: {error}", path=path, hint=NEW_INCARNATION_HINT) from error
+    if identity is None:
+        raise Damaged("checksum of the identity does not match: the file was altered", path=path, hint=NEW_INCARNATION_HINT)
+    return identity
 
 
 def save_identity(directory: Path, identity: Identity, files: Files) -> None:
@@ -135,10 +123,7 @@ def save_identity(directory: Path, identity: Identity, files: Files) -> None:
 
 def encode_identity(identity: Identity) -> bytes:
     """Return the content of an identity's file."""
-    encoded = msgspec.json.encode(identity)
-    return msgspec.json.encode(
-        _IdentityFile(FORMAT if _must_be_known(identity) else 1, _checksum(encoded), msgspec.Raw(encoded))
-    )
+    return checksummed_json.encode("identity", identity, FORMAT if _must_be_known(identity) else 1)
 
 
 def _must_be_known(identity: Identity) -> bool:
@@ -251,7 +236,3 @@ class DirectoryLock:
 
     def release(self) -> None:
         self._files.close(self._descriptor)
-
-
-def _checksum(encoded: bytes) -> str:
-    return f"{zlib.crc32(encoded):08x}"

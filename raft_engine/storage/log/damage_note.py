@@ -10,13 +10,13 @@ Protocol-aware recovery (Alagappan et al., FAST 2018) distinguishes damage from 
 from __future__ import annotations
 
 import logging
-import zlib
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from raft_engine.errors import Damaged, NewerFormat
+from raft_engine.errors import Damaged
+from raft_engine.storage import checksummed_json
 from raft_engine.storage.files import Files
 from raft_engine.storage.log.checks import LOST_HINT, SEGMENT_SUFFIX
 from raft_engine.types.unreadable import UNREADABLE
@@ -47,15 +47,8 @@ class DamageNote(msgspec.Struct, frozen=True):
         )
 
 
-class _NoteFile(msgspec.Struct, frozen=True):
-    format: int
-    checksum: str
-    damage: msgspec.Raw
-
-
 def encode_note(note: DamageNote) -> bytes:
-    encoded = msgspec.json.encode(note)
-    return msgspec.json.encode(_NoteFile(FORMAT, _checksum(encoded), msgspec.Raw(encoded)))
+    return checksummed_json.encode("damage", note, FORMAT)
 
 
 def decode_note(data: bytes, path: str) -> DamageNote:
@@ -66,16 +59,12 @@ def decode_note(data: bytes, path: str) -> DamageNote:
         NewerFormat: A later version wrote the data.
     """
     try:
-        found = msgspec.json.decode(data, type=_NoteFile)
-        if found.format > FORMAT:
-            raise NewerFormat(f"note format {found.format} is newer than this program knows ({FORMAT})", path=path)
-        if _checksum(bytes(found.damage)) == found.checksum:
-            note = msgspec.json.decode(found.damage, type=DamageNote)
-            if note.segment == Path(note.segment).name:
-                return note
+        note = checksummed_json.decode(data, "damage", DamageNote, newest=FORMAT, path=path)
     except UNREADABLE as error:
         raise _unreadable(path) from error
-    raise _unreadable(path)
+    if note is None or note.segment != Path(note.segment).name:
+        raise _unreadable(path)
+    return note
 
 
 def load_note(directory: Path, files: Files) -> DamageNote | None:
@@ -99,10 +88,6 @@ def note_damage(directory: Path, error: Damaged, files: Files) -> None:
         files.replace(directory / NOTE_NAME, encode_note(note))
     except OSError as failure:
         _logger.error("the damage cannot be recorded for the next start (%s): %s", failure, error)  # noqa: TRY400
-
-
-def _checksum(encoded: bytes) -> str:
-    return f"{zlib.crc32(encoded):08x}"
 
 
 def _unreadable(path: str) -> Damaged:
