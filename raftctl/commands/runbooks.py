@@ -14,7 +14,7 @@ from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
 from raftctl.output.tables import Column, Table
 from raftctl.runbook.runner import start
-from raftctl.runbook.toml.format import RunbookFile, digest_of, parse, read_text, values_of
+from raftctl.runbook.toml.format import RunbookFile, digest_of, parse, read_text, values_of, warnings_of
 from raftctl.runbook.toml.runbook import FileParams, FileRunbook
 from raftctl.session import Session
 
@@ -43,7 +43,7 @@ def show(
     file: Annotated[str, typer.Argument(metavar="FILE", help="TOML file, or a name from `raftctl runbook list`.")],
 ) -> None:
     """Show the parameters and steps of a runbook."""
-    path, text, book = _load(file)
+    path, text, book = _load(session, file)
     view = [f"{book.name}: {book.about or 'no description'}", ""]
     view += [f"  --set {name}={entry.default or '…'}   {entry.about}" for name, entry in book.parameters.items()]
     view += ["", *text.rstrip().splitlines()] if book.parameters else text.rstrip().splitlines()
@@ -56,7 +56,7 @@ def validate(
     file: Annotated[str, typer.Argument(metavar="FILE", help="TOML file, or a name from `raftctl runbook list`.")],
 ) -> None:
     """Check a runbook without a cluster."""
-    path, _, book = _load(file)
+    path, _, book = _load(session, file)
     data = {"name": book.name, "path": str(path), "steps": len(book.steps), "parameters": list(book.parameters)}
     count = len(book.steps)
     session.output.show(
@@ -77,7 +77,7 @@ def run(
     A journal records every step. If a step fails, the run is undone; after a crash, `raftctl runs
     resume` continues it.
     """
-    path, text, book = _load(file)
+    path, text, book = _load(session, file)
     membership = session.observe().membership
     drivers = {node: session.settings.node(node).driver for node in (*membership.voters, *membership.learners)}
     params = FileParams(
@@ -90,7 +90,7 @@ def run(
     start(session, FileRunbook(params))
 
 
-def _load(file: str) -> tuple[Path, str, RunbookFile]:
+def _load(session: Session, file: str) -> tuple[Path, str, RunbookFile]:
     path = path_of(file, "FILE", code="usage")
     if (
         str(path) != STANDARD_INPUT
@@ -100,7 +100,10 @@ def _load(file: str) -> tuple[Path, str, RunbookFile]:
     ):
         path = known
     text = read_text(path)
-    return path, text, parse(text, str(path))
+    book = parse(text, str(path))
+    for warning in warnings_of(book, text, str(path)):
+        session.output.warn(warning)
+    return path, text, book
 
 
 def _exists(path: Path) -> bool:

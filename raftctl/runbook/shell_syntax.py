@@ -1,8 +1,9 @@
-"""Commands in runbooks and contexts run without a shell. What only a shell understands is refused
-before anything is done.
+"""Commands in runbooks and contexts run without a shell. These checks find commands that expect one.
 
-Otherwise `systemctl stop a && systemctl stop b` would pass `&&` to the first program, and the
-second would never run. `shell_values.py` fills in the placeholders.
+`systemctl stop a && systemctl stop b` would pass `&&` to the first program, and the second would
+never run: that is refused. A word that may as well be an argument, such as the `;` of `find -exec`,
+only gets a warning.
+`shell_values.py` fills in the placeholders.
 """
 
 from __future__ import annotations
@@ -10,13 +11,15 @@ from __future__ import annotations
 import itertools
 import re
 import shutil
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from raftctl.errors import CtlError
 
 _WORD: Final = re.compile(r"""(?:[^\s"'\\]|\\.|"(?:\\.|[^"\\])*"|'[^']*')+""", re.DOTALL)
 _OPERATOR: Final = re.compile(r"&&?|\|\|?|\|&|;;?|[()]|#.*|\d*(?:<|>).*|&>.*", re.DOTALL)
+_NO_ARGUMENT: Final = re.compile(r"&&|\|\||\|&|&>.*|\d*>&\d|\d*>>?[/~].*")
+"""Operators that no program takes as an argument."""
 _EXPANSION: Final = re.compile(r"\$[A-Za-z_{(]|`")
 _SINGLE_QUOTED: Final = re.compile(r"'[^']*'")
 _WITH_SHELL: Final = frozenset({"ssh", "sh", "bash", "dash", "zsh", "ksh", "fish"})
@@ -24,35 +27,54 @@ _WITH_SHELL: Final = frozenset({"ssh", "sh", "bash", "dash", "zsh", "ksh", "fish
 JOINS_WORDS: Final = frozenset({"ssh", "autossh", "pdsh", "clush"})
 """Programs that send all words behind them to the shell of another machine, operators included."""
 _DOUBLED: Final = re.compile(r"\{\{-?\s*(\.[^{}]*|[A-Za-z][A-Za-z0-9_-]*)\s*-?\}\}")
+_SHELL_HINT: Final = "write sh -c '…' around the whole command; on another machine: ssh HOST '…'"
 
 
-def check_plain(template: str, names: Collection[str], where: str) -> None:
+def check_plain(template: str, where: str) -> None:
     """Check a command as it is written, before placeholders are replaced.
+
+    Raises:
+        CtlError: config, it certainly needs a shell.
+    """
+    words = _WORD.findall(template)
+    gaps = _WORD.split(template.strip())
+    if any("\n" in gap and shutil.which(word) for gap, word in zip(gaps, words, strict=False)):
+        hint = "make each line a step of its own, or write sh -c '…' around all of them"
+        raise CtlError("config", f"{where}: this is several lines, and a command is one", hint=hint)
+    for word, following in itertools.pairwise([*_local(words), ""]):
+        starts_program = (word == "|" or _ends_command(word)) and shutil.which(following)
+        redirects = re.fullmatch(r"\d*(?:<|>>?)", word) and following.startswith(("/", "~"))
+        if starts_program or redirects or _NO_ARGUMENT.fullmatch(word):
+            raise CtlError("config", f"{where}: {word} needs a shell, and commands run without one", hint=_SHELL_HINT)
+
+
+def doubts_about(template: str, names: Collection[str], where: str) -> Iterator[str]:
+    """Yield a warning for each part of a command that may be meant for a shell or a template.
 
     Args:
         names: the known placeholders.
-    Raises: CtlError: config, it needs a shell, or has doubled braces that were not meant.
     """
     words = _WORD.findall(template)
+    found = [word for word in _local(words) if _OPERATOR.fullmatch(word) or _ends_command(word)]
+    if not _WITH_SHELL & {word.rpartition("/")[2] for word in words}:
+        found += [word for word in words if _EXPANSION.search(_SINGLE_QUOTED.sub("", word.replace("\\$", "")))]
+    if found:
+        yield f"{where}: {found[0]} is passed as an argument, as there is no shell; if that is meant, put it in single quotes"
     if "\n" in _WORD.sub("", template.strip()):
-        hint = "make each line a step of its own, or write sh -c '…' around all of them"
-        raise CtlError("config", f"{where}: this is several lines, and a command is one", hint=hint)
-    here = itertools.takewhile(lambda word: word.rpartition("/")[2] not in JOINS_WORDS, words)
-    found = next((word for word in here if _OPERATOR.fullmatch(word) or re.search(r"(?<!\\);$", word)), None)
-    if found is None and not _WITH_SHELL & {word.rpartition("/")[2] for word in words}:
-        found = next((word for word in words if _EXPANSION.search(_SINGLE_QUOTED.sub("", word.replace("\\$", "")))), None)
-    if found is not None:
-        hint = "write sh -c '…' around the whole command; on another machine: ssh HOST '…'"
-        raise CtlError("config", f"{where}: {found} needs a shell, and commands run without one", hint=hint)
+        yield f"{where}: all lines are one command; if that is meant, write it on one line"
     for doubled in _DOUBLED.finditer(template):
         word = doubled[1].strip()
         if word.startswith(".") or word in names:
-            hint = f"for {{{{{word}}}}} write {{{{{{{{{word}}}}}}}}}" + (
-                f"; for its value {{{word}}}" if word in names else ""
-            )
-            raise CtlError(
-                "config", f"{where}: {doubled[0]} would become {{{word}}}, as a doubled brace is a brace", hint=hint
-            )
+            yield f"{where}: {doubled[0]} becomes {{{word}}}, as a doubled brace is a brace; for both write {{{{{doubled[0]}}}}}"
+
+
+def _local(words: list[str]) -> Iterator[str]:
+    """Yield the words up to a program that sends the rest to another machine."""
+    return itertools.takewhile(lambda word: word.rpartition("/")[2] not in JOINS_WORDS, words)
+
+
+def _ends_command(word: str) -> bool:
+    return re.search(r"(?<!\\);$", word) is not None
 
 
 def check_program(word: str, where: str) -> None:

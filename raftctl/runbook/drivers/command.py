@@ -27,8 +27,9 @@ from raftctl.config.durations import parse_duration
 from raftctl.config.environment import SECRETS
 from raftctl.config.file import NodeEntry
 from raftctl.errors import CtlError
+from raftctl.output.render import Output
 from raftctl.runbook.drivers.interface import Poll, WipeOrder, status_if_up
-from raftctl.runbook.shell_syntax import check_plain
+from raftctl.runbook.shell_syntax import check_plain, doubts_about
 from raftctl.runbook.shell_values import check_harmless, fill
 from raftctl.text import human_seconds, printable
 
@@ -58,7 +59,7 @@ def words_of(template: str, values: Mapping[str, object], where: str) -> list[st
 
     Raises: CtlError: config, naming the error in the template.
     """
-    check_plain(template, _NAMES, where)
+    check_plain(template, where)
     try:
         words = shlex.split(template)
         for word in words:
@@ -93,6 +94,14 @@ def check_templates(entry: NodeEntry, node: int, *, wipes: bool) -> dict[str, st
             where = f"{verb} of node {node}"
             programs[where] = words_of(template, dict.fromkeys(_NAMES, "x"), where)[0]
     return programs
+
+
+def warn_of_templates(output: Output, entry: NodeEntry, node: int) -> None:
+    """Warn once of each command of a node that may expect a shell."""
+    for verb in _EXAMPLES:
+        for warning in doubts_about(getattr(entry, verb) or "", _NAMES, f"{verb} of node {node}"):
+            if warning not in output.warnings:
+                output.warn(warning)
 
 
 def run_words(words: list[str], where: str, limit_s: float, poll: Poll, report: Callable[[str], None]) -> str:

@@ -12,7 +12,7 @@ from raftctl.config.file import DRIVERS
 from raftctl.config.paths import config_path
 from raftctl.errors import CtlError, usage
 from raftctl.local_cluster import Sandbox, sandbox_of, sandbox_path
-from raftctl.runbook.drivers.command import CommandDriver, check_templates
+from raftctl.runbook.drivers.command import CommandDriver, check_templates, warn_of_templates
 from raftctl.runbook.drivers.http_local import HttpDriver, LocalDriver
 from raftctl.runbook.drivers.interface import START_STOP_S, Driver
 from raftctl.runbook.drivers.manual import ManualDriver
@@ -61,6 +61,7 @@ def driver_name(session: Session, node: int, asked: str | None) -> str:
         raise usage(f"there is no driver {name!r}", f"known drivers: {', '.join(DRIVERS)}")
     if name == "command":
         check_commands_are_ours()
+        warn_of_templates(session.output, session.settings.node(node), node)
     return name
 
 
@@ -73,6 +74,7 @@ def check_driver(session: Session, node: int, name: str) -> None:
         raise usage(f"there is no driver {name!r}", f"known drivers: {', '.join(DRIVERS)}")
     if name == "command":
         check_commands_are_ours()
+        warn_of_templates(session.output, session.settings.node(node), node)
         for where, program in check_templates(session.settings.node(node), node, wipes=False).items():
             check_program(program, where)
     elif name == "local":

@@ -12,7 +12,7 @@ import msgspec
 
 from raftctl.config.durations import parse_duration
 from raftctl.errors import CtlError, usage
-from raftctl.runbook.drivers.command import SEEN_S, TIME_LIMIT_S, check_templates, run_words, words_of
+from raftctl.runbook.drivers.command import SEEN_S, TIME_LIMIT_S, check_templates, run_words, warn_of_templates, words_of
 from raftctl.runbook.drivers.selection import check_commands_are_ours
 from raftctl.runbook.etcd.local_driver import LocalMember, MemberProcess, process_of
 from raftctl.runbook.framework import Run
@@ -56,6 +56,7 @@ def check_member_driver(session: Session, node: int, name: str, *, wipes: bool =
                 message = f"the driver command needs contexts.{session.settings.context_name}.nodes.{node}.{verb}"
                 raise CtlError("config", message, hint=f"for example: {verb} = {_EXAMPLES[verb]!r}; or use --driver manual")
         check_templates(entry, node, wipes=wipes)
+        warn_of_templates(session.output, entry, node)
 
 
 def driver_facts(session: Session, node: int, driver: str, member: Mapping[str, str]) -> dict[str, MemberProcess]:

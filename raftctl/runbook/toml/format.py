@@ -11,7 +11,7 @@ import hashlib
 import re
 import shlex
 import string
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -23,7 +23,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.config.durations import parse_duration
 from raftctl.config.reading import decoded, parse_toml, read_bytes
 from raftctl.errors import CtlError
-from raftctl.runbook.shell_syntax import check_plain
+from raftctl.runbook.shell_syntax import check_plain, doubts_about
 from raftctl.text import are
 
 BYTES_MAX: Final = 256 * 1024
@@ -246,7 +246,7 @@ def _check_template(value: Any, names: set[str], where: str, *, is_command: bool
         if not isinstance(text, str):
             continue
         if is_command:
-            check_plain(text, names, where)
+            check_plain(text, where)
         try:
             words = shlex.split(text) if is_command else [text]
             for word in words:
@@ -258,6 +258,15 @@ def _check_template(value: Any, names: set[str], where: str, *, is_command: bool
             raise CtlError("config", f"{where} is not a valid command: {error}", hint="quote it as for a shell") from error
         if is_command and not words:
             raise CtlError("config", f"{where} is empty")
+
+
+def warnings_of(file: RunbookFile, text: str, where: str) -> Iterator[str]:
+    """Yield a warning for each command that may expect a shell."""
+    for number, step in enumerate(file.steps, 1):
+        for key in ("run", "undo"):
+            yield from doubts_about(
+                getattr(step, key) or "", {*file.parameters, *BUILT_IN}, f"{place_of(text, where, number, key)}: {key}"
+            )
 
 
 def values_of(file: RunbookFile, given: Sequence[str], where: str) -> dict[str, str]:
