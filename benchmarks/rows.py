@@ -19,7 +19,6 @@ from pathlib import Path
 
 from load import Gap, h2load_put, open_loop, wrk, wrk_on_all
 from systems import (
-    BIN,
     NO_TLS,
     ROOT,
     BenchError,
@@ -361,47 +360,6 @@ def _library_rate(tree: Path, program: str, seconds: float) -> float:
     return float(done.stdout.split()[-1])
 
 
-def command_line(options: Options) -> Iterator[Row]:
-    """Whole runs of raftctl beside `etcdctl endpoint status`."""
-    program = next((str(path) for path in (Path("/usr/bin/etcdctl"), BIN / "etcdctl") if path.exists()), None)
-    if program is None:
-        raise BenchError("etcdctl is missing (Debian: apt-get install etcd-client)")
-    trees = _trees(options)
-    with ExitStack() as stack:
-        systems = _peers(stack, trees)
-        etcd = next(system for name, system in systems.items() if name.startswith("etcd"))
-        raftctl = str(BIN / "raftctl")
-        for name, words, goal in (
-            ("raftctl version", [raftctl, "version"], 5.0),
-            ("raftctl status -o json", [raftctl, "status", "-o", "json", "-e"], 8.0),
-            ("raftctl health", [raftctl, "health", "-e"], 15.0),
-            ("raftctl: the Tab key", [*TAB_KEY, raftctl], 5.0),
-            ("raftctl heartbeat", [raftctl, "heartbeat", "-e"], 12.0),
-            ("raftctl --help", [raftctl, "--help"], 15.0),
-        ):
-            row = Row(f"{name}: start to end", "ms", {ETCDCTL: goal}, below=True)
-            for who in turns([*trees, ETCDCTL], max(15, options.rounds)):
-                if who == ETCDCTL:
-                    row.add(who, _time_ms([program, "--endpoints", etcd.urls[0], "endpoint", "status"], ROOT))
-                else:
-                    row.add(who, _time_ms([*words, systems[who].urls[0]] if words[-1] == "-e" else words, trees[who]))
-            yield row
-
-
-ETCDCTL = "etcdctl endpoint status"
-TAB_KEY = ["env", "_RAFTCTL_COMPLETE=complete_bash", "COMP_WORDS=raftctl sta", "COMP_CWORD=1"]
-
-
-def _time_ms(words: list[str], tree: Path) -> float:
-    environment = importing(tree)
-    begun = time.perf_counter()
-    done = subprocess.run(words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False, env=environment)
-    took_ms = 1000 * (time.perf_counter() - begun)
-    if done.returncode != 0:
-        raise BenchError(f"{' '.join(words)} ended with {done.returncode}: {done.stderr.decode().strip()}")
-    return took_ms
-
-
 GROUPS: dict[str, Group] = {
     "puts": puts,
     "batch-cost": batch_cost,
@@ -410,5 +368,4 @@ GROUPS: dict[str, Group] = {
     "failover": failover,
     "transfer": transfer,
     "library": library,
-    "command-line": command_line,
 }

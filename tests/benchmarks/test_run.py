@@ -146,4 +146,14 @@ def test_what_is_not_measured_with_tls_is_refused_by_name(capsys):
 def test_without_tls_the_groups_are_those_of_before(capsys):
     assert 0 == run.main(["--list"])
     listed = [line.split()[0] for line in capsys.readouterr().out.splitlines()]
-    assert ["puts", "batch-cost", "batches", "reads", "failover", "transfer", "library", "command-line"] == listed
+    assert [
+        "puts",
+        "batch-cost",
+        "batches",
+        "reads",
+        "failover",
+        "transfer",
+        "library",
+        "command-line",
+        "command-line-tls",
+    ] == listed

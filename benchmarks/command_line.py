@@ -1,0 +1,100 @@
+"""Whole runs of raftctl: its start-up beside other Python programs, and long commands over TLS."""
+
+from __future__ import annotations
+
+import base64
+import resource
+import statistics
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Mapping
+
+from rows import Group, Options, Row, turns, wait_for_all
+from systems import BIN, CLUSTER, ROOT, TLS_EVERYWHERE, BenchError, Ours, importing, installed_build, tree_of
+
+PATRONICTL = "patronictl --help"
+PIP = "pip --version"
+TAB_KEY = {"_RAFTCTL_COMPLETE": "complete_bash", "COMP_WORDS": "raftctl sta", "COMP_CWORD": "1"}
+START_UP_ROUNDS = 15
+KEYS = 100_000
+BATCH = 100
+
+Run = Callable[[], None]
+
+
+def start_up(options: Options) -> Iterator[Row]:
+    """Short runs of raftctl beside `patronictl --help` and `pip --version`."""
+    if not (BIN / "patronictl").exists():
+        raise BenchError("patronictl is missing (sh benchmarks/install.sh installs it)")
+    with Ours(tree=installed_build()) as system:
+        environment = _environment(system, system.tree)
+        for name, variables, peer, goal in (
+            ("status -o json", {}, PATRONICTL, 0.85),
+            ("trigger heartbeat", {}, PATRONICTL, 0.85),
+            ("--help", {}, PIP, 1.0),
+            ("", TAB_KEY, PIP, 1.4),
+        ):
+            runs = {"ours": _program(f"raftctl {name}", environment | variables), peer: _program(peer, importing(ROOT))}
+            for run in runs.values():
+                run()  # writes the bytecode
+            row = Row(f"raftctl {name or 'at the Tab key'}: start to end", "ms", {peer: goal}, below=True)
+            yield _timed(row, runs, max(START_UP_ROUNDS, options.rounds))
+
+
+def over_tls(options: Options) -> Iterator[Row]:
+    """`kv list` and `rejoin-node` with 100,000 keys over TLS; with --beside, that commit's raftctl too."""
+    trees = {"ours": installed_build()} | ({options.beside: tree_of(options.beside)} if options.beside else {})
+    with Ours(tree=trees["ours"], tls=TLS_EVERYWHERE) as system:
+        leader = system.leader()
+        for first in range(0, KEYS, BATCH):
+            keys = [base64.b64encode(b"key/%09d" % number).decode() for number in range(first, first + BATCH)]
+            system.call(leader, "/v1/kv", {"ops": [{"op": "put", "key_base64": key, "value_base64": key} for key in keys]})
+        wait_for_all(system)
+        follower = (leader + 1) % len(system.urls) + 1
+        for tree in trees.values():
+            _program("raftctl status", _environment(system, tree))()  # writes the bytecode
+        for name, line in (("kv list", "kv list"), ("rejoin-node", f"rejoin-node {follower} --yes --confirm {CLUSTER}")):
+            runs = {who: _program(f"raftctl {line}", _environment(system, tree)) for who, tree in trees.items()}
+            yield _timed(
+                Row(f"raftctl {name}, {KEYS:,} keys, TLS: start to end", "ms", {}, below=True), runs, options.rounds
+            )
+
+
+def _environment(system: Ours, tree) -> dict[str, str]:
+    """Return the environment in which the raftctl of `tree` finds the cluster through a context."""
+    config = system.directory / "raftctl.toml"
+    cacert = 'cacert = "certs/ca.crt"\n' if system.context else ""
+    config.write_text(f'current-context = "bench"\n[contexts.bench]\nendpoints = {system.urls}\n{cacert}')
+    return importing(tree) | {"RAFTCTL_CONFIG": str(config), "RAFTCTL_STATE": str(system.directory / "raftctl")}
+
+
+def _program(line: str, environment: Mapping[str, str]) -> Run:
+    program, *words = line.split()
+    variables = {name: value for name, value in environment.items() if name != "PYTHONDONTWRITEBYTECODE"}
+
+    def run() -> None:
+        done = subprocess.run([BIN / program, *words], capture_output=True, check=False, env=variables)
+        if done.returncode != 0:
+            raise BenchError(f"{line} ended with {done.returncode}: {done.stderr.decode().strip()}")
+
+    return run
+
+
+def _timed(row: Row, runs: Mapping[str, Run], rounds: int) -> Row:
+    """Add the elapsed time of each run to the row, and note their processor time."""
+    used_ms: dict[str, list[float]] = {who: [] for who in runs}
+    for who in turns(list(runs), rounds):
+        begun, used_s = time.perf_counter(), _children_s()
+        runs[who]()
+        row.add(who, 1000 * (time.perf_counter() - begun))
+        used_ms[who].append(1000 * (_children_s() - used_s))
+    row.notes.append("processor time: " + ", ".join(f"{who} {statistics.median(ms):.0f} ms" for who, ms in used_ms.items()))
+    return row
+
+
+def _children_s() -> float:
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return used.ru_utime + used.ru_stime
+
+
+COMMAND_GROUPS: dict[str, Group] = {"command-line": start_up, "command-line-tls": over_tls}
