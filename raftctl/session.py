@@ -16,7 +16,7 @@ from raftctl.client.etcd.verbs import check_supported
 from raftctl.client.http import Http, is_plain, no_node_answers
 from raftctl.client.http_types import Tls
 from raftctl.client.interface import ClusterClient
-from raftctl.client.tls import ending
+from raftctl.client.tls import ending, speak_no_tls
 from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
@@ -93,8 +93,14 @@ class Session:
     @functools.cached_property
     def client(self) -> ClusterClient:
         """The client of the cluster. In a dry run it sends GET requests only."""
-        endpoints = self.settings.endpoints
-        return self._client(endpoints, self.settings.context if self.settings.endpoints_are_of_context else None)
+        settings = self.settings
+        if settings.engine is not Engine.ETCD and settings.may_mean_plaintext and speak_no_tls(settings.endpoints):
+            without = ", and no token is sent" if settings.token is not None else ""
+            self.output.warn(
+                f"the nodes speak no TLS, so http is used{without}; remove cacert, cert and key, or switch TLS on"
+            )
+            settings.use_plaintext()
+        return self._client(settings.endpoints, settings.context if settings.endpoints_are_of_context else None)
 
     def client_of(self, endpoints: Sequence[str], tls: Tls | None = None) -> ClusterClient:
         """Return a client of other endpoints. No context is needed.

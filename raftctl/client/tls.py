@@ -9,14 +9,15 @@ import contextlib
 import re
 import ssl
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 from raft_engine.common.certificates import Certificate, read_certificate
 from raft_engine.common.file_stamp import Stamp, stamp_of
 from raft_engine.common.tls import TlsFileError, client_context, explain, read_credentials
-from raftctl.client.http_types import Tls
+from raftctl.client.http_types import NO_TLS_FILES, Tls
+from raftctl.client.parallel import ParallelCalls
 from raftctl.client.transport import NoReplyError, NotSentError, Transport, cause_of
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.credentials.renewal import folder_of, renewing
@@ -134,6 +135,22 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
         why = explained(error, url, files)
         return about, why.message if why is not None else str(error)
     return about, None
+
+
+def speak_no_tls(urls: Sequence[str]) -> bool:
+    """Whether the first of these servers that answers a handshake does so in plaintext."""
+
+    def is_plaintext(url: str) -> bool | None:
+        try:
+            _presented(url, NO_TLS_FILES, _PROBE_TIMEOUT_S)
+        except NotSentError as error:
+            cause = cause_of(error)
+            return explain(cause, url).reason == "plaintext" if isinstance(cause, ssl.SSLError) else None
+        return False
+
+    probes = ParallelCalls(is_plaintext)
+    probes.add(urls)
+    return next((answer for _url, answer in iter(probes.next, None) if answer is not None), False)
 
 
 def _is_closed(error: BaseException) -> bool:

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from raftctl import signals
-from raftctl.config.paths import config_file
+from raftctl.config.paths import config_path
 from raftctl.config.reading import parse_toml, read_text
 from raftctl.errors import CtlError
 
@@ -96,7 +96,7 @@ def read_config() -> ConfigFile:
 
     Raises: CtlError: config.
     """
-    path = config_file()
+    path = config_path()
     return parse(text_of(path), path)
 
 

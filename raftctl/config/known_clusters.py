@@ -9,13 +9,11 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
-from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from raftctl.config.paths import state_directory
-from raftctl.config.reading import read_bytes
+from raftctl.config.paths import state_path
 
 _FILE: Final = "known-clusters.json"
 _writing: Final = threading.Lock()
@@ -48,7 +46,7 @@ def _change(context: str, cluster: KnownCluster | None) -> None:
     known.pop(context, None)
     if cluster is not None:
         known[context] = cluster
-    path = Path(_path())
+    path = state_path() / _FILE
     new = path.with_name(f"{_FILE}.{os.getpid()}")
     with contextlib.suppress(OSError):
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -56,12 +54,8 @@ def _change(context: str, cluster: KnownCluster | None) -> None:
         new.replace(path)
 
 
-def _path() -> str:
-    return f"{state_directory()}/{_FILE}"
-
-
 def _read() -> dict[str, KnownCluster]:
     try:
-        return msgspec.json.decode(read_bytes(_path()), type=dict[str, KnownCluster])
+        return msgspec.json.decode((state_path() / _FILE).read_bytes(), type=dict[str, KnownCluster])
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
         return {}

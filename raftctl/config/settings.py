@@ -20,7 +20,7 @@ from raftctl.config.durations import parse_duration
 from raftctl.config.endpoint_url import endpoint_url
 from raftctl.config.environment import is_on, unquoted, variable
 from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry, no_such_context, read_config
-from raftctl.config.paths import config_file, config_path, path_of
+from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import read_text
 from raftctl.errors import CtlError
 
@@ -143,7 +143,7 @@ class Settings:
             return named
         if self.flags.endpoint or variable("ENDPOINT"):
             return None
-        return _config().current_context or None if os.path.exists(config_file()) else None  # noqa: PTH110 (raises no error)
+        return _config().current_context or None if os.path.exists(config_path()) else None  # noqa: PTH110 (raises no error)
 
     @functools.cached_property
     def context(self) -> ContextEntry | None:
@@ -155,7 +155,7 @@ class Settings:
         if name not in config.contexts:
             raise no_such_context(name, config)
         entry = config.contexts[name]
-        where = f"{config_file()}: contexts.{name}"
+        where = f"{config_path()}: contexts.{name}"
         for key, time in (
             ("timeout", entry.timeout),
             ("request-timeout", entry.request_timeout),
@@ -197,6 +197,22 @@ class Settings:
         return any(getattr(place, name) is not None for place in places if place is not None for name in _TLS_FILES)
 
     @property
+    def may_mean_plaintext(self) -> bool:
+        """Whether certificates stand beside endpoints that are all written `http://`. Options that
+        add certificates to a context's endpoints ask for TLS, though.
+        """
+        adds_certificates = self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES)
+        is_plain = all(url.lower().startswith("http://") for url in self._chosen_endpoints()[0])
+        return self.always_tls and is_plain and not adds_certificates
+
+    def use_plaintext(self) -> None:
+        """Use the endpoints as they are written. The token stays back: with certificates it never
+        travels without TLS.
+        """
+        self.endpoints = tuple(f"http:{url.partition(':')[2]}" for url in self.endpoints)
+        self.always_tls, self.token = False, None
+
+    @property
     def endpoints_are_of_context(self) -> bool:
         """Whether the endpoints come from the context, and not from an option or a variable."""
         return self.context is not None and self._chosen_endpoints()[0] == _parts(" ".join(self.context.endpoints))
@@ -210,7 +226,7 @@ class Settings:
             return named, "RAFTCTL_ENDPOINT"
         if self.context is None:
             return (), ""
-        return _parts(" ".join(self.context.endpoints)), f"{config_file()}: contexts.{self.context_name}.endpoints"
+        return _parts(" ".join(self.context.endpoints)), f"{config_path()}: contexts.{self.context_name}.endpoints"
 
     def _written(self, name: str) -> Written | None:
         """Return a setting from its option, else its variable, else the context."""
@@ -224,7 +240,7 @@ class Settings:
         return None if entry is None else Written(entry, self._key(name))
 
     def _key(self, name: str) -> str:
-        return f"{config_file()}: contexts.{self.context_name}.{name.replace('_', '-')}"
+        return f"{config_path()}: contexts.{self.context_name}.{name.replace('_', '-')}"
 
     @functools.cached_property
     def output(self) -> OutputFormat:
@@ -233,7 +249,8 @@ class Settings:
         from_env = variable("OUTPUT")
         if from_env is not None:
             return _one_of(OutputFormat, Written(from_env, "RAFTCTL_OUTPUT"))
-        return OutputFormat((self._context_output() or OutputFormat.TABLE).strip().lower())
+        of_context = self.context_or_none.output if self.context_or_none else None
+        return OutputFormat((of_context or OutputFormat.TABLE).strip().lower())
 
     @property
     def output_of_errors(self) -> OutputFormat:
@@ -242,19 +259,6 @@ class Settings:
             return self.output
         except CtlError:
             return OutputFormat.TABLE
-
-    def _context_output(self) -> str | None:
-        """Return the format of the context. A file without the word is not parsed, as that takes
-        longer than most commands.
-        """
-        try:
-            with open(config_file(), "rb") as file:  # noqa: PTH123 (pathlib takes longer than the rest)
-                written = file.read()
-        except OSError:
-            return None
-        if b"output" not in written and b"\0" not in written:  # UTF-16 has zeros
-            return None
-        return self.context_or_none.output if self.context_or_none else None
 
     @functools.cached_property
     def context_or_none(self) -> ContextEntry | None:

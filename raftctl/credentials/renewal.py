@@ -1,4 +1,4 @@
-"""Which command renews a certificate. Loads nothing that makes one."""
+"""Which command renews a certificate."""
 
 from __future__ import annotations
 

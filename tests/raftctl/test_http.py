@@ -98,7 +98,7 @@ def test_the_authorities_of_the_system_are_trusted_unless_others_are_named(autho
 @pytest.mark.parametrize("option", ["--cacert", "--cert"])
 @pytest.mark.parametrize("line", ["status", "kv put key value"])
 def test_certificates_are_checked_before_anything_is_sent(cluster, raftctl, tmp_path, option, line):
-    (tmp_path / "empty.pem").touch()
+    (tmp_path / "empty.pem").write_text("text", "ascii")
     stderr = raftctl(f"{line} {TLS} {option}", str(tmp_path / "empty.pem"), code=3).err
     assert f"{tmp_path / 'empty.pem'} holds no certificate in PEM form" in stderr
     stderr = raftctl(f"{line} {TLS} {option}", str(tmp_path / "none.pem"), code=3).err
