@@ -13,6 +13,8 @@ import time
 from collections.abc import Iterable
 from typing import Final
 
+from raft_engine.common.quantities import human_bytes as human_bytes  # noqa: PLC0414 (exported from here)
+from raft_engine.common.quantities import human_seconds as human_seconds  # noqa: PLC0414
 from raft_engine.common.text import printable as printable  # noqa: PLC0414 (exported)
 
 _TIED: Final = "\xa0"
@@ -48,28 +50,11 @@ def _as_typed(character: str) -> str:
     return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
 
 
-def human_bytes(count: float) -> str:
-    """Return `1.5 MiB`."""
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if count < 1024:
-            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
-        count /= 1024
-    return f"{count:.1f} TiB"
-
-
 def human_ms(millis: float | None) -> str:
     """Return `12 ms`, `3.4 s`; a dash when it is not known."""
     if millis is None:
         return "-"
     return f"{millis:.0f} ms" if millis < 1000 else human_seconds(millis / 1000)
-
-
-def human_seconds(seconds: float) -> str:
-    """Return `3.4 s`, `2 m 05 s`, `1 h 02 m`."""
-    if seconds < 60:
-        return f"{seconds:.1f} s"
-    minutes, rest = divmod(round(seconds), 60)
-    return f"{minutes} m {rest:02d} s" if minutes < 60 else f"{minutes // 60} h {minutes % 60:02d} m"
 
 
 def expiry(ends_at: float) -> str:

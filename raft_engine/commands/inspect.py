@@ -15,7 +15,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,8 +23,8 @@ from raft_engine.commands.entries import entry_range, entry_report
 from raft_engine.commands.exit_codes import DAMAGED, DONE, NOT_FOUND
 from raft_engine.commands.export import Exported, export
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
-from raft_engine.commands.progress import ProgressBar
 from raft_engine.commands.text import entry_line, report_lines
+from raft_engine.common.progress import ProgressBar
 from raft_engine.errors import Damaged, NoSuchDirectory, WouldLose
 from raft_engine.kv.inspection import describe_state_machine
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
@@ -98,7 +98,14 @@ def _run(directory: Path, options: argparse.Namespace) -> int:
 def _describe(directory: Path) -> Report:
     state_machine = directory / STATE_MACHINE_DIRECTORY
     state_machine_bytes = sum(size for _, size, _ in fingerprint(state_machine))
-    with closing(ProgressBar(bytes_to_verify(directory) + state_machine_bytes)) as bar:
+    done, total = 0, bytes_to_verify(directory) + state_machine_bytes
+
+    def bar(count: int, _name: str) -> None:
+        nonlocal done
+        done = min(done + count, total)  # a part that changed meanwhile is read twice
+        shown.update(done, total, "bytes")
+
+    with ProgressBar(quiet=not sys.stderr.isatty(), color=False, title="verifying") as shown:
         found = describe_state_machine(state_machine, _by_bytes(bar, state_machine_bytes))
         if found[1]:  # a restore may have replaced the file meanwhile
             found = describe_state_machine(state_machine)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
+from raft_engine.common.quantities import human_bytes
 from raft_engine.common.text import printable
 
 Report = dict[str, Any]
-_UNITS: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
 _KINDS: Final = {
     "lost_vote": "LOST VOTE",
     "lost_entries": "LOST ENTRIES",
@@ -16,14 +16,6 @@ _KINDS: Final = {
     "newer_format": "newer format",
     "unreadable": "unreadable",
 }
-
-
-def human_bytes(count: int) -> str:
-    """Return for example `1.2 GiB`."""
-    size, unit = float(count), 0
-    while size >= 1024 and unit + 1 < len(_UNITS):
-        size, unit = size / 1024, unit + 1
-    return f"{count} bytes" if unit == 0 else f"{size:.1f} {_UNITS[unit]}"
 
 
 def log_id_text(value: Report | None) -> str:

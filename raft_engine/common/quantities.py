@@ -1,4 +1,4 @@
-"""Durations and whole numbers as users type them: `90s`, `5 min`, `1h30m`, `300`, `10_000`."""
+"""Durations, sizes and whole numbers as users type and read them: `1h30m`, `10_000`, `1.5 MiB`."""
 
 from __future__ import annotations
 
@@ -71,3 +71,20 @@ def unquoted(value: object, kind: type) -> object:
         with suppress(ValueError):
             return whole_number(value)
     return value
+
+
+def human_bytes(count: float) -> str:
+    """Return `1.5 MiB`."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if count < 1024:
+            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
+        count /= 1024
+    return f"{count:.1f} TiB"
+
+
+def human_seconds(seconds: float) -> str:
+    """Return `3.4 s`, `2 m 05 s`, `1 h 02 m`."""
+    if seconds < 60:
+        return f"{seconds:.1f} s"
+    minutes, rest = divmod(round(seconds), 60)
+    return f"{minutes} m {rest:02d} s" if minutes < 60 else f"{minutes // 60} h {minutes % 60:02d} m"

@@ -10,11 +10,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from raft_engine.common.progress import ProgressBar
 from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import STARTED_WITHIN_S, Deadline
 from raftctl.errors import CtlError, usage
-from raftctl.output.progress import CatchUpBar
 from raftctl.session import Session
 from raftctl.text import listed, node_list
 
@@ -111,7 +111,7 @@ class BackupUpload:
         checksum, offset, data = file.read(), 0, b""
         output = self._session.output
         quiet = self._session.flags.quiet or not output.for_people
-        with CatchUpBar(quiet=quiet, color=output.colors_stderr, title="sending the backup") as bar:
+        with ProgressBar(quiet=quiet, color=output.colors_stderr, title="sending the backup") as bar:
             while True:
                 reply = self._part(checksum, size, offset, data)
                 if reply.cluster_id is not None:

@@ -65,19 +65,8 @@ def error_document(error: CtlError, context: str | None, observed_at: str) -> di
 
 
 def as_text(value: object, *, indent: int | None = 2) -> str:
-    text = _dumps(value, indent)
-    if text.isascii() and "\x7f" not in text:
-        return text  # saves compiling the pattern
+    text = json.dumps(value, indent=indent, ensure_ascii=False)
     return re.sub(_CONTROL_CHARACTERS, lambda match: f"\\u{ord(match[0]):04x}", text)
-
-
-def _dumps(value: object, indent: int | None) -> str:
-    """Return what `json.dumps` does, but faster: it uses its C encoder only without `indent`."""
-    line = json.dumps(value, ensure_ascii=False)
-    try:
-        return line if indent is None else msgspec.json.format(line, indent=indent)
-    except (UnicodeEncodeError, msgspec.DecodeError):  # a lone surrogate, or a number that is not finite
-        return json.dumps(value, indent=indent, ensure_ascii=False)
 
 
 def now() -> str:

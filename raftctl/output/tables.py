@@ -1,6 +1,6 @@
-"""Tables: aligned plain text in a pipe, coloured and fitted to the width on a terminal.
+"""Tables: aligned plain text in a pipe; on a terminal Rich draws them, coloured and fitted.
 
-In a pipe nothing is cut off. Rich is loaded only if a terminal needs it.
+In a pipe nothing is cut off.
 """
 
 from __future__ import annotations
@@ -50,6 +50,8 @@ class Table(NamedTuple):
     rows: Sequence[Sequence[Cell | str]]
 
 
+_RICH_ROWS_MAX: Final = 200
+"""A longer table that fits is plain text: Rich would take a minute for 100,000 keys."""
 _ANSI: Final = {Tone.GOOD: "32", Tone.WARN: "33", Tone.BAD: "31", Tone.STRONG: "1", Tone.DIM: "2"}
 
 
@@ -83,62 +85,52 @@ def widened(table: Table) -> list[Column]:
 
 
 def drawn(table: Table, width: int, *, color: bool) -> str:
-    """Return the table for a terminal of that width; long cells are folded, not cut."""
-    fitting = _fitting(table, width, color=color)
-    if fitting is not None:
-        return fitting
-    if any(column.spare or column.below for column in table.columns):
-        return _narrowed(table, width, color=color)
-    from rich.console import Console  # noqa: PLC0415
-    from rich.table import Table as RichTable  # noqa: PLC0415
-    from rich.text import Text  # noqa: PLC0415
-
-    rich_table = RichTable(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
-    for column in table.columns:
-        rich_table.add_column(column.title, justify="right" if column.right else "left", overflow="fold")
-    for row in table.rows:
-        rich_table.add_row(*(Text(_text(cell), style=cell.tone.value if isinstance(cell, Cell) else "") for cell in row))
-    buffer = io.StringIO()
-    console = Console(
-        file=buffer, width=width, force_terminal=color, no_color=not color, color_system="standard" if color else None
-    )
-    console.print(rich_table)
-    return "\n".join(line.rstrip() for line in buffer.getvalue().rstrip("\n").split("\n"))
-
-
-def _fitting(table: Table, width: int, *, color: bool) -> str | None:
-    """Return the table if it fits without folding, else None. This avoids loading Rich."""
-    lines = plain(table).splitlines()
-    if max(map(len, lines), default=0) > width:
-        return None
-    painted = [paint(lines[0], Tone.STRONG, color=color)]
-    for row, line in zip(table.rows, lines[1:], strict=True):
-        painted.append(_painted(row, line, color=color))
-    return "\n".join(painted)
-
-
-def _narrowed(table: Table, width: int, *, color: bool) -> str:
-    """Return the table without the columns that do not fit; no word is broken."""
+    """Return the table for a terminal of that width. Spare columns are left out; if it has none,
+    long cells are folded.
+    """
+    if _fits(table, width):
+        return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _by_rich(table, width, color=color)
     below = [at for at, column in enumerate(table.columns) if column.below]
     spare = sorted((-column.spare, at) for at, column in enumerate(table.columns) if column.spare and not column.below)
+    if not below and not spare:
+        return _by_rich(table, width, color=color)
     gone = set(below)
-    lines = _fitting(_without(table, gone), width, color=color)
-    for _, at in spare:
-        if lines is not None:
-            break
-        gone.add(at)
-        lines = _fitting(_without(table, gone), width, color=color)
-    found = [lines if lines is not None else plain(_without(table, gone))]
+    while spare and not _fits(_without(table, gone), width):
+        gone.add(spare.pop(0)[1])
+    rest = _without(table, gone)
+    found = [drawn(rest, width, color=color) if _fits(rest, width) else plain(rest)]
     left_out = [column.title for at, column in enumerate(table.columns) if at in gone and at not in below]
     if left_out:
         found.append(folded(f"(columns left out: {listed(left_out)})", width))
     for row in table.rows:
         for at in below:
             if text := _text(row[at]).strip():
-                cell = row[at]
                 message = folded(f"{table.columns[0].title.lower()} {_text(row[0])}: {text}", width)
-                found.append(paint(message, cell.tone if isinstance(cell, Cell) else Tone.PLAIN, color=color))
+                found.append(paint(message, _tone(row[at]), color=color))
     return "\n".join(found)
+
+
+def _fits(table: Table, width: int) -> bool:
+    return max(map(len, plain(table).splitlines()), default=0) <= width
+
+
+def _by_rich(table: Table, width: int, *, color: bool) -> str:
+    from rich.console import Console  # noqa: PLC0415
+    from rich.table import Table as RichTable  # noqa: PLC0415
+    from rich.text import Text  # noqa: PLC0415
+
+    rich_table = RichTable(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="")
+    for column in table.columns:
+        title = Text.assemble((column.title, Tone.STRONG))
+        rich_table.add_column(title, justify="right" if column.right else "left", overflow="fold", min_width=column.least)
+    for row in table.rows:
+        rich_table.add_row(*(Text.assemble((_text(cell), _tone(cell))) for cell in row))
+    buffer = io.StringIO()
+    colors: Final = "standard" if color else None
+    Console(file=buffer, width=width, height=1, force_terminal=color, no_color=not color, color_system=colors).print(
+        rich_table
+    )
+    return "\n".join(line.rstrip() for line in buffer.getvalue().removesuffix("\n").split("\n"))
 
 
 def _without(table: Table, gone: Collection[int]) -> Table:
@@ -146,14 +138,8 @@ def _without(table: Table, gone: Collection[int]) -> Table:
     return Table([table.columns[at] for at in kept], [[row[at] for at in kept] for row in table.rows])
 
 
-def _painted(row: Sequence[Cell | str], line: str, *, color: bool) -> str:
-    """Colour the cells of a line."""
-    found: list[str] = []
-    for cell in row:
-        text = _text(cell).rstrip()
-        before, _, line = line.partition(text) if text else ("", "", line)
-        found += [before, paint(text, cell.tone if isinstance(cell, Cell) else Tone.PLAIN, color=color)]
-    return "".join([*found, line])
+def _tone(cell: Cell | str) -> Tone:
+    return cell.tone if isinstance(cell, Cell) else Tone.PLAIN
 
 
 def _text(cell: Cell | str) -> str:

@@ -13,7 +13,7 @@ import sys
 import pytest
 
 from raft_engine.__main__ import main
-from raft_engine.commands.progress import FIRST_AFTER_S, ProgressBar
+from raft_engine.common.progress import ProgressBar
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.testing.storage_cases.given import stored, write
@@ -42,8 +42,8 @@ def test_people_see_everything_on_one_screen(directory, capsys):
         "vote           term 4, for node 2, who leads it",
         "log            entries 4 to 9; purged up to T1-N1.3",
         "               T1-N1  4 to 9",
-        f"               {first_segment(directory).name}  9 entries, 823 bytes of 8.0 KiB used",
-        "snapshot       up to T1-N1.5, 514 bytes",
+        f"               {first_segment(directory).name}  9 entries, 823 B of 8.0 KiB used",
+        "snapshot       up to T1-N1.5, 514 B",
         f"state machine  applied T1-N1.9, 4 keys, {(directory / 'sm' / 'state-1.db').stat().st_size / 1024:.1f} KiB",
         "sound: every checksum was verified",
     ]
@@ -308,43 +308,10 @@ class Terminal(io.StringIO):
         return True
 
 
-def bar_on(stream, total: int) -> tuple[ProgressBar, list[float]]:
-    clock = [0.0]
-    return ProgressBar(total, stream, lambda: clock[0]), clock
-
-
-def test_on_a_terminal_a_bar_shows_how_far_it_is_and_goes_away():
+def test_a_terminal_shows_a_progress_bar(monkeypatch):
     terminal = Terminal()
-    bar, clock = bar_on(terminal, 4 * 1024**3)
-    clock[0] = FIRST_AFTER_S
-    bar(1024**3, "00000000000000000001.seg")
-    bar.close()
-    erase = "\r\x1b[K"
-    shown = "verifying  [#####               ]  25 %  1.0 GiB of 4.0 GiB  00000000000000000001.seg"
-    assert terminal.getvalue() == erase + shown + erase
-
-
-def test_what_is_done_in_a_moment_shows_no_bar():
-    terminal = Terminal()
-    bar, clock = bar_on(terminal, 100)
-    clock[0] = FIRST_AFTER_S / 2
-    bar(100, "x")
-    bar.close()
-    assert terminal.getvalue() == ""
-
-
-def test_without_a_terminal_there_is_no_progress_bar():
-    pipe = io.StringIO()
-    bar, clock = bar_on(pipe, 100)
-    clock[0] = FIRST_AFTER_S
-    bar(50, "x")
-    bar.close()
-    assert pipe.getvalue() == ""
-
-
-def test_more_than_all_is_all():
-    terminal = Terminal()
-    bar, clock = bar_on(terminal, 0)
-    clock[0] = FIRST_AFTER_S
-    bar(50, "x")
-    assert "100 %" in terminal.getvalue()
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setattr("sys.stderr", terminal)
+    with ProgressBar(quiet=False, color=False, title="verifying") as bar:
+        bar.update(1024**3, 4 * 1024**3, "bytes")
+    assert "25 % 1.0 GiB of 4.0 GiB" in terminal.getvalue()

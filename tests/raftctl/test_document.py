@@ -2,18 +2,9 @@
 
 from __future__ import annotations
 
-import json
-import math
-
 import pytest
 
 from raftctl.output.document import as_text
-
-
-@pytest.mark.parametrize("indent", [None, 2])
-@pytest.mark.parametrize("value", [[], {}, [[{}], None], {1: True}, 1e-5, 1e16, 2**70, math.inf, 'ä€😀 "\\\n\x1b'])
-def test_a_document_is_laid_out_as_by_the_standard_library(value, indent):
-    assert json.dumps({"data": value}, indent=indent, ensure_ascii=False) == as_text({"data": value}, indent=indent)
 
 
 @pytest.mark.parametrize("code", [0x7F, 0x9B, 0x202E, 0xDC80])

@@ -16,13 +16,13 @@ from typing import Any, Final
 
 import msgspec
 
+from raft_engine.common.progress import ProgressBar
 from raftctl.checks.findings import LockHolder, refusal, with_overrides
 from raftctl.checks.member_rules import tolerance_left
 from raftctl.checks.rejoin_rules import blank_rules
 from raftctl.cluster.models import Expect, index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
-from raftctl.output.progress import CatchUpBar
 from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines
 from raftctl.runbook.drivers.interface import status_if_up
@@ -173,7 +173,7 @@ class RejoinBlank(Runbook):
         again = run.poll(self.params.timeout_s, every_s=_POLL_EVERY_S)
         seen: tuple[int, ...] = ()
         moved_at, shipped = begun, 0
-        with CatchUpBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
+        with ProgressBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
             while not self._is_replaced(run, observed := run.client.observe(full_timeout_for=[self._target])):
                 self._check_incarnation(run)
                 now, shipped = self._progress(observed), max(shipped, self._snapshot_bytes(observed))

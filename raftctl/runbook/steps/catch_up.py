@@ -10,10 +10,10 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.progress import ProgressBar
 from raftctl.cluster.models import LogId, Replication, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
-from raftctl.output.progress import CatchUpBar
 from raftctl.runbook.framework import Run
 from raftctl.runbook.steps.leadership import allow_revert
 from raftctl.text import human_seconds
@@ -73,7 +73,7 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
     """
     watch = _Watch()
     again = run.poll(timeout_s + STALL_S, every_s=_POLL_EVERY_S)
-    with CatchUpBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
+    with ProgressBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
         while True:
             observed = run.client.observe(full_timeout_for=[target])
             replication = observed.replication(target)
@@ -91,7 +91,7 @@ def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
     """Return when a learner has caught up: nothing, or why it did not in time."""
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     watch = _Watch()
-    with CatchUpBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
+    with ProgressBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
         while True:
             observed = run.client.observe(full_timeout_for=[node])
             replication = observed.replication(node)
@@ -141,7 +141,7 @@ def _allow_again(run: Run, observed: Observation, target: int, watch: _Watch) ->
 
 
 def _show(
-    bar: CatchUpBar, watch: _Watch, observed: Observation, replication: Replication | None, target: int, until: LogId
+    bar: ProgressBar, watch: _Watch, observed: Observation, replication: Replication | None, target: int, until: LogId
 ) -> None:
     watch.note(observed.progress(target))
     if replication is not None:
@@ -149,7 +149,7 @@ def _show(
     show_catch_up(bar, observed, target, until.index)
 
 
-def show_catch_up(bar: CatchUpBar, observed: Observation, target: int, until: int = 1) -> None:
+def show_catch_up(bar: ProgressBar, observed: Observation, target: int, until: int = 1) -> None:
     """Show the present phase: snapshot transfer, installation of the snapshot, or log entries."""
     status, replication = observed.status(target), observed.replication(target)
     restoring = status.restoring if status is not None else None

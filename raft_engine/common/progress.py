@@ -1,4 +1,4 @@
-"""Progress of a catch-up on stderr: a bar on a terminal, otherwise a line every few seconds."""
+"""Progress on stderr: a bar on a terminal, otherwise a line every few seconds."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections import deque
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
-from raftctl.text import human_bytes, human_seconds
+from raft_engine.common.quantities import human_bytes, human_seconds
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -18,8 +18,8 @@ _RATE_OVER_S: Final = 5.0
 """The rate is measured over the last seconds, so that the estimate follows changes."""
 
 
-class CatchUpBar:
-    """Shown inside a `with` block; `quiet`: not at all. `title`: what is going on."""
+class ProgressBar:
+    """A progress bar that is shown inside a `with` block, unless it is `quiet`."""
 
     def __init__(self, *, quiet: bool, color: bool, title: str = "catching up") -> None:
         self._quiet = quiet
@@ -32,8 +32,8 @@ class CatchUpBar:
 
     def __enter__(self) -> Self:
         if sys.stderr.isatty() and not self._quiet:
-            from rich.console import Console  # noqa: PLC0415
-            from rich.progress import BarColumn, Progress, TextColumn  # noqa: PLC0415
+            from rich.console import Console
+            from rich.progress import BarColumn, Progress, TextColumn
 
             console = Console(stderr=True, no_color=not self._color, highlight=False)
             columns = (TextColumn(f"      {self._title}"), BarColumn(bar_width=24), TextColumn("{task.percentage:>3.0f} %"))
