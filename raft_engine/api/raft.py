@@ -58,8 +58,8 @@ MakeEngine = Callable[[Config, PeerId, Restored, Callable[[], float]], EngineLik
 class Raft(Writes, EngineView):
     """A running Raft engine, created by `Raft.start` or `open_raft` and stopped by `shutdown`.
 
-    Its coroutines may be awaited on any event loop. Call the `submit_…` methods only on the loop on
-    which the engine was started.
+    Its coroutines may be awaited on any event loop. Call `submit_…`, `forget`, `withdraw`,
+    `exclude` and `fail` only on the loop on which the engine was started.
 
     Attributes:
         state_machine: The state machine that the engine applies entries to.

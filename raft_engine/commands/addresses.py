@@ -21,7 +21,7 @@ _REASONS: Final[Mapping[int, tuple[str, str]]] = {
 }
 
 _ANY_HOST: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 (recognised, not listened on)
-"""Stands for every address of its family."""
+"""The wildcard: every address of its family."""
 
 
 def check_apart(file: Path, management: str, raft: str) -> None:

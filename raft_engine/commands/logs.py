@@ -44,7 +44,7 @@ def log_to_stderr(level: str, form: str) -> None:
 
 def log_failure(message: str, form: str) -> None:
     """Write why the node ends: in the log's format, and with its priority in the journal."""
-    record = logging.LogRecord("raft_engine.server.node", logging.ERROR, "", 0, message, None, None)
+    record = logging.LogRecord("raft_engine.node", logging.ERROR, "", 0, message, None, None)
     formatter = JsonFormatter() if form == "json" else logging.Formatter("raft-engine: error: %(message)s")
     if is_journal(sys.stderr, os.environ):
         formatter = JournalFormatter(formatter)

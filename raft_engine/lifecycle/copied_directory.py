@@ -85,7 +85,7 @@ class CopiedDirectory:
 
     @property
     def is_unconfirmed(self) -> bool:
-        """Whether the directory is a copy on which the node has not taken part."""
+        """Whether the directory is a copy on which the node has not participated."""
         return self._data_dir.identity.copied is not Copied.NO
 
     def alarms(self) -> list[Alarm]:

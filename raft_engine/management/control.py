@@ -32,7 +32,7 @@ class NodeControl(Protocol):
 
     @property
     def cluster_id(self) -> str:
-        """Drawn when the cluster is formed; empty while the node belongs to none."""
+        """Generated when the cluster is formed; empty while the node belongs to none."""
 
     @property
     def continues(self) -> Mapping[str, LogId]:

@@ -74,7 +74,7 @@ def _target_reachable(observed: Observation, to: int) -> Finding:
 
 
 def _why_not_up(observed: Observation, node_id: int) -> str | None:
-    """Return why a node does not take part, None if no reason is known."""
+    """Return why a node does not participate, None if no reason is known."""
     status = observed.status(node_id)
     if status is None:
         report = observed.report(node_id)

@@ -2,7 +2,8 @@
 
     ca.crt  ca.key  node-1.crt  node-1.key  client-alice.crt  client-alice.key
 
-A new authority stands in `ca.crt` before the earlier one, which stays trusted until it is dropped.
+A new authority is listed in `ca.crt` before the earlier one, which stays trusted until it is
+dropped.
 Source: docs/security.md.
 """
 

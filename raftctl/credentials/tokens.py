@@ -1,4 +1,4 @@
-"""Draws bearer tokens, and writes the line by which a node knows one.
+"""Generates bearer tokens, and writes the line by which a node knows one.
 
 Nodes keep the hash alone. A token has 256 random bits, so a fast hash is sufficient.
 Source: docs/security.md (tokens).

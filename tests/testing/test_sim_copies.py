@@ -133,7 +133,7 @@ def test_no_member_hears_a_clone(simulation, node_id):
     clone = simulation.copies.start_clone(original, is_image=True)
     go_on(simulation, 3000)
     assert clone.engine.state.term >= original.engine.state.term
-    assert [] == [node.me for node in simulation.nodes.values() if clone in node.greeter.accepted_from.values()]
+    assert [] == [node.me for node in simulation.nodes.values() if clone in node.handshakes.accepted_from.values()]
     assert set() == clone.engine.state.connected
 
 

@@ -177,7 +177,7 @@ def _tls(
     family(
         "raft_tls_renewal_due_seconds",
         "gauge",
-        "When it should be renewed: 30 days before it expires, or after three quarters of a shorter life.",
+        "When it should be renewed: 30 days before it expires, or after three quarters of a shorter lifetime.",
         [({"which": which, "node": node, "subject": one.subject}, one.renewal_due) for which, node, one in known],
     )
     family(

@@ -165,7 +165,7 @@ class SimCluster(ABC):
         for one in (*self.nodes.values(), *self.clones):
             if one.engine is None:
                 continue
-            known = one.greeter.boots.known if one.greeter is not None else {}
+            known = one.handshakes.boots.known if one.handshakes is not None else {}
             for peer in sorted(one.engine.state.membership.members() or known):
                 other = self.nodes[peer.node_id]
                 if one.node_id == peer.node_id or other.engine is None:
@@ -174,7 +174,7 @@ class SimCluster(ABC):
                     continue
                 if other.me != peer:
                     one.feed(PeerReplaced(peer, other.me.incarnation))
-                elif peer not in one.engine.state.connected and (one.greeter is None or one.greeter.dial(other)):
+                elif peer not in one.engine.state.connected and (one.handshakes is None or one.handshakes.dial(other)):
                     one.feed(PeerConnected(peer))
                 if one.engine is None:
                     break
@@ -184,25 +184,25 @@ class SimCluster(ABC):
         runs on an unconfirmed copy. Return None if none answers.
         """
         node = self.nodes[node_id]
-        if node.greeter is None or self.now < node.paused_until or not self.network.linked(asker.node_id, node_id):
+        if node.handshakes is None or self.now < node.paused_until or not self.network.linked(asker.node_id, node_id):
             return None
         if not (node.can_connect and asker.can_connect):
             return None
-        return node.me, node.greeter.boots.mine, node.greeter.boots.is_unconfirmed()
+        return node.me, node.handshakes.boots.mine, node.handshakes.boots.is_unconfirmed()
 
     def send(self, node: SimNode, target: PeerId, message: Message) -> None:
         """Send a message to that incarnation of that node. Drop it if another one runs there."""
         other: Process = self.nodes[target.node_id]
-        if node.greeter is not None and isinstance(message, RESPONSES):
-            other = node.greeter.accepted_from.get(target, other)
+        if node.handshakes is not None and isinstance(message, RESPONSES):
+            other = node.handshakes.accepted_from.get(target, other)
         if other.me != target or other.engine is None:
             return
         start_number, event = other.start_number, MessageReceived(node.me, message)
-        lineage = node.greeter.boots.mine if node.greeter is not None else ()
+        lineage = node.handshakes.boots.mine if node.handshakes is not None else ()
 
         def arrive() -> None:
             if other.start_number == start_number and (
-                other.greeter is None or other.greeter.accepts_message(node, lineage, message)
+                other.handshakes is None or other.handshakes.accepts_message(node, lineage, message)
             ):
                 other.feed(event)
 

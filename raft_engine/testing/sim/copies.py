@@ -144,12 +144,12 @@ class Copies:
     def _is_known_to_all(self, node: SimNode) -> bool:
         """Return whether every other member has stored the present start of this node."""
         leader = self._simulation.leader()
-        if leader is None or not self._operators.all_healthy(leader) or node.greeter is None:
+        if leader is None or not self._operators.all_healthy(leader) or node.handshakes is None:
             return False
         assert leader.engine is not None
         members = leader.engine.state.membership.members() - {node.me}
         stored = [self._simulation.nodes[peer.node_id].data_dir for peer in sorted(members)]
-        start = (node.me, node.greeter.boots.mine[0])
+        start = (node.me, node.handshakes.boots.mine[0])
         return all(
             data_dir is not None and start in {(item.peer, item.boot) for item in data_dir.identity.known}
             for data_dir in stored
@@ -205,7 +205,7 @@ class Copies:
         detect an image by itself.
         """
         node, is_image, lasts = self._some(dice), dice.random() < 0.5, dice.random() * 4000
-        if node.greeter is None or not self._is_sound(node) or self._is_alone(node):
+        if node.handshakes is None or not self._is_sound(node) or self._is_alone(node):
             return
         self._note(serial, "clone", f"{node.me}, an image: {is_image}", lasts)
         clone = self.start_clone(node, is_image=is_image)

@@ -124,10 +124,10 @@ class Confirming:
         other, start_number = simulation.nodes[peer.node_id], node.start_number
 
         def ask() -> None:
-            if other.greeter is None or claims is None:
+            if other.handshakes is None or claims is None:
                 answer()
             else:
-                other.greeter.let_take_part(node.me, claims, answer)
+                other.handshakes.let_take_part(node.me, claims, answer)
 
         def answer() -> None:
             if other.engine is None or other.me != peer or other.confirming is None:
@@ -148,7 +148,7 @@ class Confirming:
         if is_alone and node.simulation.now < self.since + ALONE_S * 1000:
             node.later(ASK_AGAIN_S * 1000, self._ask_all)
             return
-        if is_alone and node.greeter is not None and node.greeter.accepted_from:
+        if is_alone and node.handshakes is not None and node.handshakes.accepted_from:
             self.needs_a_person = True  # members that this copy does not know connect to it
             return
         verdict = self.directory.judge(seen, answers)

@@ -31,7 +31,7 @@ class Process(Protocol):
     start_number: int
     engine: Engine | None
     files: SimFiles
-    greeter: Greeter | None
+    handshakes: Handshakes | None
 
     def feed(self, event: Event) -> None: ...
     def later(self, delay_ms: float, action: Callable[[], None]) -> None: ...
@@ -39,7 +39,7 @@ class Process(Protocol):
     def ask_address(self, node_id: NodeId) -> tuple[PeerId, Lineage, bool] | None: ...
 
 
-class Greeter:
+class Handshakes:
     """The starts that one process reports of itself, and those that it knows of others."""
 
     def __init__(self, node: Process, data_dir: DataDir) -> None:
@@ -61,12 +61,12 @@ class Greeter:
         other.
         """
         node = self._node
-        assert other.greeter is not None
-        if not other.greeter.accepts(node, self.boots.mine):
+        assert other.handshakes is not None
+        if not other.handshakes.accepts(node, self.boots.mine):
             return False
         if not self.boots.is_unconfirmed():
-            other.greeter.boots.takes_part(node.me, self.boots.mine[0])
-        theirs = other.greeter.boots
+            other.handshakes.boots.takes_part(node.me, self.boots.mine[0])
+        theirs = other.handshakes.boots
         stale = self.boots.why_stale(other.me, theirs.mine, is_unconfirmed=theirs.is_unconfirmed())
         if not stale:
             self._stale_counts.pop(other.me, None)
@@ -92,8 +92,8 @@ class Greeter:
                 return False
         stale = self.boots.why_stale(peer, lineage, learn=False)
         if stale:
-            if dialer.greeter is not None and dialer.greeter.boots.mine == lineage and not self.boots.is_muted():
-                dialer.greeter.boots.refused(self._node.me, stale)
+            if dialer.handshakes is not None and dialer.handshakes.boots.mine == lineage and not self.boots.is_muted():
+                dialer.handshakes.boots.refused(self._node.me, stale)
             return False
         self.accepted_from[peer] = dialer
         return True

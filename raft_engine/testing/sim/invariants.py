@@ -76,7 +76,7 @@ class Checks:
                 if known[0] is not entry.record:
                     assert known[0] == entry.record, f"log matching: {node.me} appends another {entry}"
                 assert known[1] == previous, (
-                    f"log matching: before {entry} stands an entry of term {previous} on {node.me}, of {known[1]} elsewhere"
+                    f"log matching: {entry} follows an entry of term {previous} on {node.me}, of {known[1]} elsewhere"
                 )
                 previous = entry.term
         elif isinstance(command, TruncateLog):

@@ -53,7 +53,7 @@ def put_leader_back(
     image = SavedDisk(disk, node.durable.copy(), (), node.me)
     leading, start_number, membership = copy.deepcopy(node.engine.state.leader), node.start_number, state.effective.log_id
     clock = node.clock()
-    lineage = node.greeter.boots.mine if node.greeter is not None else ()
+    lineage = node.handshakes.boots.mine if node.handshakes is not None else ()
 
     def put_back(tries: int) -> None:
         if (
@@ -79,8 +79,8 @@ def put_leader_back(
         restored = node.start()
         if restored is not None:
             _lead_on(node, leading)
-            if node.greeter is not None:
-                node.greeter.lineage = lineage  # it is the same start
+            if node.handshakes is not None:
+                node.handshakes.lineage = lineage  # it is the same start
             node.begin(restored)
             simulation.reconnect_all()
 

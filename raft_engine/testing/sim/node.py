@@ -44,7 +44,7 @@ from raft_engine.testing.sim.copy_confirmation import Confirming, Surroundings
 from raft_engine.testing.sim.descriptors import Descriptors
 from raft_engine.testing.sim.disk import ROOT, SECTOR_BYTES, Change, SimDisk, SimFiles, Write
 from raft_engine.testing.sim.faults import Chaos
-from raft_engine.testing.sim.handshake import Greeter
+from raft_engine.testing.sim.handshake import Handshakes
 from raft_engine.transport.interface import Transport, TransportEvents
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.entry import Entry
@@ -180,7 +180,7 @@ class SimNode:
         self.data_dir: DataDir | None = None
         self.start_number = clone * STARTS_MAX
         """Number of starts so far."""
-        self.greeter: Greeter | None = None
+        self.handshakes: Handshakes | None = None
         """Reports the starts of the running process, if starts are compared
         (`Faults.exchanges_starts`)."""
         self.confirming: Confirming | None = None
@@ -413,8 +413,8 @@ class SimNode:
         self._look_at_log(data_dir, restored)
         simulation = self.simulation
         if simulation.faults.exchanges_starts:
-            self.greeter = Greeter(self, data_dir)
-            self.confirming = Confirming(self, data_dir, self.greeter.boots)
+            self.handshakes = Handshakes(self, data_dir)
+            self.confirming = Confirming(self, data_dir, self.handshakes.boots)
             restored = msgspec.structs.replace(restored, excluded=self.confirming.directory.excluded)
             self.takes_no_part = self.confirming.is_excluded
         self.broken = ""
@@ -496,7 +496,7 @@ class SimNode:
         self.engine = None
         self._hands = None
         self.data_dir = None
-        self.greeter = self.confirming = None
+        self.handshakes = self.confirming = None
         self._die_at_call = None
         self.disk.kill()
         tickets, self.tickets = self.tickets, Tickets()

@@ -281,7 +281,7 @@ def add_again(run: Run) -> Facts:
             return None
         new_id = f"{member.id:x}"
         if member.name and "wipe" in run.progress.done:
-            message = f"{member.name} was started as {new_id} by somebody else, and this run has emptied its directory since"
+            message = f"{member.name} was started as {new_id} outside this run, which has emptied its directory since"
             raise CtlError("needs_attention", message, hint=f"raftctl member remove {member.name} --yes")
         if new_id == run.facts["old_id"]:
             raise CtlError("needs_attention", f"the id {new_id} was given again", hint="remove it, then resume")
