@@ -9,6 +9,7 @@ from raft_engine.api.raft import Raft as Raft
 from raft_engine.api.session import Session as Session
 from raft_engine.build import is_compiled as is_compiled
 from raft_engine.config import Config as Config
+from raft_engine.errors import AccessDenied as AccessDenied
 from raft_engine.errors import AllowNextRevertError as AllowNextRevertError
 from raft_engine.errors import ChangeMembershipError as ChangeMembershipError
 from raft_engine.errors import ConfigError as ConfigError
@@ -34,6 +35,7 @@ from raft_engine.errors import StorageFailed as StorageFailed
 from raft_engine.errors import TransferLeaderError as TransferLeaderError
 from raft_engine.errors import TransportError as TransportError
 from raft_engine.errors import WaitTimeout as WaitTimeout
+from raft_engine.recipes.remote import connect as connect
 from raft_engine.service.new_cluster import new_cluster as new_cluster
 from raft_engine.service.opening import open_raft as open_raft
 from raft_engine.storage.interface import LogRun as LogRun

@@ -29,6 +29,7 @@
     ├── InitializeError              the cluster cannot be initialised like this (`.code`)
     │   ├── NotAllowed               a member belongs to a started cluster
     │   └── NotInMembers             this node is not among the members
+    ├── AccessDenied                 the members refuse a client's token
     ├── ConfigError                  a setting is unknown, of the wrong type or contradicts another
     ├── WaitTimeout                  a predicate did not become true in time
     ├── Fatal                        the engine has stopped
@@ -323,6 +324,10 @@ class NotInMembers(InitializeError):
 
     def __init__(self, detail: str, hint: str = "") -> None:
         super().__init__("not_in_members", detail, hint)
+
+
+class AccessDenied(RaftError):
+    """The members refuse the token of `connect`, or its role is too low. Nothing was done."""
 
 
 class ConfigError(RaftError):

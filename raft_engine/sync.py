@@ -5,32 +5,25 @@
         raft.read(lambda counter: counter.value)
 
 The engine runs in its own thread. The methods may be called in any thread, and they block. At the
-end of the program, the engine is shut down.
+end of the program, the engine is shut down. Processes that are not members use `connect`.
 """
 
 from __future__ import annotations
 
-import atexit
-import contextlib
 import functools
-import os
-from collections.abc import Callable, Collection, Coroutine, Mapping
-from contextvars import ContextVar
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Self, TypeVar
 
-from raft_engine.api.leader_watch import leads_since
+from raft_engine.api.call_style import BLOCKING
 from raft_engine.config import Config
-from raft_engine.errors import RaftError, Stopped
+from raft_engine.recipes.remote import Machine, connected
 from raft_engine.service.engine_thread import EngineThread
-from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.opening import open_here
 from raft_engine.service.state_machine import MachineSource
+from raft_engine.service.sync_handle import SyncRaft
 from raft_engine.types.membership import NodeAddress
-from raft_engine.types.metrics import RaftMetrics
-from raft_engine.types.outcomes import WriteOutcome
 
-T = TypeVar("T")
+__all__ = ["SyncRaft", "connect", "open_raft"]
 
 
 def open_raft(
@@ -101,127 +94,53 @@ def open_raft(
         raise
 
 
-class SyncRaft:
-    """One running engine. It ends with `shutdown`, with a `with` block, or with the program."""
+def connect(
+    kind: type[Machine],
+    endpoints: str | Sequence[str],
+    *,
+    token: str | None = None,
+    token_file: str | Path | None = None,
+    ca_file: str | Path | None = None,
+    cert_file: str | Path | None = None,
+    key_file: str | Path | None = None,
+    timeout_s: float = 10,
+    insecure_allow_plaintext: bool = False,
+) -> Machine:
+    """Return an object whose commands, queries and locks are carried out by a cluster.
 
-    def __init__(self, thread: EngineThread, raft: ServiceRaft) -> None:
-        self.raft = raft
-        """The engine's handle for asyncio."""
-        self._thread = thread
-        self._process = os.getpid()
-        self._is_over = False
-        self.working_for: ContextVar[int | None] = ContextVar("working_for", default=None)
-        """The token of the work that `while_leading` runs in this thread."""
-        self._reading: ContextVar[bool] = ContextVar("reading", default=False)
-        raft.use_for_state_machine(self)
-        atexit.register(self._at_exit)
+    This function does no I/O, so it may be called at import and before a fork. The object's calls
+    block, and may be made in any thread or greenlet. Each command is carried out exactly once. The
+    object needs no closing, and its attributes stay empty: read the state with `@query` methods.
 
-    def write(self, data: bytes, *, timeout_s: float = 10) -> WriteOutcome:
-        """Write on any node, and return when the entry is durable on a quorum and applied here.
+    Args:
+        kind: The class that the members run, or a base class of it, such as `Shared`.
+        endpoints: The URLs of the members' management endpoints, as a list or separated by commas.
+            They are tried in this order.
+        token: A token with the role `write`, or `read` for queries alone.
+        token_file: A file with such a token. Files are read at the first call, and again after a
+            failure if they have changed.
+        ca_file: The authority of the members' certificates; None: those of the system.
+        cert_file: This client's certificate, if the members ask for one.
+        key_file: Its key, unless that is in `cert_file`.
+        timeout_s: How long a call is repeated while no member answers.
+        insecure_allow_plaintext: Send the token to other machines without encryption.
 
-        Args:
-            data: The data of the entry.
-            timeout_s: How long to wait, also for a leader.
+    Returns:
+        An instance of `kind`.
 
-        Returns:
-            The entry's log id, and the result of this node's state machine.
-
-        Raises:
-            ForwardToLeader, Overloaded, Rejected: The write was not done.
-            OutcomeUnknown: It may have been done.
-            Fatal: The engine has ended.
-        """
-        return self.run(lambda raft: raft.client_write(data, timeout_s=timeout_s, forward=True))
-
-    def read(self, function: Callable[[Any], T], *, timeout_s: float = 10) -> T:
-        """Read the state machine linearizably, on any node.
-
-        Args:
-            function: Called with the state machine while no entry is applied. It must not call the
-                engine.
-            timeout_s: How long to wait for a quorum.
-
-        Returns:
-            The result of `function`.
-
-        Raises:
-            Refused: No quorum confirmed the read in time.
-            Fatal: The engine has ended.
-        """
-
-        def reading(machine: Any) -> T:
-            before = self._reading.set(True)
-            try:
-                return function(machine)
-            finally:
-                self._reading.reset(before)
-
-        return self.run(lambda raft: raft.read(reading, timeout_s=timeout_s))
-
-    def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine in the engine's thread: `raft.run(lambda raft: raft.trigger.snapshot())`.
-
-        Args:
-            work: Called with the engine's handle for asyncio.
-
-        Returns:
-            The result of the coroutine.
-
-        Raises:
-            Stopped: The engine was shut down.
-            RuntimeError: The call could never be answered: this process was forked from the one
-                with the engine, or the engine itself has called this code.
-        """
-        if self._is_over:
-            raise Stopped("the engine was shut down")
-        if self._reading.get():
-            raise RuntimeError("the function of read must not call the engine, which waits for it; use its argument")
-        return self._thread.call(lambda: work(self.raft))
-
-    def metrics(self) -> RaftMetrics:
-        """Return the current metrics of the engine, or the last ones after its end."""
-        return self.raft.metrics()
-
-    @property
-    def is_leader(self) -> bool:
-        """Whether this node leads, as far as it knows. In the thread in which `while_leading` runs
-        its work, it is `leads(token)`.
-        """
-        token = self.working_for.get()
-        return self.raft.is_leader if token is None else self.leads(token)
-
-    def leads(self, token: int) -> bool:
-        """Check whether this node still leads in the term of `token`, as far as it knows.
-
-        Args:
-            token: What `while_leading` has passed to its work.
-
-        Returns:
-            False from the end of that term on, even if this node is elected again.
-        """
-        return leads_since(self.metrics()) == token
-
-    def shutdown(self) -> None:
-        """Transfer leadership and end the engine. Does nothing if it has ended. May be called from
-        several threads, `atexit` and signal handlers.
-        """
-        if self._is_over or os.getpid() != self._process:
-            return
-        with contextlib.suppress(Stopped):  # by another thread
-            self.run(lambda raft: raft.shutdown())
-        self._is_over = True
-        self._thread.stop()
-        atexit.unregister(self._at_exit)
-
-    def _at_exit(self) -> None:
-        if os.getpid() == self._process:
-            self._thread.work_without_threads()
-            # no acknowledged write depends on this
-            with contextlib.suppress(RaftError, RuntimeError):
-                self.shutdown()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.shutdown()
+    Raises:
+        TypeError: `kind` is not derived from `Replicated`.
+        ConfigError: An endpoint or another argument is invalid.
+    """
+    return connected(
+        kind,
+        endpoints,
+        BLOCKING,
+        token=token,
+        token_file=token_file,
+        ca_file=ca_file,
+        cert_file=cert_file,
+        key_file=key_file,
+        timeout_s=timeout_s,
+        insecure_allow_plaintext=insecure_allow_plaintext,
+    )

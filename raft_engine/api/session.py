@@ -10,11 +10,14 @@ Source: dissertation 6.3; api/exactly_once.py is the counterpart.
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
+from raft_engine.api.call_style import AWAITED, Style
 from raft_engine.api.exactly_once import OPEN, Expired, write_data
 from raft_engine.api.pending_write import timed_out
-from raft_engine.errors import ForwardToLeader, OutcomeUnknown, Overloaded, RaftError, SessionExpired
+from raft_engine.errors import Fatal, ForwardToLeader, OutcomeUnknown, Overloaded, RaftError, SessionExpired
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 RETRY_S = 0.05
@@ -23,6 +26,7 @@ ATTEMPT_S = 1.0
 """How long the first attempt waits for an answer; each further one waits twice as long. A leader
 that was suspended or cut off never answers, and the next one is elected within a second."""
 
+T = TypeVar("T")
 Send = Callable[[bytes], Awaitable[WriteOutcome]]
 SendWithin = Callable[[bytes, float], Awaitable[WriteOutcome]]
 """Sends data within some seconds. Afterwards it says whether a leader may have accepted it."""
@@ -38,10 +42,12 @@ class Session:
         id: The session's id, which is the index of the entry that opened it.
     """
 
-    def __init__(self, session: int, send: SendWithin, cause: Callable[[], str]) -> None:
+    def __init__(self, session: int, send: SendWithin, cause: Callable[[], str], style: Style = AWAITED) -> None:
         self.id = session
         self._send = send
         self._cause = cause
+        self._style = style
+        self._numbering = threading.Lock()
         self._last = 0
         self._unanswered: set[int] = set()
 
@@ -69,20 +75,23 @@ class Session:
         return await cls.open_within(send_within, timeout_s, lambda: "")
 
     @classmethod
-    async def open_within(cls, send: SendWithin, timeout_s: float, cause: Callable[[], str]) -> Session:
+    async def open_within(
+        cls, send: SendWithin, timeout_s: float, cause: Callable[[], str], style: Style = AWAITED
+    ) -> Session:
         """Open a session like `open`, with a `send` function that keeps its own time limit.
 
         Args:
             send: A function that takes data to the leader within the given number of seconds.
             timeout_s: How long to keep retrying.
             cause: A function that returns why no answer may come, for error messages.
+            style: How the session waits; by default with asyncio.
 
         Returns:
             The open session.
         """
-        outcome, _ = await _until_answered(send, OPEN, timeout_s, cause)
+        outcome, _ = await until_answered(send, OPEN, timeout_s, cause, style)
         assert isinstance(outcome.result, int), f"the state machine is not an ExactlyOnce: {outcome.result!r}"
-        return cls(outcome.result, send, cause)
+        return cls(outcome.result, send, cause, style)
 
     async def write(self, data: bytes, *, timeout_s: float = 10) -> WriteOutcome:
         """Apply a command exactly once, retrying while there is no leader or no answer.
@@ -101,14 +110,16 @@ class Session:
             OutcomeUnknown: The write may have been applied. Read the state before you retry.
             Fatal: The engine has stopped.
         """
-        self._last += 1
-        serial = self._last
-        self._unanswered.add(serial)
+        with self._numbering:
+            serial = self._last = self._last + 1
+            self._unanswered.add(serial)
+            floor = min(self._unanswered)
         try:
-            request = write_data(self.id, serial, min(self._unanswered), data)
-            outcome, may_be_repeated = await _until_answered(self._send, request, timeout_s, self._cause)
+            request = write_data(self.id, serial, floor, data)
+            outcome, may_be_repeated = await until_answered(self._send, request, timeout_s, self._cause, self._style)
         finally:
-            self._unanswered.discard(serial)
+            with self._numbering:
+                self._unanswered.discard(serial)
         if not isinstance(outcome.result, Expired):
             return outcome
         detail = f"session {self.id} or its write {serial} is no longer known"
@@ -120,13 +131,13 @@ class Session:
         raise SessionExpired(f"{detail}; the write was not applied")
 
 
-async def _until_answered(
-    send: SendWithin, data: bytes, timeout_s: float, cause: Callable[[], str]
-) -> tuple[WriteOutcome, bool]:
+async def until_answered(
+    send: Callable[[bytes, float], Awaitable[T]], data: bytes, timeout_s: float, cause: Callable[[], str], style: Style
+) -> tuple[T, bool]:
     """Return the answer, and whether an earlier attempt may have been applied. When the time is up,
     raise the last refusal, or the last `OutcomeUnknown` if there was one.
     """
-    now = asyncio.get_running_loop().time
+    now = style.now
     deadline = now() + timeout_s
     attempt_s = ATTEMPT_S
     unknown: OutcomeUnknown | None = None
@@ -142,6 +153,10 @@ async def _until_answered(
                 trouble = unknown = error
         except (ForwardToLeader, Overloaded) as error:
             trouble = unknown or error
+        except RaftError as error:
+            if unknown is None or isinstance(error, Fatal):
+                raise
+            raise unknown from error  # it refuses this attempt, and says nothing of the earlier ones
         if now() + RETRY_S >= deadline:
             raise trouble
-        await asyncio.sleep(RETRY_S)
+        await style.sleep(RETRY_S)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import functools
 import gc
 import os
 import signal
@@ -37,6 +38,11 @@ _DISK_FULL: Final = ("ENOSPC", "EDQUOT", "SQLITE_FULL")
 
 def add_options(command: argparse.ArgumentParser) -> None:
     add_config(command)
+    command.add_argument(
+        "--state-machine",
+        metavar="MODULE:CLASS",
+        help="run this class for raft_engine.connect, instead of the key-value store; Shared: counters, queues and locks",
+    )
     command.add_argument("--log-level", default="info", choices=["debug", "info", "warning", "error"], help="default: info")
     command.add_argument("--log-format", default="text", choices=FORMATS, help="json: one object per line; default: text")
     command.add_argument(
@@ -146,13 +152,17 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
     """Run the node until it ends. Return whether it ended because its engine failed."""
     from raft_engine.server.node import Node
     from raft_engine.server.settings_file import SettingsFile
+    from raft_engine.service.served_node import ServedNode, check_same_kind
 
+    name: str | None = options.state_machine
+    check_same_kind(config.data_dir, name)
+    open_node = Node.open if name is None else functools.partial(ServedNode.open, prepare=ServedNode.serving(name))
     ending = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, ending.set)
     defer_hangup()
-    node = await Node.open(
+    node = await open_node(
         config,
         ending,
         starts_engine=not options.stopped,

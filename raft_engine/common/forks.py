@@ -1,16 +1,38 @@
-"""Descriptors that a forked child must not keep: the lock of a data directory, and sockets.
+"""What a forked child must not share with its parent.
 
-A child that outlives its parent would keep the directory locked and the ports bound, and peers
-would not learn that their connections have ended.
+A child that outlives its parent would keep the data directory locked and the ports bound, and peers
+would not learn that their connections have ended. A child that used its parent's session or name
+would have its writes taken for repetitions.
 """
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
 
 _files: dict[int, os.stat_result] = {}
 """Descriptor -> its file. Nothing is removed: a number that was reused stands for another file."""
+_ancestors: list[int] = []
+"""Its length distinguishes this process from an ancestor whose id it has got."""
+
+
+class PerProcess(Generic[T]):
+    """A value that each process creates at its first use."""
+
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
+        self._values: dict[tuple[int, int], T] = {}
+        """Those of ancestors are kept, as their finalizers would act on shared sockets."""
+
+    def get(self) -> T:
+        process = os.getpid(), len(_ancestors)
+        if process in self._values:
+            return self._values[process]
+        return self._values.setdefault(process, self._create())
 
 
 def close_in_children(descriptor: int) -> None:
@@ -35,3 +57,4 @@ def _close_inherited() -> None:
 
 
 os.register_at_fork(after_in_child=_close_inherited)
+os.register_at_fork(after_in_child=lambda: _ancestors.append(os.getppid()))

@@ -253,7 +253,7 @@ class _Row:
         if not endpoint.has_tag:
             check_untagged(fields, scope["method"])
         if endpoint.mutates:
-            reply = await self._mutate(scope, await read_body(receive, fields, JSON_BODY_BYTES_MAX), call, caller)
+            reply = await self._mutate(scope, await read_body(receive, fields, endpoint.body_bytes_max), call, caller)
         else:
             reply = await endpoint.handle(call)
             if (problem := app.context.why_revoked(scope)) is not None:

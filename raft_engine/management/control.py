@@ -21,6 +21,20 @@ from raft_engine.types.ids import Incarnation, NodeId, PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, RaftMetrics
+from raft_engine.types.reply import Reply
+
+
+class Application(Protocol):
+    """The replicated class of a node, as processes that are not members use it."""
+
+    async def command(self, data: bytes, timeout_s: float) -> Reply:
+        """Write an encoded command. Raises: Rejected, SessionExpired, Refused, Fatal."""
+
+    async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:
+        """Run an encoded query, and wait for `watch_s` while its result is `unless`.
+
+        Raises: Rejected, Refused, Fatal.
+        """
 
 
 class NodeControl(Protocol):
@@ -100,6 +114,10 @@ class NodeControl(Protocol):
         """Whether clients may use the store. Otherwise the state machine belongs to an application,
         and `store` only has the keys of raftctl.
         """
+
+    @property
+    def application(self) -> Application | None:
+        """None: the state machine is not a replicated class."""
 
     @property
     def store(self) -> KeyValueStore:

@@ -13,7 +13,7 @@ from raft_engine.management.context import Context
 from raft_engine.management.convert import action_reply, metrics_of
 from raft_engine.management.events import EventLog
 from raft_engine.management.problems import malformed
-from raft_engine.management.request_response import DEFAULT_WAIT_S, Fields, Reply, json_reply
+from raft_engine.management.request_response import DEFAULT_WAIT_S, JSON_BODY_BYTES_MAX, Fields, Reply, json_reply
 from raft_engine.types.outcomes import TriggerOutcome
 
 ACTED: Final[dict[int, type[msgspec.Struct] | str]] = {200: schema.ActionReply, 202: schema.ActionReply}
@@ -52,6 +52,7 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
     summary: str
     handle: Callable[[Call], Awaitable[Reply]]
     request: type[msgspec.Struct] | None = None
+    body_bytes_max: int = JSON_BODY_BYTES_MAX
     query: tuple[str, ...] = ()
     default_wait_s: float = DEFAULT_WAIT_S
     replies: dict[int, type[msgspec.Struct] | str]

@@ -116,6 +116,10 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "storage_failed": Row(500, "The data directory cannot be used"),
     "would_lose": Row(409, "It could lose acknowledged data; nothing was changed"),
     "internal": Row(500, "A bug in this program"),
+    # calls of a replicated class
+    "rejected": Row(422, "The node's class has no such call, or it takes other arguments"),
+    "not_yet_supported": Row(409, "A member does not know this command yet; nothing was changed"),
+    "session_expired": Row(409, "The session is no longer known; nothing was changed", None, "open another session"),
     # invalid requests
     "malformed": Row(400, "The request cannot be understood"),
     "tls_required": Row(400, "This endpoint speaks TLS only", None, "use https://"),

@@ -3,8 +3,9 @@ machines written as classes.
 """
 
 from raft_engine.recipes.leading import while_leading
-from raft_engine.recipes.locks import LockLost
+from raft_engine.recipes.locks import LockBusy, LockLost
+from raft_engine.recipes.queues import Claim
 from raft_engine.recipes.replicated import NotYetSupported, Replicated, command, query
 from raft_engine.recipes.shared import Shared
 
-__all__ = ["LockLost", "NotYetSupported", "Replicated", "Shared", "command", "query", "while_leading"]
+__all__ = ["Claim", "LockBusy", "LockLost", "NotYetSupported", "Replicated", "Shared", "command", "query", "while_leading"]

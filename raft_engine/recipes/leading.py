@@ -12,7 +12,7 @@ from typing import Any, overload
 from raft_engine.api.raft import Raft
 from raft_engine.errors import Fatal
 from raft_engine.service.handle import ServiceRaft
-from raft_engine.sync import SyncRaft
+from raft_engine.service.sync_handle import SyncRaft
 from raft_engine.types.ids import Term
 
 

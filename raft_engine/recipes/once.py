@@ -9,13 +9,17 @@ them. Until then a command is written once, and its outcome may remain unknown.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import contextlib
+import math
+from collections.abc import Awaitable, Callable
 from typing import Final
 
+from raft_engine.api.call_style import AWAITED, Style
 from raft_engine.api.exactly_once import RESULTS_MAX
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.session import Session
 from raft_engine.errors import ForwardToLeader, OutcomeUnknown, Overloaded, SessionExpired, WaitTimeout
+from raft_engine.recipes.waiting import Place
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
@@ -26,8 +30,56 @@ REPORTS_S: Final = 1.0
 has just elected its leader."""
 
 
+class SessionWriter:
+    """The session of a member or a client. It is opened when needed, and again when it has expired."""
+
+    def __init__(self, style: Style) -> None:
+        self._style = style
+        self._session: Session | None = None
+
+    async def write(
+        self, open_session: Callable[[float], Awaitable[Session]], data: bytes, deadline: float, within_s: float
+    ) -> object:
+        """Write a command and return its result.
+
+        Args:
+            open_session: Opens a session within so many seconds.
+            deadline: The end of all waiting, on the style's clock.
+            within_s: How long after the call that is, for error messages.
+
+        Raises: ForwardToLeader, Overloaded, Rejected: it was not carried out. OutcomeUnknown: it
+        may have been. Fatal.
+        """
+        while True:
+            session = self._session or await self._opened(open_session, deadline)
+            left_s = deadline - self._style.now()
+            if left_s <= 0:
+                raise Overloaded(not_taken(within_s))
+            try:
+                return (await session.write(data, timeout_s=left_s)).result
+            except SessionExpired:
+                # Nothing was done: many others have opened sessions while this one was unused.
+                if self._session is session:
+                    self._session = None
+
+    async def _opened(self, open_session: Callable[[float], Awaitable[Session]], deadline: float) -> Session:
+        with Place(self, self._style) as place:
+            await place.until_first(math.inf)  # the deadlines of those in front are earlier
+            left_s = deadline - self._style.now()
+            if self._session is not None:
+                return self._session
+            cause = "no leader took the write in time"
+            try:
+                if left_s > 0:
+                    session = self._session = await open_session(left_s)
+                    return session
+            except OutcomeUnknown as error:  # of the session, not of the command
+                cause = error.refusal.detail.partition(";")[0]
+            raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, f"{cause}; the command was not carried out"))
+
+
 class OnceWriter:
-    """Used on the engine's event loop."""
+    """Writes the commands of a member. Used on the engine's event loop."""
 
     def __init__(self, is_known: Callable[[ServiceRaft], bool]) -> None:
         """
@@ -35,50 +87,23 @@ class OnceWriter:
             is_known: returns whether every member knows sessions.
         """
         self._is_known = is_known
-        self._session: Session | None = None
-        self._opening = asyncio.Lock()
-        self._free_space_hint = asyncio.Semaphore(RESULTS_MAX // 2)
+        self._writer = SessionWriter(AWAITED)
+        self._in_progress = asyncio.Semaphore(RESULTS_MAX // 2)
         self._has_waited = False
 
     async def write(self, raft: ServiceRaft, data: bytes) -> object:
-        """Write a command and return its result.
+        """Write a command and return its result. Raises: as `SessionWriter.write`."""
+        deadline = AWAITED.now() + WITHIN_S
+        if not await self._has_sessions(raft):
+            return (await raft.client_write(data, forward=True, timeout_s=deadline - AWAITED.now())).result
+        async with self._in_progress:
+            return await self._writer.write(lambda left_s: raft.session(timeout_s=left_s), data, deadline, WITHIN_S)
 
-        Raises: ForwardToLeader, Overloaded, Rejected: it was not carried out. OutcomeUnknown: it
-        may have been. Fatal.
-        """
-        now = asyncio.get_running_loop().time
-        deadline = now() + WITHIN_S
-        while True:
-            session = self._session or await self._opened(raft)
-            if session is None:
-                return (await raft.client_write(data, forward=True, timeout_s=WITHIN_S)).result
-            try:
-                async with self._free_space_hint:
-                    left_s = deadline - now()
-                    if left_s <= 0:
-                        raise Overloaded(not_taken(WITHIN_S))
-                    return (await session.write(data, timeout_s=left_s)).result
-            except SessionExpired:
-                # Nothing was done: many others have opened sessions while this one was unused.
-                if self._session is session:
-                    self._session = None
-
-    async def _opened(self, raft: ServiceRaft) -> Session | None:
-        """Return the session of this process, or None if some member does not know sessions."""
-        async with self._opening:
-            if self._session is None and await self._are_possible(raft):
-                try:
-                    self._session = await raft.session(timeout_s=WITHIN_S)
-                except OutcomeUnknown as error:  # of the session, not of the command
-                    detail = f"{error.refusal.detail.partition(';')[0]}; the command was not carried out"
-                    raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-            return self._session
-
-    async def _are_possible(self, raft: ServiceRaft) -> bool:
-        if not self._is_known(raft) and not self._has_waited:
-            self._has_waited = True
-            try:
+    async def _has_sessions(self, raft: ServiceRaft) -> bool:
+        if self._is_known(raft):
+            return True
+        if not self._has_waited:
+            with contextlib.suppress(WaitTimeout):
                 await raft.wait(REPORTS_S).metrics(lambda _: self._is_known(raft), "the reports of all members")
-            except WaitTimeout:
-                return False
+            self._has_waited = True
         return self._is_known(raft)

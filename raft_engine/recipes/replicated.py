@@ -25,6 +25,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import inspect
 import time
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from threading import get_ident
@@ -32,6 +33,7 @@ from typing import Any, ClassVar, Final, Protocol, cast
 
 import msgspec
 
+from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import Damaged, RaftError, Rejected
 from raft_engine.recipes.attributes import check_definition
@@ -80,6 +82,14 @@ class Client(Protocol):
     awaitables; without, they block.
     """
 
+    @property
+    def style(self) -> Style: ...
+
+    def watch(self, data: bytes, unless: bytes | None, wait_s: float) -> Any:
+        """Run an encoded query. Return its `Reply` when the encoded result is not `unless`, or at
+        the latest after `wait_s`. It may return earlier.
+        """
+
     def call(self, data: bytes, finish: Finish) -> Any:
         """Carry out an encoded command exactly once. Return `finish` of its reply."""
 
@@ -106,7 +116,11 @@ class MemberClient:
 
     def __init__(self, machine: Replicated, handle: Handle) -> None:
         self.handle = handle
+        self.style: Style = AWAITED if inspect.iscoroutinefunction(handle.run) else BLOCKING
         self._once = OnceWriter(lambda raft: machine.has_sessions or machine.raft_all_know(2, _members(raft)))
+
+    def watch(self, data: bytes, unless: bytes | None, wait_s: float) -> Any:
+        return self.handle.run(lambda raft: raft.watch_query(data, unless, wait_s))
 
     def call(self, data: bytes, finish: Finish) -> Any:
         """Carry out a command. Its result is a copy already, so it needs no decoding."""

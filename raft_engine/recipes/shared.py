@@ -9,13 +9,15 @@ With `raft_engine.sync.open_raft`, call the same methods without `await`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, ClassVar, Literal
 
 from raft_engine.recipes.calls import recipe_command
 from raft_engine.recipes.encoding import encode_in_order
-from raft_engine.recipes.locks import LockState, SharedLock, Waiter, process_of
+from raft_engine.recipes.locks import LockState, SharedLock, Turn, Waiter, process_of
+from raft_engine.recipes.queues import CLAIMS, Claim, Claimed, SharedQueue
 from raft_engine.recipes.replicated import Replicated, command, query
+from raft_engine.recipes.waiting import Expiry, Watch
 
 Item = str | int
 Counters = dict[str, int]
@@ -39,8 +41,7 @@ class Shared(Replicated):
 
     def __init__(self) -> None:
         super().__init__()
-        self.turns: dict[str, Callable[[], object]] = {}
-        """Holder that waits in this process -> called when it gets its lock. It must not raise."""
+        self._raft_expiry = Expiry()
 
     def counter(self, name: str) -> SharedCounter:
         return SharedCounter(self, name)
@@ -54,15 +55,29 @@ class Shared(Replicated):
     def queue(self, name: str) -> SharedQueue:
         return SharedQueue(self, name)
 
-    def lock(self, name: str, *, ttl_s: float = 10) -> SharedLock:
-        """Return a lock for `with` or `async with`.
+    def lock(self, name: str, *, ttl_s: float = 10, wait_s: float | None = None) -> SharedLock:
+        """Return a lock for `async with`, or for `with` without asyncio.
 
         Args:
-            ttl_s: the lock expires if its holder has not renewed it for this time.
+            name: The name of the lock in the cluster.
+            ttl_s: The lock expires if its holder has not renewed it for this time. It is renewed in
+                the background.
+            wait_s: How long to wait for other holders before entering raises `LockBusy`; 0: not at
+                all; None: without a limit.
+
+        Returns:
+            The lock, which is not taken before its block is entered.
+
+        Raises:
+            ValueError: `ttl_s` is not positive, or `wait_s` is negative.
         """
-        if ttl_s <= 0:
-            raise ValueError(f"ttl_s is {ttl_s:g}; it must be positive: a lock expires after this time unless it is renewed")
-        return SharedLock(self, name, ttl_s)
+        return SharedLock(self, name, ttl_s, wait_s)
+
+    def raft_watch_lock(self, name: str, owner: str) -> Watch:
+        return Watch(self.raft_client, Shared._lock_turn, name=name, owner=owner)
+
+    def raft_watch_queue(self, name: str, *, with_claims: bool) -> Watch:
+        return Watch(self.raft_client, Shared._queue_next, name=name, with_claims=with_claims)
 
     def may_take_long(self) -> bool:
         """Return False: each of its commands is short."""
@@ -91,6 +106,28 @@ class Shared(Replicated):
     @query
     def _queue_size(self, name: str) -> int:
         return len(self.queues.get(name, ()))
+
+    @query
+    def _queue_claimed(self, name: str) -> int:
+        return len(self.dicts.get(CLAIMS + name, ()))
+
+    @query
+    def _queue_next(self, name: str, with_claims: bool) -> tuple[int, int] | None:
+        """Return token and `changed` of an expired claim, else (0, 0) if there are items."""
+        for token, (_, _, changed, ttl_ms) in self.dicts.get(CLAIMS + name, {}).items() if with_claims else ():
+            if self._raft_expiry.is_over((name, token), changed, ttl_ms):
+                return int(token), changed
+        return (0, 0) if self.queues.get(name) else None
+
+    @query
+    def _lock_turn(self, name: str, owner: str) -> Turn:
+        held = self.locks.get(name)
+        if held is None or held.owner == owner:
+            return Turn(must_ask=True)
+        if self._raft_expiry.is_over(name, held.changed, held.ttl_ms):
+            return Turn(must_ask=True, expired=held.changed)
+        has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
+        return Turn(has_lost_place, holder=held.owner if process_of(held.owner) == process_of(owner) else "")
 
     # -- what happens on every node ----------------------------------------------------------------
 
@@ -153,11 +190,66 @@ class Shared(Replicated):
 
     @recipe_command(since=3)
     def _delete_name(self, kind: Kind, name: str) -> bool:
-        return getattr(self, kind).pop(name, None) is not None
+        claims = [*self.dicts.get(CLAIMS + name, ())] if kind == "queues" else []
+        for token in claims:
+            self._raft_set_claim(name, int(token), None)
+        return getattr(self, kind).pop(name, None) is not None or bool(claims)
 
     def _forget_if_empty(self, values: Values, name: str) -> None:
         if self.raft_state.is_exact and not values.get(name):  # members of version 2 keep the name
             values.pop(name, None)
+
+    @recipe_command(since=3)
+    def _queue_claim(self, name: str, ttl_ms: int, token: int, expired: int) -> Claim | None:
+        """Take over the claim `token` if it has not changed since `expired`, else claim the oldest
+        item.
+        """
+        claimed = self._raft_claim(name, token)
+        if claimed is not None and claimed.changed == expired:
+            self._raft_set_claim(name, token, None)
+            item, attempt = claimed.item, claimed.attempt + 1
+        elif self.queues.get(name):
+            item, attempt = self.queue_take(name), 1
+        else:
+            return None
+        self._raft_set_claim(name, self.index, Claimed(item, attempt, self.index, ttl_ms))
+        return Claim(item, self.index, attempt)
+
+    @recipe_command(since=3)
+    def _queue_ack(self, name: str, token: int) -> bool:
+        return self._raft_set_claim(name, token, None)
+
+    @recipe_command(since=3)
+    def _queue_renew(self, name: str, token: int) -> bool:
+        claimed = self._raft_claim(name, token)
+        return claimed is not None and self._raft_set_claim(name, token, claimed._replace(changed=self.index))
+
+    @recipe_command(since=3)
+    def _queue_release(self, name: str, token: int, delay_ms: int) -> bool:
+        """Turn a claim into one of nobody, under the negative token, that lasts for `delay_ms`."""
+        claimed = self._raft_claim(name, token)
+        if claimed is None:
+            return False
+        self._raft_set_claim(name, -token, claimed._replace(changed=self.index, ttl_ms=delay_ms))
+        return self._raft_set_claim(name, token, None)
+
+    def _raft_claim(self, name: str, token: int) -> Claimed | None:
+        stored = self.dicts.get(CLAIMS + name, {}).get(str(token))
+        return None if stored is None else Claimed(*stored)
+
+    def _raft_set_claim(self, name: str, token: int, claimed: Claimed | None) -> bool:
+        """Store or remove a claim. Return whether it was there before."""
+        claims, key = self.dicts.setdefault(CLAIMS + name, {}), str(token)
+        was_there = key in claims
+        if claimed is None:
+            claims.pop(key, None)
+            self._raft_expiry.forget((name, key))
+        else:
+            claims[key] = [*claimed]
+            self._raft_expiry.note((name, key), claimed.changed)
+        if not claims:
+            del self.dicts[CLAIMS + name]
+        return was_there
 
     @command
     def lock_take(self, name: str, owner: str, ttl_ms: int, expired: int) -> LockState:
@@ -168,6 +260,7 @@ class Shared(Replicated):
         if held is None or held.changed == expired or held.owner == owner:
             token = held.token if held is not None and held.owner == owner else self.index
             self.locks[name] = LockState(owner, token, self.index, ttl_ms, held.waiting if held is not None else ())
+            self._raft_expiry.note(name, self.index)
         return self.locks[name]
 
     @command
@@ -190,6 +283,7 @@ class Shared(Replicated):
         elif all(waiter.owner != owner for waiter in held.waiting):
             held = LockState(held.owner, held.token, held.changed, held.ttl_ms, (*held.waiting, Waiter(owner, ttl_ms)))
         self.locks[name] = held
+        self._raft_expiry.note(name, held.changed)
         return held
 
     @command
@@ -209,12 +303,11 @@ class Shared(Replicated):
         """Give a lock to the first in the queue. Return its state; None: it is free."""
         if not waiting:
             del self.locks[name]
+            self._raft_expiry.forget(name)
             return None
         first = waiting[0]
         self.locks[name] = LockState(first.owner, self.index, self.index, first.ttl_ms, tuple(waiting[1:]))
-        wake = self.turns.get(first.owner)
-        if wake is not None:
-            wake()
+        self._raft_expiry.note(name, self.index)
         return self.locks[name]
 
 
@@ -292,20 +385,3 @@ class SharedSet(_Named):
     def items(self) -> Any:
         """Return a copy as a set."""
         return self._shared._set_items(self.name)
-
-
-class SharedQueue(_Named):
-    _kind = "queues"
-
-    def put(self, item: Any) -> Any:
-        """Return the new number of items."""
-        return self._shared.queue_put(self.name, item)
-
-    def take(self) -> Any:
-        """Remove and return the oldest item, or None if the queue is empty. Each item goes to only
-        one caller.
-        """
-        return self._shared.queue_take(self.name)
-
-    def size(self) -> Any:
-        return self._shared._queue_size(self.name)

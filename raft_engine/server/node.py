@@ -10,13 +10,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from typing import Self
 
 import msgspec
 
 from raft_engine import is_compiled
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
-from raft_engine.kv.store import KeyValueStore
 from raft_engine.management.http.server import ManagementServer
 from raft_engine.node_config import NodeConfig, why_not_reached
 from raft_engine.server.certificate_alarms import why_misnamed
@@ -25,6 +25,7 @@ from raft_engine.server.file_watch import keep_checking
 from raft_engine.server.operated_node import OperatedNode
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.credentials import LoadedTls
 from raft_engine.types.metrics import Alarm
 
@@ -61,7 +62,8 @@ class Node(OperatedNode):
         starts_engine: bool = True,
         file: SettingsFile | None = None,
         ends_on_failure: bool = False,
-    ) -> Node:
+        prepare: Callable[[Self], None] = lambda _node: None,
+    ) -> Self:
         """Lock the data directory, start the engine and listen.
 
         Args:
@@ -71,6 +73,7 @@ class Node(OperatedNode):
             file: read again whenever the engine is restarted.
             ends_on_failure: end the node when its engine has failed, instead of keeping the
                 endpoint.
+            prepare: called with the node before its engine starts.
 
         Raises: ConfigError: the certificate files cannot be used. StorageError: the directory
         cannot be used. TransportError: it is not possible to listen on an address.
@@ -85,6 +88,7 @@ class Node(OperatedNode):
         )
         node = cls(config, data_dir, ending, file, loaded_tls, ends_on_failure=ends_on_failure)
         try:
+            prepare(node)
             if starts_engine:
                 await node._member.start_raft()
             else:
@@ -164,7 +168,7 @@ class Node(OperatedNode):
         for alarm in (*self._config.alarms, *self._certificates.alarms):
             logger.warning("%s: %s (hint: %s)", alarm.code, alarm.detail, alarm.hint)
 
-    def _open_state_machine(self) -> KeyValueStore:
+    def _open_state_machine(self) -> StateMachine:
         in_memory = self._config.state_machine == "memory"
         self.store = MemoryStore() if in_memory else DiskStore(self._data_dir.state_machine_path)
         return self.store

@@ -18,6 +18,7 @@ from raft_engine.kv.store import KeyValueStore
 from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received, UploadedBackup
 from raft_engine.management.audit import AuditLog
+from raft_engine.management.control import Application
 from raft_engine.node_config import NodeConfig
 from raft_engine.server.certificate_watch import CertificateWatch
 from raft_engine.server.file_watch import keep_checking
@@ -55,17 +56,13 @@ class OperatedNode(ABC):
         data_dir: DataDir,
         ending: asyncio.Event,
         *,
-        engine_started: Callable[[Raft], None] = lambda _raft: None,
         on_failure: Callable[[], None] = lambda: None,
-        forwarded: Submit | None = None,
         loaded_tls: LoadedTls | None = None,
     ) -> None:
         """
         Args:
             ending: set when the node is asked to end.
-            engine_started: called with each engine that has started.
             on_failure: called when an engine has failed.
-            forwarded: carries out writes that other nodes forward.
             loaded_tls: what the files of `config.tls` hold.
         """
         self._config = config
@@ -85,9 +82,9 @@ class OperatedNode(ABC):
             address=config.advertise,
             make_state_machine=self._open_state_machine,
             release_state_machine=self._close_state_machine,
-            started=engine_started,
+            started=self._engine_started,
             on_failure=on_failure,
-            forwarded=forwarded,
+            forwarded=self._forwarded,
             status=self._status,
             tls=self.tls,
         )
@@ -102,6 +99,14 @@ class OperatedNode(ABC):
     @abstractmethod
     def _open_state_machine(self) -> StateMachine:
         """Return the state machine for an engine that will start."""
+
+    def _engine_started(self, raft: Raft) -> None:  # noqa: B027 (optional)
+        """Take an engine that has started."""
+
+    @property
+    def _forwarded(self) -> Submit | None:
+        """What carries out the writes that other nodes forward; None: they are refused."""
+        return None
 
     def _close_state_machine(self) -> None:
         self.store.close()
@@ -127,6 +132,10 @@ class OperatedNode(ABC):
     @property
     def has_store(self) -> bool:
         return True
+
+    @property
+    def application(self) -> Application | None:
+        return None
 
     @property
     def cluster(self) -> str:

@@ -19,17 +19,20 @@ from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, S
 from raft_engine.runtime.cross_thread import check_process
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.engines_watch import EnginesWatch
+from raft_engine.service.query_watch import QueryWatch
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.service.write_queue import HandedOverWrites
 from raft_engine.storage.interface import StateMachine
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import Alarm, RaftMetrics, ReplicationState, ServerState
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, RefusalCode, WriteOutcome
+from raft_engine.types.reply import Reply
 
 if TYPE_CHECKING:
     from raft_engine.service.forwarder import Forwarder
 
 T = TypeVar("T")
+WATCH_MAX_S = 60.0
 
 
 class Look(Protocol):
@@ -66,6 +69,7 @@ class ServiceRaft(Raft):
         self.look: Look
         self._ways: dict[asyncio.AbstractEventLoop, HandedOverWrites] = {}
         self._client: object = self
+        self._queries = QueryWatch(self, lambda function: self.look(function))  # noqa: PLW0108 (each engine has its own)
         self._ending: asyncio.Task[None] | None = None
 
     def follow(self, raft: Raft, state_machine: StateMachine) -> None:
@@ -178,6 +182,13 @@ class ServiceRaft(Raft):
         await self.forwarder.until_readable(timeout_s)
         return await self.look(function)
 
+    async def watch_query(self, data: bytes, unless: bytes | None, wait_s: float, timeout_s: float = 10) -> Reply:
+        """Do `recipes.replicated.Client.watch`, on the engine's loop."""
+        reply: Reply = await self.read(lambda machine: machine.raft_query(data), timeout_s=timeout_s)
+        if reply.value != unless or wait_s <= 0:
+            return reply
+        return await self._queries.changed(data, reply.value, min(wait_s, WATCH_MAX_S)) or reply
+
     async def wait_admitted(self) -> None:
         """Return when this node is a member of its cluster. A node that lost its directory is one
         again once an operator has admitted it.
@@ -237,6 +248,10 @@ class ServiceRaft(Raft):
             with contextlib.suppress(RaftError):  # the other nodes elect a leader then
                 await self.trigger.transfer_leader(successor, wait_s=self.config.election_timeout_max_ms / 1000)
         await self._close()
+        self.mark_closed()
+
+    def mark_closed(self) -> None:
+        """Note that no other engine follows, so that no call waits for one."""
         self._engines.close()
 
 

@@ -292,7 +292,7 @@ class MachineMaker:
         """Restore the state that the object had before its first engine. Raises: ConfigError."""
         if self._machine is None:
             self._empty = _content(source)
-        elif self._machine.keys.last_applied != BEFORE_LOG:
+        elif self._machine.keys.last_applied != BEFORE_LOG or isinstance(source, ServedMachine):
             if self._empty is None:
                 raise ConfigError(
                     "the engine cannot start again with the same state machine object, whose snapshot() failed when it was empty; "

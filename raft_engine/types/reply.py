@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
+
+CALL_BYTES_MAX: Final = 12 * 1024 * 1024
+"""The size of an encoded command or query of a process that is not a member."""
 
 
 class Reply(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -226,6 +226,7 @@ class FakeNode:
     cluster = "demo"
     cluster_id = "c" * 32
     has_store = True
+    application = None
     node_id = NodeId(1)
     incarnation = INCARNATION
     boot_count = 3

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
+import time
 
 import pytest
 
-from raft_engine.recipes import LockLost, Shared
+from raft_engine import Stopped
+from raft_engine.api.call_style import AWAITED
+from raft_engine.recipes import LockBusy, LockLost, Shared
 from raft_engine.recipes.locks import Holder, LockState
 from raft_engine.sync import open_raft
 from tests.ports import free_ports
@@ -70,13 +74,80 @@ async def test_a_lock_is_granted_in_the_order_of_requests(three):
 async def test_the_lock_of_a_dead_process_expires_and_its_other_requests_with_it(three):
     one, two, _ = three
     await one.counter("any").add()
-    holder, *others = (Holder(one, "nightly", 0.3) for _ in range(4))
-    for number, other in enumerate((holder, *others)):
-        other.owner = f"gone.{number}"
-        assert other.acquired(await other.take(), 0.0) is (other is holder)
+    states = [await one.lock_queue("nightly", f"gone.{number}", 300, 0) for number in range(4)]
     async with two.lock("nightly") as lock:
-        assert lock.token > holder.token
+        assert lock.token > states[0].token
         assert [] == waiting_for(two, "nightly")
+
+
+async def test_a_try_lock_is_refused_and_leaves_the_queue(three):
+    one, two, _ = three
+    async with one.lock("nightly", ttl_s=60, wait_s=0):
+        for shared, wait_s in ((one, 0), (two, 0), (two, 0.05)):
+            with pytest.raises(LockBusy, match="'nightly' did not become free"):
+                await shared.lock("nightly", wait_s=wait_s).__aenter__()
+        assert () == await one.look(lambda shared: shared.locks["nightly"].waiting)
+
+
+async def test_a_try_lock_replaces_a_holder_that_expired_before_it_asked(three):
+    one, two, _ = three
+    await one.lock_take("nightly", "gone.1", 1, 0)
+    watch = two.raft_watch_lock("nightly", "other.1")
+    while not (await watch.next(math.inf)).expired:
+        pass
+    async with two.lock("nightly", wait_s=0) as lock:
+        assert lock.is_held
+
+
+async def test_only_one_waiter_of_a_process_watches_the_lock(three, monkeypatch):
+    one, two, _ = three
+    watched = []
+    watch_lock = two.raft_watch_lock
+    monkeypatch.setattr(two, "raft_watch_lock", lambda *names: watched.append(names) or watch_lock(*names))
+
+    async def work() -> None:
+        async with two.lock("nightly", ttl_s=60):
+            pass
+
+    async with one.lock("nightly", ttl_s=60):
+        await until_waiting(two, 0)
+        await two.counter("a session").add()
+        waiters = asyncio.gather(*(work() for _ in range(20)))
+        await until_waiting(two, 20)
+        assert len(watched) <= 1
+    await waiters
+
+
+async def test_shutdown_answers_those_who_wait_for_a_lock(three):
+    one, two, _ = three
+    async with one.lock("nightly", ttl_s=600):
+        waiters = asyncio.gather(*(two.lock("nightly").__aenter__() for _ in range(3)), return_exceptions=True)
+        await until_waiting(two, 3)
+        await two.raft_client.handle.shutdown()
+        assert [Stopped] * 3 == [type(error) for error in await waiters]
+
+
+async def test_a_holder_is_interrupted_while_its_renewal_hangs(three, monkeypatch):
+    one, _, _ = three
+    await one.counter("a session").add()
+    monkeypatch.setitem(vars(one), "lock_take", lambda *_: asyncio.Event().wait())
+    with pytest.raises(LockLost, match="within 1 s"):
+        async with one.lock("nightly", ttl_s=1):
+            await asyncio.Event().wait()
+    assert 0 == asyncio.current_task().cancelling()
+
+
+async def test_is_held_follows_the_clock(three, monkeypatch):
+    async with three[0].lock("nightly", ttl_s=60) as lock:
+        assert lock.is_held
+        with monkeypatch.context() as later:
+            later.setattr(time, "monotonic", lambda now=time.monotonic(): now + 60)  # noqa: B008
+            assert not lock.is_held
+
+
+async def test_a_lock_says_which_kind_of_with_it_needs(three):
+    with pytest.raises(TypeError, match="`async with`"), three[0].lock("nightly"):
+        pass
 
 
 async def test_a_cancelled_request_leaves_the_queue(three):
@@ -119,11 +190,12 @@ async def test_the_holder_of_a_lost_lock_is_interrupted(three):
 
 async def test_a_lock_that_was_released_in_between_counts_as_lost(three):
     one, _, _ = three
-    held = Holder(one, "nightly", 60)
-    assert held.acquired(await held.take(), 0.0)
-    assert held.is_still_holder(await held.renew())
-    await held.leave()
-    assert not held.is_still_holder(await held.renew())
+    held = Holder(one, "nightly", 60_000)
+    assert await held.acquire(math.inf)
+    await one.lock_release("nightly", held.owner)
+    held.held_until -= 30  # a renewal is due
+    await held.keep(AWAITED.signal())
+    assert not held.is_held
 
 
 def test_threads_share_a_lock_without_asyncio(tmp_path):
@@ -149,6 +221,12 @@ def test_threads_share_a_lock_without_asyncio(tmp_path):
 def test_a_lock_needs_a_positive_ttl():
     with pytest.raises(ValueError, match="ttl_s is 0"):
         Shared().lock("nightly", ttl_s=0)
+
+
+@pytest.mark.parametrize("wrong", [{"ttl_s": math.nan}, {"ttl_s": math.inf}, {"wait_s": -1}, {"wait_s": math.nan}])
+def test_times_that_are_no_times_are_refused(wrong):
+    with pytest.raises(ValueError, match=f"{next(iter(wrong))} is"):
+        Shared().lock("nightly", **wrong)
 
 
 def test_a_lock_of_the_version_without_queues_is_understood():

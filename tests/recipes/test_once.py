@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from msgspec import ValidationError
 
-from raft_engine import ExactlyOnce, Fatal, OutcomeUnknown, Overloaded, StorageFailed
+from raft_engine import ExactlyOnce, Fatal, ForwardToLeader, OutcomeUnknown, Overloaded, Refusal, RefusalCode, StorageFailed
+from raft_engine.api.call_style import AWAITED
 from raft_engine.api.exactly_once import OPEN, Expired, write_data
 from raft_engine.recipes import Replicated, Shared, command, once
 from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection
-from raft_engine.types.outcomes import RefusalCode
 from tests.core.builder import at, entry
 from tests.recipes.golden import make_states
 from tests.service.services import Services
@@ -156,6 +156,20 @@ async def test_a_call_that_was_not_sent_in_time_is_refused(tmp_path, monkeypatch
         await shared.counter("hits").add()
     assert 1 == await shared.counter("hits").value()
     await services.stop()
+
+
+async def test_callers_that_wait_for_the_first_session_share_one_deadline():
+    opened = []
+
+    async def no_quorum(left_s: float):
+        opened.append(left_s)
+        await asyncio.sleep(left_s + 0.01)
+        raise OutcomeUnknown(Refusal(RefusalCode.TIMED_OUT, "no quorum"))
+
+    writer, deadline = once.SessionWriter(AWAITED), AWAITED.now() + 0.05
+    errors = await asyncio.gather(*(writer.write(no_quorum, b"", deadline, 0.05) for _ in range(4)), return_exceptions=True)
+    assert [ForwardToLeader] * 4 == [type(error) for error in errors]
+    assert len(opened) <= 1
 
 
 @pytest.mark.exhaustive

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from raft_engine.management.routes.backup import BACKUP_ENDPOINTS
+from raft_engine.management.routes.calls import CALL_ENDPOINTS
 from raft_engine.management.routes.digest import DIGEST_ENDPOINTS
 from raft_engine.management.routes.membership import MEMBERSHIP_ENDPOINTS
 from raft_engine.management.routes.node import NODE_ENDPOINTS
@@ -22,4 +23,5 @@ ENDPOINTS: Final = (
     *NODE_ENDPOINTS,
     *MEMBERSHIP_ENDPOINTS,
     *BACKUP_ENDPOINTS,
+    *CALL_ENDPOINTS,
 )

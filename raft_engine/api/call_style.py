@@ -1,0 +1,134 @@
+"""The two styles of calls, awaited and blocking, so that code for both is written once.
+
+Such code is a coroutine that waits only through its `Style`. In the blocking style every wait
+blocks the thread, so the coroutine never suspends and runs without an event loop, also in gevent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import threading
+import time
+from collections.abc import Coroutine
+from typing import Any, Final, Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class Signal(Protocol):
+    """A flag that any thread may set, and one caller waits for."""
+
+    def set(self) -> None: ...
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Return whether the flag was set in time, which may be infinite, and clear it."""
+
+
+class Style(Protocol):
+    """How a caller waits."""
+
+    def now(self) -> float: ...
+
+    async def sleep(self, seconds: float) -> None: ...
+
+    def signal(self) -> Signal: ...
+
+    async def result(self, call: Any) -> Any:
+        """Return the result of a call that was made in this style."""
+
+    def run(self, work: Coroutine[Any, Any, Any]) -> Any:
+        """Return `work` as a call in this style: an awaitable, or its result."""
+
+    def start(self, work: Coroutine[Any, Any, None], name: str) -> object:
+        """Run `work` in the background."""
+
+
+class _LoopSignal:
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._event = asyncio.Event()
+
+    def set(self) -> None:
+        with contextlib.suppress(RuntimeError):  # that loop has ended
+            self._loop.call_soon_threadsafe(self._event.set)
+
+    async def wait(self, timeout_s: float) -> bool:
+        try:
+            async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
+                await self._event.wait()
+        except TimeoutError:
+            return False
+        self._event.clear()
+        return True
+
+
+class _ThreadSignal:
+    def __init__(self) -> None:
+        self._event = threading.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    async def wait(self, timeout_s: float) -> bool:
+        if not self._event.wait(None if timeout_s > threading.TIMEOUT_MAX else max(0.0, timeout_s)):
+            return False
+        self._event.clear()
+        return True
+
+
+class _Awaited:
+    def __init__(self) -> None:
+        self._tasks: set[asyncio.Task[None]] = set()
+        """An event loop has only weak references to its tasks."""
+
+    def now(self) -> float:
+        return asyncio.get_running_loop().time()
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    def signal(self) -> Signal:
+        return _LoopSignal()
+
+    async def result(self, call: Any) -> Any:
+        return await call
+
+    def run(self, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        return work
+
+    def start(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        task = asyncio.create_task(work, name=name)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+
+class _Blocking:
+    def now(self) -> float:
+        return time.monotonic()
+
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)  # noqa: ASYNC251 (there is no event loop)
+
+    def signal(self) -> Signal:
+        return _ThreadSignal()
+
+    async def result(self, call: Any) -> Any:
+        return call
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        try:
+            work.send(None)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        raise AssertionError("a blocking call has awaited an event loop")
+
+    def start(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        threading.Thread(target=self.run, args=(work,), name=name, daemon=True).start()
+
+
+AWAITED: Final = _Awaited()
+BLOCKING: Final = _Blocking()

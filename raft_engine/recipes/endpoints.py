@@ -1,0 +1,312 @@
+"""The management endpoints of a cluster, as a client reaches them: connections, credentials, the
+choice of a member, and the meaning of its refusals.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+import threading
+import weakref
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlsplit
+
+import msgspec
+
+from raft_engine import __version__
+from raft_engine.api.call_style import BLOCKING, Style
+from raft_engine.common.file_stamp import stamp_of
+from raft_engine.common.forks import PerProcess
+from raft_engine.common.text import UnreadableTextError, read_text
+from raft_engine.common.tls import TlsFileError, client_context, explain, read_credentials
+from raft_engine.errors import (
+    AccessDenied,
+    ConfigError,
+    ForwardToLeader,
+    OutcomeUnknown,
+    Overloaded,
+    RaftError,
+    Rejected,
+    SessionExpired,
+    TransportError,
+)
+from raft_engine.management.access import is_loopback
+from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.types.outcomes import Refusal, RefusalCode
+from raft_engine.types.reply import Reply
+
+if TYPE_CHECKING:
+    import httpx
+
+CALLS_MAX: Final = 16
+"""The calls of one event loop that are sent at a time. With more, httpx's pool gets slower."""
+CONNECT_S: Final = 2.0
+REPLY_S: Final = 0.5
+"""The time for a member's reply after its own time limit."""
+KEEP_ALIVE_S: Final = 50.0
+"""Less than the members and the usual proxies keep an idle connection."""
+_ANSWERS: Final[Mapping[str, type[RaftError]]] = {
+    "rejected": Rejected,
+    "too_large": Rejected,
+    "not_yet_supported": NotYetSupported,
+    "session_expired": SessionExpired,
+}
+"""Refusals that every member would give."""
+_NOT_DONE: Final = frozenset({"not_leader", "no_leader", "no_quorum", "raft_stopped", "blank", "recovering"})
+_BUSY: Final = frozenset({"overloaded", "too_many_connections", "request_timeout"})
+
+
+class _Problem(msgspec.Struct):
+    code: str = ""
+    detail: str = ""
+    hint: str | None = None
+
+
+class Access(msgspec.Struct, frozen=True):
+    """The credentials that were passed to `connect`."""
+
+    token: str | None
+    token_file: Path | None
+    ca_file: Path | None
+    cert_file: Path | None
+    key_file: Path | None
+
+    def __repr__(self) -> str:
+        return "Access(…)"
+
+    def stamps(self) -> list[object]:
+        return [stamp_of(path) for path in (self.token_file, self.ca_file, self.cert_file, self.key_file)]
+
+    def headers(self) -> dict[str, str]:
+        """Raises: ConfigError: there is no usable token."""
+        headers = {"content-type": "application/json", "user-agent": f"raft-engine/{__version__}"}
+        try:
+            token = self.token if self.token_file is None else read_text(self.token_file)
+        except (OSError, UnreadableTextError) as error:
+            raise ConfigError(f"token_file cannot be read: {error}") from None
+        if token is None:
+            return headers
+        token = token.strip()
+        if not (token and token.isascii() and token.isprintable()) or " " in token:
+            raise ConfigError(f"{self.token_file or 'token'} must hold one token, as raftctl token writes it")
+        return headers | {"authorization": f"Bearer {token}"}
+
+    def tls(self) -> ssl.SSLContext:
+        """Raises: ConfigError: the files cannot be used."""
+        try:
+            return client_context(read_credentials(self.cert_file, self.key_file, self.ca_file))
+        except TlsFileError as error:
+            raise ConfigError(f"{error}; {error.hint}") from error
+
+
+def checked_urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[str]:
+    """Return the URLs in a list or in a string with commas.
+
+    Args:
+        has_secret: A token must not be sent to another machine without TLS.
+
+    Raises: ConfigError.
+    """
+    written = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+    urls = list(dict.fromkeys(url.strip().rstrip("/") for url in written if url.strip()))
+    if not urls:
+        raise ConfigError("endpoints is empty; name the management endpoints of the members")
+    for url in urls:
+        if "@" in url or "?" in url or "#" in url:
+            raise ConfigError("an endpoint has a user, a query or a fragment; pass a token as token or token_file")
+        scheme, host = _scheme_and_host(url)
+        if scheme not in {"http", "https"} or not host:
+            raise ConfigError(f"the endpoint {url!r} is not a URL such as https://10.0.0.1:9101")
+        if has_secret and scheme == "http" and not is_loopback(host):
+            hint = "use https, or accept that with insecure_allow_plaintext=True"
+            raise ConfigError(f"the token would be sent to {url} without encryption; {hint}")
+    return urls
+
+
+def _scheme_and_host(url: str) -> tuple[str, str | None]:
+    with contextlib.suppress(ValueError):
+        parts = urlsplit(url)
+        if parts.port != 0 and url.isprintable() and " " not in url:
+            return parts.scheme, parts.hostname
+    return "", None
+
+
+class _Pools:
+    """The connections of one process, made with one state of the credentials' files."""
+
+    def __init__(self, access: Access, *, has_tls: bool) -> None:
+        import httpx
+
+        self.stamps = access.stamps()
+        self._options: dict[str, Any] = {
+            "headers": access.headers(),
+            "verify": access.tls() if has_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+            "limits": httpx.Limits(max_keepalive_connections=2 * CALLS_MAX, keepalive_expiry=KEEP_ALIVE_S),
+            "trust_env": False,
+        }
+        self._guard = threading.Lock()
+        self._by_loop: dict[asyncio.AbstractEventLoop, tuple[httpx.AsyncClient, object]] = {}
+        self.blocking = httpx.Client(**self._options)
+        weakref.finalize(self, _close, self.blocking, _HERE.get())
+
+    async def awaited(self) -> httpx.AsyncClient:
+        """Return the pool of the running event loop, which closes it when it ends."""
+        import httpx
+
+        loop = asyncio.get_running_loop()
+        if loop not in self._by_loop:
+            client = httpx.AsyncClient(**self._options)
+            closing = _close_with_loop(client)
+            with self._guard:
+                self._by_loop = {known: pool for known, pool in self._by_loop.items() if not known.is_closed()}
+                self._by_loop[loop] = client, closing
+            await anext(closing)
+        return self._by_loop[loop][0]
+
+
+_HERE: Final = PerProcess(object)
+
+
+def _close(client: httpx.Client, process: object) -> None:
+    if process is _HERE.get():  # in a forked child, a thread that is gone may hold the pool's lock
+        client.close()
+
+
+async def _close_with_loop(client: httpx.AsyncClient) -> AsyncGenerator[None, None]:
+    """Close `client` when this generator is dropped, or its event loop shuts down."""
+    try:
+        yield
+    finally:
+        await client.aclose()
+
+
+class Endpoints:
+    """Sends requests to the member that answered last. One object serves one process."""
+
+    def __init__(self, urls: Sequence[str], access: Access, style: Style) -> None:
+        self._urls = urls
+        self._access = access
+        self._style = style
+        self._at = 0
+        self._cluster = ""
+        """The id of the cluster that answered first: a session means nothing in another one."""
+        self._pools: _Pools | None = None
+        self._failed: dict[str, RaftError | None] = {}
+        """Since the last answer: URL -> an error that waiting does not cure; None: unreachable."""
+
+    async def post(self, path: str, body: Mapping[str, object], limit_s: float, watch_s: float = 0) -> Reply:
+        """Send a request to one member. After a failure, the next request goes to another.
+
+        Args:
+            limit_s: How long the member may wait for a quorum.
+            watch_s: How much longer it may hold back its reply.
+
+        Raises:
+            ForwardToLeader, Overloaded: It was not done; try again.
+            OutcomeUnknown: It may have been done; try again.
+            RaftError: Any other one is final.
+        """
+        pools = self._pools = self._pools or _Pools(
+            self._access, has_tls=any(url[:5].lower() == "https" for url in self._urls)
+        )
+        at = self._at
+        url = self._urls[at]
+        self._failed.pop(url, None)
+        try:
+            reply = self._reply(url, await self._send(pools, url, path, body, max(limit_s, 0.05), watch_s))
+        except (*_ANSWERS.values(),):
+            self._failed = {}
+            raise
+        except RaftError as error:
+            self._at = (at + 1) % len(self._urls)
+            is_lasting = isinstance(error, AccessDenied | ConfigError | TransportError)
+            if pools.stamps != self._access.stamps():  # a token or certificate was renewed
+                self._pools, self._failed = None, {}
+            elif is_lasting:
+                self._failed[url] = error
+            self._raise_if_refused()
+            if is_lasting:
+                raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
+            raise
+        self._failed = {}
+        return reply
+
+    def _raise_if_refused(self) -> None:
+        """Raise the error of the members if most refuse this client, and the others are down."""
+        failed = self._failed.copy()
+        refusals = [error for error in failed.values() if error is not None]
+        if len(failed) == len(self._urls) and 2 * len(refusals) > len(failed):
+            self._failed = {}
+            raise refusals[0] from None
+
+    async def _send(
+        self, pools: _Pools, url: str, path: str, body: Mapping[str, object], limit_s: float, watch_s: float
+    ) -> httpx.Response:
+        import httpx
+
+        client = pools.blocking if self._style is BLOCKING else await pools.awaited()
+        timeout = httpx.Timeout(limit_s + watch_s + REPLY_S, connect=min(limit_s + REPLY_S, CONNECT_S))
+        headers = {"x-raft-cluster": self._cluster} if self._cluster else {}
+        target, content = f"{url}{path}?wait={int(limit_s * 1000)}ms", msgspec.json.encode(body)
+        try:
+            response: httpx.Response = await self._style.result(
+                client.post(target, content=content, headers=headers, timeout=timeout)
+            )
+        except (httpx.RequestError, ssl.SSLError) as error:
+            if (refusal := _tls_refusal(error)) is not None:
+                why = explain(refusal, url, host=urlsplit(url).hostname or "")
+                hint = "ca_file names the cluster's authority, cert_file and key_file this client's certificate"
+                raise TransportError(f"{why.detail}; {hint}") from error
+            cause = str(error) or type(error).__name__
+            if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout):
+                self._failed[url] = None
+                detail = f"no member took the call in time; the last one tried, {url}, cannot be reached: {cause}"
+                raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
+            raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, f"{url} did not reply: {cause}")) from error
+        return response
+
+    def _reply(self, url: str, response: httpx.Response) -> Reply:
+        if response.status_code == 200 and "x-raft-node" in response.headers:
+            with contextlib.suppress(msgspec.MsgspecError):
+                reply = msgspec.json.decode(response.content, type=Reply)
+                self._cluster = self._cluster or response.headers.get("x-raft-cluster", "")
+                return reply
+            raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, f"the reply of {url} cannot be read"))
+        raise _error(url, response)
+
+
+def _tls_refusal(error: BaseException | None) -> ssl.SSLError | None:
+    """Return the cause of `error` if it is a refused handshake, before which no request is read."""
+    while error is not None and not isinstance(error, ssl.SSLError):
+        error = error.__cause__ or error.__context__
+    reason = getattr(error, "reason", None) or ""
+    is_refusal = any(word in reason for word in ("CERTIFICATE", "UNKNOWN_CA", "WRONG_VERSION", "HANDSHAKE"))
+    return error if is_refusal else None
+
+
+def _error(url: str, response: httpx.Response) -> RaftError:
+    """Return the exception for a reply that is not a result. It may come from a proxy."""
+    try:
+        problem = msgspec.json.decode(response.content, type=_Problem)
+    except (msgspec.MsgspecError, RecursionError):
+        problem = _Problem()
+    status, code = response.status_code, problem.code
+    if code in _ANSWERS:
+        return _ANSWERS[code](problem.detail)
+    detail = f"{url}: {problem.detail}" if code else f"{url} replied with HTTP {status}, and not as a member does"
+    if code in _NOT_DONE:
+        return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail))
+    if code in _BUSY or (status in {408, 429} and not code):
+        return Overloaded(Refusal(RefusalCode.OVERLOADED, detail))
+    if status >= 500 and code != "not_supported":
+        return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="read before you retry"))
+    hints = {
+        "not_found": "the URL is not that of a management endpoint, or the member is older than 0.3.0",
+        "other_cluster": "if the cluster was recovered or restored, restart this process",
+        "unauthorized": "pass connect a valid token or token_file",
+    }
+    hint = hints.get(code, problem.hint)
+    return (AccessDenied if status in {401, 403, 429} else ConfigError)(f"{detail}; {hint}" if hint else detail)

@@ -1,0 +1,192 @@
+"""A queue that all processes of a cluster share, with waiting and acknowledgement.
+
+A claimed item stays in the state until it is acknowledged. Like a lock, a claim expires by the
+clock of the node that is asked, and the entry that takes it over names the state that has expired.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.recipes.waiting import RETRY_S, SECONDS_MAX, Place, deadline_after, ttl_in_ms
+
+CLAIMS: Final = "\0claims/"
+"""The claims of a queue are in `Shared.dicts`, under this prefix and the queue's name, so they need
+no attribute that the snapshots of earlier versions lack."""
+REPORTS_S: Final = 3.0
+"""How long `claim` waits for the members of a cluster that has just formed to report their
+versions."""
+
+
+class Claim(msgspec.Struct, frozen=True):
+    """An item that `SharedQueue.claim` has handed out.
+
+    Attributes:
+        item: What was put into the queue.
+        token: Names this claim in `ack`, `renew` and `release`. It grows with each claim, so it is
+            also a fencing token.
+        attempt: 1 for the first claim of the item, 2 for the next, and so on.
+    """
+
+    item: Any
+    token: int
+    attempt: int
+
+
+class Claimed(NamedTuple):
+    """A claim in the state. `changed`: index of the entry that made or renewed it."""
+
+    item: Any
+    attempt: int
+    changed: int
+    ttl_ms: int
+
+
+class SharedQueue:
+    """A first-in, first-out queue, created by `Shared.queue`.
+
+    `take` delivers an item at most once. `claim` with `ack` delivers it at least once.
+    """
+
+    def __init__(self, shared: Any, name: str) -> None:
+        self._shared = shared
+        self.name = name
+
+    def put(self, item: Any) -> Any:
+        """Append an item.
+
+        Args:
+            item: Any value of `Shared`.
+
+        Returns:
+            The new number of items.
+        """
+        return self._shared.queue_put(self.name, item)
+
+    def take(self, *, wait_s: float | None = 0) -> Any:
+        """Remove and return the oldest item. It is lost if the caller dies or is cancelled.
+
+        Args:
+            wait_s: How long to wait for an item; None: without a limit.
+
+        Returns:
+            The item, or None if there is none. An item that is None looks the same.
+        """
+        if wait_s == 0:
+            return self._shared.queue_take(self.name)
+        style = self._shared.raft_client.style
+
+        def take(_token: int, _expired: int) -> Awaitable[Any]:
+            return style.result(self._shared.queue_take(self.name))  # type: ignore[no-any-return]
+
+        return style.run(self._next(take, deadline_after(wait_s), with_claims=False))
+
+    def claim(self, *, ttl_s: float = 30, wait_s: float | None = 0) -> Any:
+        """Reserve an item until `ack`. Items whose claim has expired come first, then the oldest.
+
+        Args:
+            ttl_s: After this time without `ack` or `renew`, another caller may claim the item.
+            wait_s: How long to wait for an item; None: without a limit.
+
+        Returns:
+            A `Claim`, or None if there is no item.
+
+        Raises:
+            NotYetSupported: A member runs a version before 0.3.0.
+        """
+        ttl_ms, style = ttl_in_ms(ttl_s), self._shared.raft_client.style
+
+        async def claim(token: int, expired: int) -> Any:
+            until = time.monotonic() + REPORTS_S
+            while True:
+                try:
+                    return await style.result(self._shared._queue_claim(self.name, ttl_ms, token, expired))
+                except NotYetSupported:
+                    if time.monotonic() >= until:
+                        raise
+                    await style.sleep(RETRY_S)
+
+        return style.run(self._next(claim, deadline_after(wait_s), with_claims=True))
+
+    async def _next(self, get: Callable[[int, int], Awaitable[Any]], deadline: float, *, with_claims: bool) -> Any:
+        """Return the first result of `get` that is not None. It writes an entry, so it is called
+        only when there seems to be an item.
+        """
+        watch = self._shared.raft_watch_queue(self.name, with_claims=with_claims)
+        while (ready := await watch.now()) is not None:
+            if (found := await get(*ready)) is not None:
+                return found
+        with Place((id(self._shared), "queue", self.name, with_claims), self._shared.raft_client.style) as place:
+            while time.monotonic() < deadline and await place.until_first(deadline):
+                if (ready := await watch.next(deadline)) is not None:
+                    if (found := await get(*ready)) is not None:
+                        return found
+                    watch.forget()
+        return None
+
+    def ack(self, token: int) -> Any:
+        """Remove a claimed item for good.
+
+        Args:
+            token: The `token` of the claim.
+
+        Returns:
+            False if the claim has ended: it was acknowledged or released, or another caller has
+            claimed the item. So for each item, one call returns True.
+        """
+        return self._shared._queue_ack(self.name, _checked(token))
+
+    def renew(self, token: int) -> Any:
+        """Make a claim last for another `ttl_s`.
+
+        Args:
+            token: The `token` of the claim.
+
+        Returns:
+            False if the claim has ended.
+        """
+        return self._shared._queue_renew(self.name, _checked(token))
+
+    def release(self, token: int, *, delay_s: float = 0) -> Any:
+        """End a claim, so that the item is claimed again.
+
+        Args:
+            token: The `token` of the claim.
+            delay_s: How long the item is held back.
+
+        Returns:
+            False if the claim had ended before.
+        """
+        if not 0 <= delay_s <= SECONDS_MAX:
+            raise ValueError(f"delay_s is {delay_s:g}; it must be 0 or more, and at most ten years")
+        return self._shared._queue_release(self.name, _checked(token), int(delay_s * 1000))
+
+    def delete(self) -> Any:
+        """Remove the queue with its items and claims.
+
+        Returns:
+            Whether there was any.
+
+        Raises:
+            NotYetSupported: A member runs a version before 0.3.0.
+        """
+        return self._shared._delete_name("queues", self.name)
+
+    def size(self) -> Any:
+        """Return the number of items that were never taken or claimed."""
+        return self._shared._queue_size(self.name)
+
+    def claimed(self) -> Any:
+        """Return the number of items that were claimed and are not acknowledged yet."""
+        return self._shared._queue_claimed(self.name)
+
+
+def _checked(token: int) -> int:
+    if not isinstance(token, int) or token <= 0:
+        raise ValueError(f"pass the token of a claim, a positive number, not this {type(token).__name__}")
+    return token

@@ -1,0 +1,215 @@
+"""`connect`: a replicated class in a process that is not a member.
+
+The client has no directory, no copy of the state and no vote. It owns a session and repeats the
+same numbered write at the next member until one answers, so a member may die at any moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import importlib
+import time
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from raft_engine.api.call_style import AWAITED, BLOCKING, Style
+from raft_engine.api.exactly_once import OPEN, Expired
+from raft_engine.api.pending_write import not_taken
+from raft_engine.api.session import Session, until_answered
+from raft_engine.common.forks import PerProcess
+from raft_engine.errors import ConfigError, ForwardToLeader, OutcomeUnknown, Overloaded, Rejected, SessionExpired
+from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.recipes.endpoints import CALLS_MAX, Access, Endpoints, checked_urls
+from raft_engine.recipes.once import SessionWriter
+from raft_engine.recipes.replicated import Finish, Replicated
+from raft_engine.types.log_id import BEFORE_LOG
+from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
+from raft_engine.types.reply import CALL_BYTES_MAX, Reply
+
+Machine = TypeVar("Machine", bound=Replicated)
+
+WATCH_S: Final = 5.0
+"""How long a member may hold back a reply. A member that hangs is noticed only after this time."""
+
+
+class _Process:
+    """What a client must not share with a forked child."""
+
+    def __init__(self, urls: Sequence[str], access: Access, style: Style) -> None:
+        self.endpoints = Endpoints(urls, access, style)
+        self.writer = SessionWriter(style)
+        self.gates: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
+
+
+class RemoteClient:
+    """The `Client` of a process that is not a member."""
+
+    def __init__(self, urls: Sequence[str], access: Access, style: Style, timeout_s: float) -> None:
+        self.style = style
+        self._timeout_s = timeout_s
+        self._process = PerProcess(lambda: _Process(urls, access, style))
+
+    def call(self, data: bytes, finish: Finish) -> Any:
+        return self.style.run(self._call(_checked(data), finish))
+
+    def query(self, data: bytes, finish: Finish) -> Any:
+        return self.style.run(self._query(_checked(data), finish))
+
+    def watch(self, data: bytes, unless: bytes | None, wait_s: float) -> Any:
+        if unless is None:
+            return self.query(data, lambda reply: reply)
+        return self.style.run(self._ask(data, self._timeout_s, unless, min(wait_s, WATCH_S)))
+
+    def read(self, function: Callable[[Any], Any]) -> Any:  # noqa: ARG002 (it cannot be sent)
+        raise TypeError("look needs the state, which a process that uses connect does not have; call a @query method")
+
+    async def _call(self, data: bytes, finish: Finish) -> Any:
+        deadline = self.style.now() + self._timeout_s
+        async with self._gate():
+            reply = await self._process.get().writer.write(self._open_session, data, deadline, self._timeout_s)
+        assert isinstance(reply, Reply), reply
+        return finish(reply)
+
+    async def _query(self, data: bytes, finish: Finish) -> Any:
+        deadline = self.style.now() + self._timeout_s
+        async with self._gate():
+            left_s = deadline - self.style.now()
+            if left_s <= 0:
+                raise Overloaded(not_taken(self._timeout_s))
+            return finish(await self._ask(data, left_s, None, 0))
+
+    def _gate(self) -> AbstractAsyncContextManager[object]:
+        """Return what limits the calls in progress. Threads limit themselves."""
+        if self.style is BLOCKING:
+            return contextlib.nullcontext()
+        gates, loop = self._process.get().gates, asyncio.get_running_loop()
+        if loop not in gates:
+            for known in gates.copy():
+                if known.is_closed():
+                    gates.pop(known, None)
+            gates[loop] = asyncio.Semaphore(CALLS_MAX)
+        return gates[loop]
+
+    async def _open_session(self, timeout_s: float) -> Session:
+        return await Session.open_within(self._send, timeout_s, lambda: "", self.style)
+
+    async def _send(self, data: bytes, limit_s: float) -> WriteOutcome:
+        """Make one attempt of a session's write. Members do not report its log id."""
+        try:
+            reply = await self._process.get().endpoints.post("/v1/commands", {"data": data}, limit_s)
+        except SessionExpired:
+            return WriteOutcome(BEFORE_LOG, Expired(0))
+        except NotYetSupported as error:
+            if data != OPEN:
+                raise
+            detail = f"{error}; a new cluster serves clients once each of its members has run"
+            raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
+        return WriteOutcome(BEFORE_LOG, msgspec.msgpack.decode(reply.value) if data == OPEN else reply)
+
+    async def _ask(self, data: bytes, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
+        watch_until = time.monotonic() + watch_s
+
+        async def send(query: bytes, limit_s: float) -> Reply:
+            left_s = max(0.0, watch_until - time.monotonic())
+            body = {"data": query, "unless": unless, "watch_ms": int(left_s * 1000 + 0.999)}
+            return await self._process.get().endpoints.post("/v1/queries", body, limit_s, left_s)
+
+        try:
+            return (await until_answered(send, data, timeout_s + watch_s, lambda: "", self.style))[0]
+        except OutcomeUnknown as error:  # a query has no effect
+            detail = f"no member answered the query in time: {error.refusal.detail.partition(';')[0]}"
+            raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
+
+
+def _checked(data: bytes) -> bytes:
+    if len(data) > CALL_BYTES_MAX:
+        raise Rejected(f"the call has {len(data)} bytes; connect sends at most {CALL_BYTES_MAX}, so split it")
+    return data
+
+
+def connected(
+    kind: type[Machine],
+    endpoints: str | Sequence[str],
+    style: Style,
+    *,
+    token: str | None,
+    token_file: str | Path | None,
+    ca_file: str | Path | None,
+    cert_file: str | Path | None,
+    key_file: str | Path | None,
+    timeout_s: float,
+    insecure_allow_plaintext: bool,
+) -> Machine:
+    """Do what `connect` does, for either style of calls."""
+    if not (isinstance(kind, type) and issubclass(kind, Replicated)):
+        raise TypeError(f"connect takes a class derived from Replicated, such as Shared, not {type(kind).__name__} {kind!r}")
+    if token is not None and token_file is not None:
+        raise ConfigError("pass either token or token_file")
+    if not 0 < timeout_s <= 600:
+        raise ConfigError(f"timeout_s is {timeout_s:g}; it must be above 0 and at most 600")
+    has_token = token is not None or token_file is not None
+    urls = checked_urls(endpoints, has_secret=has_token and not insecure_allow_plaintext)
+    files = (
+        None if path is None else Path(path).expanduser().absolute() for path in (token_file, ca_file, cert_file, key_file)
+    )
+    importlib.import_module("httpx")  # now, and not in the first call, which may be on an event loop
+    machine = kind()
+    machine.raft_connect(RemoteClient(urls, Access(token, *files), style, timeout_s))
+    return machine
+
+
+def connect(
+    kind: type[Machine],
+    endpoints: str | Sequence[str],
+    *,
+    token: str | None = None,
+    token_file: str | Path | None = None,
+    ca_file: str | Path | None = None,
+    cert_file: str | Path | None = None,
+    key_file: str | Path | None = None,
+    timeout_s: float = 10,
+    insecure_allow_plaintext: bool = False,
+) -> Machine:
+    """Return an object whose commands, queries and locks are carried out by a cluster.
+
+    This function does no I/O and is not awaited, so it may be called at import and before a fork.
+    The object's calls are awaited, on any event loop. Each command is carried out exactly once. The
+    object needs no closing, and its attributes stay empty: read the state with `@query` methods.
+
+    Args:
+        kind: The class that the members run, or a base class of it, such as `Shared`.
+        endpoints: The URLs of the members' management endpoints, as a list or separated by commas.
+            They are tried in this order.
+        token: A token with the role `write`, or `read` for queries alone.
+        token_file: A file with such a token. Files are read at the first call, and again after a
+            failure if they have changed.
+        ca_file: The authority of the members' certificates; None: those of the system.
+        cert_file: This client's certificate, if the members ask for one.
+        key_file: Its key, unless that is in `cert_file`.
+        timeout_s: How long a call is repeated while no member answers.
+        insecure_allow_plaintext: Send the token to other machines without encryption.
+
+    Returns:
+        An instance of `kind`.
+
+    Raises:
+        TypeError: `kind` is not derived from `Replicated`.
+        ConfigError: An endpoint or another argument is invalid.
+    """
+    return connected(
+        kind,
+        endpoints,
+        AWAITED,
+        token=token,
+        token_file=token_file,
+        ca_file=ca_file,
+        cert_file=cert_file,
+        key_file=key_file,
+        timeout_s=timeout_s,
+        insecure_allow_plaintext=insecure_allow_plaintext,
+    )

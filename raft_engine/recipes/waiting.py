@@ -1,0 +1,174 @@
+"""How callers wait for a lock, an item or a session without polling.
+
+The callers of one process that wait for the same thing form a line. Only the first one watches the
+cluster, and the others sleep until it wakes them.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Any, Final, Protocol, Self
+
+from raft_engine.api.call_style import Style
+from raft_engine.common.forks import PerProcess
+from raft_engine.errors import Refused
+from raft_engine.recipes.calls import Query
+from raft_engine.types.reply import Reply
+
+RETRY_S: Final = 0.1
+"""The pause of a waiting caller after the cluster has not answered."""
+SECONDS_MAX: Final = 10 * 365 * 86400
+
+
+def deadline_after(wait_s: float | None) -> float:
+    """Return the end of a wait on `time.monotonic`. Raises: ValueError: `wait_s` is invalid."""
+    if wait_s is None:
+        return math.inf
+    if not wait_s >= 0:
+        raise ValueError(f"wait_s is {wait_s:g}; it must be 0 or more, or None to wait without a limit")
+    return time.monotonic() + wait_s
+
+
+def ttl_in_ms(ttl_s: float) -> int:
+    """Return a time to live in milliseconds. Raises: ValueError: it is invalid."""
+    if not 0 < ttl_s <= SECONDS_MAX:
+        raise ValueError(f"ttl_s is {ttl_s:g}; it must be positive, and at most ten years")
+    return math.ceil(ttl_s * 1000)
+
+
+class _Lines:
+    def __init__(self) -> None:
+        self.guard = threading.Lock()
+        self.by_topic: dict[Hashable, OrderedDict[Hashable, Place]] = {}
+
+
+_LINES: Final = PerProcess(_Lines)
+
+
+class Place:
+    """A caller's place in the line for `topic`, from its creation until `leave`."""
+
+    def __init__(self, topic: Hashable, style: Style, name: Hashable | None = None) -> None:
+        """
+        Args:
+            name: The name by which others in the line can wake this caller.
+        """
+        self.signal = style.signal()
+        """Set when this caller has become the first, or is woken by name."""
+        self._topic = topic
+        self._name = id(self) if name is None else name
+        self._lines = _LINES.get()
+        with self._lines.guard:
+            self._line = self._lines.by_topic.setdefault(topic, OrderedDict())
+            self.is_first = not self._line
+            self._line[self._name] = self
+
+    async def until_first(self, deadline: float) -> bool:
+        """Return whether this caller has become the first before `deadline`."""
+        while not self.is_first:
+            if not await self.signal.wait(deadline - time.monotonic()):
+                break
+        return self.is_first
+
+    def wake(self, name: Hashable) -> None:
+        """Wake the caller of this name, if it is in the line."""
+        place = self._line.get(name)
+        if place is not None:
+            place.signal.set()
+
+    def leave(self) -> None:
+        if self._lines is not _LINES.get():  # a copy in a forked child
+            return
+        with self._lines.guard:
+            del self._line[self._name]
+            first = next(iter(self._line.values()), None)
+            if first is None:
+                del self._lines.by_topic[self._topic]
+            if first is None or first.is_first:
+                return
+            first.is_first = True
+        first.signal.set()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.leave()
+
+
+class Watcher(Protocol):
+    """The part of a `Client` that waits."""
+
+    @property
+    def style(self) -> Style: ...
+
+    def watch(self, data: bytes, unless: bytes | None, wait_s: float) -> Any:
+        """Run an encoded query. Return its reply when the encoded result is not `unless`, or at
+        the latest after `wait_s`. It may return earlier.
+        """
+
+
+class Watch:
+    """The successive results of one query."""
+
+    def __init__(self, client: Watcher, what: Query, **arguments: object) -> None:
+        self._client = client
+        self._what = what
+        self._data = what.encode(arguments, 0)
+        self._last: bytes | None = None
+
+    async def now(self) -> Any:
+        """Return the present result. Raises: Refused: there is no quorum. Fatal."""
+        self.forget()
+        return await self._result(0)
+
+    async def next(self, deadline: float) -> Any:
+        """Return the result when it differs from the last one, or the time is up, or earlier. The
+        wait outlasts the loss of a quorum.
+
+        Raises: Refused: there was no quorum at `deadline`. Fatal.
+        """
+        while True:
+            try:
+                return await self._result(max(0.0, deadline - time.monotonic()))
+            except Refused:
+                if time.monotonic() >= deadline:
+                    raise
+                await self._client.style.sleep(RETRY_S)
+
+    def forget(self) -> None:
+        """Make any next result count as different."""
+        self._last = None
+
+    async def _result(self, wait_s: float) -> Any:
+        reply: Reply = await self._client.style.result(self._client.watch(self._data, self._last, wait_s))
+        self._last = reply.value
+        return self._what.finish(reply)
+
+
+class Expiry:
+    """When this node first saw each lock and claim in its present state.
+
+    That was after the holder had sent its request, so no lease ends here before it ends for its
+    holder, and no clocks need to agree. It is no part of the replicated state.
+    """
+
+    def __init__(self) -> None:
+        self._seen: dict[Hashable, tuple[int, float]] = {}
+
+    def note(self, lease: Hashable, changed: int) -> float:
+        """Return when the lease was first seen as the entry `changed` has left it."""
+        seen = self._seen.get(lease)
+        if seen is None or seen[0] != changed:
+            seen = self._seen[lease] = changed, time.monotonic()
+        return seen[1]
+
+    def is_over(self, lease: Hashable, changed: int, ttl_ms: int) -> bool:
+        return self.note(lease, changed) + ttl_ms / 1000 <= time.monotonic()
+
+    def forget(self, lease: Hashable) -> None:
+        self._seen.pop(lease, None)

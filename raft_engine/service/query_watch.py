@@ -1,0 +1,92 @@
+"""Queries that wait until their result changes, for callers in this process and in others."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple
+
+from raft_engine.api.raft import Raft
+from raft_engine.errors import RaftError
+from raft_engine.types.ids import NodeId
+from raft_engine.types.metrics import ServerState
+from raft_engine.types.reply import Reply
+
+CHECK_S: Final = 0.1
+"""How often queries are run while nothing is applied: the result of some depends on the time."""
+BUSY_PAUSE: Final = 10
+"""The pause after running all queries is this multiple of the time that they took, so that they
+get a tenth of a busy node."""
+IDLE_PAUSE: Final = 200
+"""The same while nothing is applied."""
+PAUSE_MAX_S: Final = 2.0
+
+Read = Callable[[Callable[[Any], Any]], Awaitable[Any]]
+
+
+class _Waiting(NamedTuple):
+    data: bytes
+    unless: bytes
+    leader: NodeId | None
+
+
+class QueryWatch:
+    """Runs all waiting queries of a node in one task. Used on the engine's event loop."""
+
+    def __init__(self, raft: Raft, look: Read) -> None:
+        """
+        Args:
+            look: Calls a function with the state machine, without asking a quorum.
+        """
+        self._raft = raft
+        self._look = look
+        self._waiting: dict[asyncio.Future[Reply | None], _Waiting] = {}
+        self._task: asyncio.Task[None] | None = None
+
+    async def changed(self, data: bytes, unless: bytes, wait_s: float) -> Reply | None:
+        """Return the reply to a query when its result is no longer `unless`. Call this after a
+        linearizable read.
+
+        Returns:
+            None if the time is up, or if this node may miss changes, as its leader is gone.
+        """
+        changed: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
+        self._waiting[changed] = _Waiting(data, unless, self._raft.metrics().leader)
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._run(), name="raft-queries")
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    return await changed
+            return None
+        finally:
+            del self._waiting[changed]
+            if not self._waiting and self._task is not None:
+                self._task.cancel()
+                self._task = None
+
+    async def _run(self) -> None:
+        while True:
+            seen = self._raft.metrics()
+            leader = None if seen.state is ServerState.SHUTDOWN else seen.leader
+            version, waiting = self._raft.version, dict(self._waiting)
+            replies, spent_s = await self._look(functools.partial(_replies, waiting=waiting))
+            for changed, query in waiting.items():
+                reply = replies[query.data] if leader is not None and leader == query.leader else None
+                if not changed.done() and (reply is None or reply.value != query.unless):
+                    changed.set_result(reply)
+            await asyncio.sleep(min(spent_s * BUSY_PAUSE, PAUSE_MAX_S))
+            await self._raft.wait_change(version, min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S))
+
+
+def _replies(machine: Any, waiting: dict[Any, _Waiting]) -> tuple[dict[bytes, Reply | None], float]:
+    """Return the reply to each distinct query, and the processor time that they took."""
+    begun = time.thread_time()
+    replies: dict[bytes, Reply | None] = dict.fromkeys(query.data for query in waiting.values())
+    for data in replies:
+        with contextlib.suppress(RaftError):  # its caller asks again, and gets the error
+            replies[data] = machine.raft_query(data)
+    return replies, time.thread_time() - begun

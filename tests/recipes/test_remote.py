@@ -1,0 +1,258 @@
+"""Processes that are not members: raft_engine/recipes/remote.py, endpoints.py, and their routes."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import httpx
+import pytest
+
+from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnknown, Rejected, connect, sync
+from raft_engine.management.access import hash_token
+from raft_engine.recipes import LockBusy, Shared, command, query, while_leading
+from raft_engine.recipes.endpoints import Endpoints
+from raft_engine.types.reply import CALL_BYTES_MAX
+from tests.ports import free_ports
+from tests.service.services import Counter, Services
+
+
+class SoldOutError(Exception):
+    pass
+
+
+class Shop(Shared):
+    goods: dict[str, int]
+
+    @command
+    def add(self, name: str, count: int) -> int:
+        if self.goods.get(name, 0) + count < 0:
+            raise SoldOutError(f"too few {name}")
+        self.goods[name] = self.goods.get(name, 0) + count
+        return self.goods[name]
+
+    @query
+    def names(self) -> tuple[str, ...]:
+        return tuple(self.goods)
+
+
+class NewerShop(Shop):
+    @command
+    def close(self) -> None: ...
+
+    @query
+    def is_open(self) -> bool:
+        return True
+
+
+@pytest.fixture
+async def start(tmp_path):
+    """Start members; return them and their URLs."""
+    made = []
+
+    async def begin(count=1, machine=Shop, **options):
+        services = Services(tmp_path / str(len(made)), count, machine)
+        services.path.mkdir()
+        made.append(services)
+        await services.start(**options)
+        return services, [services.url(node_id, "") for node_id in services.members]
+
+    yield begin
+    for services in made:
+        await services.stop()
+
+
+async def test_commands_and_queries_have_their_types_and_errors(start):
+    _, urls = await start()
+    shop = connect(Shop, urls)
+    assert [*range(1, 41)] == sorted(await asyncio.gather(*(shop.add("apples", 1) for _ in range(40))))
+    assert ("apples",) == await shop.names()
+    with pytest.raises(SoldOutError, match="too few pears"):
+        await shop.add("pears", -1)
+    await shop.dict("large").set("value", b"x" * 2_000_000)
+    assert 2_000_000 == len(await shop.dict("large").get("value"))
+    with pytest.raises(Rejected, match="at most"):
+        await shop.dict("large").set("value", b"x" * CALL_BYTES_MAX)
+
+
+async def test_calls_that_the_members_do_not_have_are_refused(start):
+    _, urls = await start()
+    shop = connect(NewerShop, urls)
+    for call in (shop.close, shop.is_open):
+        with pytest.raises(Rejected, match="Shop has no"):
+            await call()
+    with pytest.raises(TypeError, match="@query"):
+        shop.look(len)
+    with pytest.raises(TypeError, match=r"shared\.lock"):
+        while_leading(shop, print)
+
+
+@pytest.mark.parametrize("path", ["/v1/commands", "/v1/queries"])
+async def test_routes_refuse_what_is_no_call(start, path):
+    _, (url,) = await start()
+    report = Shop.encode("", {"node": -1, "version": 9}, now_ms=0)
+    for data in (b"", b"\xc1", b"\x91" * 100_000, report):
+        with pytest.raises(Rejected):
+            await connect(Shop, url).raft_client._process.get().endpoints.post(path, {"data": data}, 30)
+
+
+async def test_a_command_whose_reply_is_lost_is_done_once_by_another_member(start, monkeypatch):
+    services, urls = await start(3)
+    shop, send, used = connect(Shop, urls, timeout_s=60), Endpoints._reply, []
+    await shop.add("apples", 1)
+
+    def lose_first(self, url, response):
+        used.append(url)
+        return send(self, url, httpx.Response(502) if len(used) == 1 else response)
+
+    monkeypatch.setattr(Endpoints, "_reply", lose_first)
+    assert 2 == await shop.add("apples", 1)
+    assert used[0] != used[1]
+    await services.stop(urls.index(used[-1]) + 1)
+    assert 3 == await shop.add("apples", 1)
+
+
+async def test_a_refusal_after_a_lost_reply_leaves_the_outcome_unknown(start, monkeypatch):
+    _, urls = await start()
+    shop, send = connect(Shop, urls), Endpoints._reply
+    await shop.add("apples", 1)
+    replies = [httpx.Response(401), httpx.Response(502)]
+    monkeypatch.setattr(Endpoints, "_reply", lambda self, url, _: send(self, url, replies.pop()))
+    with pytest.raises(OutcomeUnknown):
+        await shop.add("apples", 1)
+
+
+async def test_an_evicted_session_is_replaced(start, monkeypatch):
+    services, urls = await start()
+    first, second = connect(Shop, urls), connect(Shop, urls)
+    await first.add("apples", 1)
+    monkeypatch.setattr(services.rafts[1].state_machine.raft_state.sessions, "_sessions_max", 1)
+    assert [2, 3] == [await second.add("apples", 1), await first.add("apples", 1)]
+
+
+async def test_a_session_is_not_used_in_another_cluster(start):
+    (one, (first,)), (_, (second,)) = await start(), await start()
+    shop = connect(Shop, [first, second], timeout_s=2)
+    await connect(Shop, first).add("apples", 1)
+    await shop.names()
+    await one.stop()
+    with pytest.raises(ForwardToLeader):
+        await shop.add("apples", 1)
+    assert () == await connect(Shop, second).names()
+
+
+async def test_without_a_member_nothing_is_done():
+    shop = connect(Shop, f"http://127.0.0.1:{free_ports(1)[0]}", timeout_s=0.2)
+    for call in (shop.names, shop.counter("hits").add, shop.lock("nightly").__aenter__, shop.queue("jobs").claim):
+        with pytest.raises(ForwardToLeader, match="cannot be reached"):
+            await call()
+
+
+async def test_a_node_without_a_replicated_class_says_so(start):
+    _, urls = await start(machine=Counter)
+    with pytest.raises(ConfigError, match="serve --state-machine"):
+        await connect(Shop, urls).names()
+
+
+async def test_roles_are_checked_and_a_new_token_is_read(start, tmp_path):
+    tokens, token = tmp_path / "tokens", tmp_path / "token"
+    tokens.write_text(f"read reader {hash_token('r' * 32)}\nwrite writer {hash_token('w' * 32)}\n")
+    tokens.chmod(0o600)
+    _, urls = await start(tokens=tokens)
+    shop = connect(Shop, urls, token_file=token)
+    with pytest.raises(ConfigError, match="token_file cannot be read"):
+        await shop.names()
+    with pytest.raises(AccessDenied, match="token_file"):
+        await connect(Shop, urls).names()
+    token.write_text("r" * 32 + "\n")
+    assert () == await shop.names()
+    with pytest.raises(AccessDenied, match="write") as denied:
+        await shop.add("apples", 1)
+    assert "r" * 32 not in str(denied.value)
+    token.write_text("\ufeff" + "w" * 32 + "\r\n")
+    assert 1 == await shop.add("apples", 1)
+
+
+@pytest.mark.parametrize(
+    ("endpoints", "options", "words"),
+    [
+        ([], {}, "is empty"),
+        ("10.0.0.1:9101", {}, "not a URL"),
+        ("https://node:port", {}, "not a URL"),
+        ("https://me:secret@node", {}, "has a user"),
+        ("http://10.0.0.1:9101", {"token": "secret"}, "without encryption"),
+        ("https://node", {"token": "secret", "token_file": "token"}, "either"),
+        ("https://node", {"timeout_s": 0}, "timeout_s is 0"),
+    ],
+)
+def test_wrong_arguments_are_refused_at_once(endpoints, options, words):
+    with pytest.raises(ConfigError, match=words) as refused:
+        connect(Shop, endpoints, **options)
+    assert "secret" not in str(refused.value)
+
+
+def test_both_kinds_of_connect_have_the_same_parameters():
+    assert inspect.signature(connect) == inspect.signature(sync.connect)
+
+
+async def test_one_client_serves_threads_and_one_serves_event_loops(start):
+    _, urls = await start()
+    blocking, awaited = sync.connect(Shop, urls), connect(Shop, urls)
+
+    def work(_number: int) -> None:
+        with blocking.lock("count", ttl_s=60):
+            blocking.dict("d").set("n", blocking.dict("d").get("n", 0) + 1)
+            with pytest.raises(LockBusy), blocking.lock("count", wait_s=0):
+                pass
+        asyncio.run(awaited.add("apples", 1))
+
+    with ThreadPoolExecutor(4) as pool:
+        await asyncio.to_thread(lambda: list(pool.map(work, range(8))))
+    assert (8, 8) == (await awaited.dict("d").get("n"), await awaited.add("apples", 0))
+
+
+FORK = """
+shared.counter("n").add()
+with shared.lock("nightly", ttl_s=60) as lock:
+    if os.fork() == 0:
+        print(lock.is_held, shared.counter("n").add(), flush=True)
+        sys.exit()
+    os.wait()
+    print(lock.is_held, shared.counter("n").add())
+    try:
+        shared.lock("nightly", wait_s=0).__enter__()
+    except LockBusy:
+        print("busy")
+"""
+GREENLETS = """
+import gevent
+def work():
+    with shared.lock("nightly", ttl_s=60):
+        shared.queue("jobs").put(1)
+waiting = [gevent.spawn(shared.queue("jobs").take, wait_s=None) for _ in range(5)]
+gevent.joinall([gevent.spawn(work) for _ in range(5)] + waiting, raise_error=True)
+print(sum(one.value for one in waiting))
+"""
+
+
+async def run(program: str, url: str, first: str = "") -> str:
+    head = "import os, sys\nfrom raft_engine.recipes import *\nfrom raft_engine.sync import connect\n"
+    words = [sys.executable, "-c", f"{first}\n{head}shared = connect(Shared, {url!r}){program}"]
+    ended = await asyncio.to_thread(subprocess.run, words, capture_output=True, text=True, timeout=120, check=False)
+    assert (0, "") == (ended.returncode, ended.stderr)
+    return ended.stdout
+
+
+async def test_a_forked_child_has_its_own_session_and_not_its_parents_lock(start):
+    _, (url,) = await start()
+    assert "False 2\nTrue 3\nbusy\n" == await run(FORK, url)
+
+
+@pytest.mark.exhaustive
+async def test_the_client_works_in_gevent(start):
+    pytest.importorskip("gevent")
+    _, (url,) = await start()
+    assert "5\n" == await run(GREENLETS, url, "from gevent import monkey; monkey.patch_all()")
