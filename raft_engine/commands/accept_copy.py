@@ -64,7 +64,7 @@ def run(options: argparse.Namespace) -> int:
                 hint="keep that process; to move the node here, stop it and copy its directory again",
             )
         _check(path, identity, found.outdated)
-        if not (found.silent or found.on_copies):
+        if found.knows_members and not (found.silent or found.on_copies):
             _say(f"nothing was changed: start node {node_id}; the other voters confirm this copy")
             return DONE
         if not _confirmed(options, cluster, _question(node_id, found)):
@@ -119,6 +119,8 @@ def _summary(path: Path, identity: Identity, found: Evidence) -> Iterator[str]:
         yield f"node {node_id} runs{also}, with a log up to {answer.last}"
     for node_id in found.silent:
         yield f"node {node_id} does not answer"
+    if not found.knows_members:
+        yield "its log names no members, so no other node can confirm it"
     for other in found.beside:
         newer = ", which is newer" if (other.starts, other.last) > (identity.boot_count, found.last) else ""
         yield f"{other.path} holds node {identity.node_id}, too: {_starts(other.starts)}, log up to {other.last}{newer}"
@@ -137,6 +139,8 @@ def _question(node_id: NodeId, found: Evidence) -> str:
     if found.silent:
         gone = f"node{'s' * (len(found.silent) > 1)} {' and '.join(map(str, found.silent))}"
         what += f"\ncontinue only if {gone} will not return, and no later copy of node {node_id} exists"
+    if not found.knows_members:
+        what += f"\ncontinue only if node {node_id} has not run on another directory since this copy was taken"
     return what
 
 

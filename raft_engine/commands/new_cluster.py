@@ -26,19 +26,23 @@ from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.commands.serve import load
 from raft_engine.commands.wipe import not_confirmed, said_yes
 from raft_engine.errors import WouldLose
-from raft_engine.lifecycle.joining import members_of
+from raft_engine.kv.offline_store import KEY_VALUE_STATE
+from raft_engine.lifecycle.joining import cluster_counting_on, members_of
 from raft_engine.lifecycle.new_cluster import (
+    Locked,
     Site,
     begin_with_backup,
     check_plan,
     follow_plan,
     has_followed,
+    has_joined,
     join,
     load_plan,
     locked,
     opened,
 )
 from raft_engine.server.certificate_watch import load_or_refuse
+from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.transport.credentials import NodeTls
 
 if TYPE_CHECKING:
@@ -83,11 +87,14 @@ def run(options: argparse.Namespace) -> int:
     config: NodeConfig = load(options.config)
     site = Site(config.data_dir, config.cluster, config.node_id, config.advertise)
     plan = None if options.plan is None else load_plan(options.plan)
-    with locked(site, joins=options.join or "") as identity:
+    with locked(site, joins=options.join or "") as found:
+        identity = found.identity
+        if identity is not None and _is_done(options, plan, identity, was_interrupted=found.was_interrupted):
+            _report_done(options, site, found, identity.cluster_id)
+            return DONE
+        if found.was_interrupted:
+            _say(f"completed an interrupted command first; the data before it: {found.retired or 'none'}")
         if plan is not None:
-            if has_followed(plan, identity):
-                _say(f"node {site.node_id} is part of cluster {plan.new_cluster_id} already; nothing was changed")
-                return DONE
             check_plan(site, plan, identity)
         members = None
         if options.join is not None:
@@ -103,22 +110,62 @@ def run(options: argparse.Namespace) -> int:
         elif options.join is not None:
             retired = _join(site, options.join, members)
         else:
-            retired = _restore(site, options.backup, identity, replaces=options.replace)
-        asked = {"plan": str(options.plan or ""), "join": options.join, "from": options.backup}
-        note_change(site.directory, site.node_id, "new-cluster", **asked, retired=retired)
+            tls = NodeTls(load_or_refuse(config.tls, config.node_id))
+            retired = _restore(site, options.backup, identity, tls, replaces=options.replace)
+        _audit(options, site, retired)
+    _name_old_data(options, site, retired)
+    return DONE
+
+
+def _is_done(options: argparse.Namespace, plan: RecoveryPlan | None, identity: Identity, *, was_interrupted: bool) -> bool:
+    """Return whether the directory is what the command would make of it, so that a repetition puts
+    nothing aside. A backup is restored anew each time, as the data may have changed.
+    """
+    if plan is not None:
+        return has_followed(plan, identity)
+    if options.join is None:
+        return False
+    return has_joined(options.join, identity) or (was_interrupted and identity.cluster_id == options.join)
+
+
+def _report_done(options: argparse.Namespace, site: Site, found: Locked, cluster_id: str) -> None:
+    state = f"node {site.node_id} is part of cluster {cluster_id}"
+    if found.was_interrupted:
+        _audit(options, site, found.retired)
+        _say(f"completed the interrupted command: {state}; start it")
+        _name_old_data(options, site, found.retired)
+    else:
+        _say(f"{state} already; nothing was changed" + (f"; its old data is in {found.retired}" if found.retired else ""))
+
+
+def _audit(options: argparse.Namespace, site: Site, retired: str) -> None:
+    asked = {"plan": str(options.plan or ""), "join": options.join, "from": options.backup}
+    note_change(site.directory, site.node_id, "new-cluster", **asked, retired=retired)
+
+
+def _name_old_data(options: argparse.Namespace, site: Site, retired: str) -> None:
     if retired:
         print(site.directory / retired)
         _say(
             f"the old data is kept; to go back: raft-engine restore --config {quote(str(options.config))} --retired {retired}"
         )
-    return DONE
 
 
-def _restore(site: Site, backup: str, identity: Identity | None, *, replaces: bool) -> str:
-    from raft_engine.kv.offline_store import KEY_VALUE_STATE
+def _restore(site: Site, backup: str, identity: Identity | None, tls: NodeTls, *, replaces: bool) -> str:
+    def check(found: BackupDescription) -> None:
+        running = cluster_counting_on(site, identity, found.membership.membership, tls)
+        if running is not None:
+            raise WouldLose(
+                f"node {running.node_id} of cluster {running.cluster_id[:8]} runs, and has a member at {site.address.raft}: "
+                "there would be two clusters; nothing was changed",
+                path=str(site.directory),
+                hint=f"to rebuild this node from that cluster, start it, then: raftctl rejoin-node {site.node_id}"
+                f"{'' if identity is not None and identity.has_promised else ' --blank'}; "
+                "to go back to the backup, stop all nodes first",
+            )
 
     with _reading(backup) as read:
-        begun = begin_with_backup(site, KEY_VALUE_STATE, read, backup, identity, replaces=replaces)
+        begun = begin_with_backup(site, KEY_VALUE_STATE, read, backup, identity, replaces=replaces, check=check)
     found = begun.description
     _say(f"node {site.node_id} holds what {found.cluster!r} held at {found.last_log_id} ({found.taken_at})")
     _say(f"start it; it leads cluster {begun.cluster_id} alone")
@@ -136,8 +183,6 @@ def _reading(backup: str) -> Iterator[Callable[[int], bytes]]:
 
 
 def _follow(site: Site, plan: RecoveryPlan, identity: Identity | None) -> str:
-    from raft_engine.kv.offline_store import KEY_VALUE_STATE
-
     retired = follow_plan(site, KEY_VALUE_STATE, plan, identity)
     if site.node_id == plan.chosen:
         survivor = plan.survivor(site.node_id)

@@ -1,4 +1,4 @@
-"""The first term and index of a cluster that is made from the state of another one.
+"""The id, first term and first index of a cluster that is made from the state of another one.
 
 Revisions and sessions are log indexes, and terms serve as fencing tokens, so none may be used
 twice: neither those that the old cluster used after the backup, nor those of another cluster made
@@ -8,8 +8,10 @@ with 1 and never catches up with it.
 
 from __future__ import annotations
 
+import hashlib
 from typing import Final
 
+CLUSTER_ID_BYTES: Final = 16
 COUNTED_SINCE: Final = 1_735_689_600
 """2025-01-01T00:00:00Z in seconds since 1970."""
 INDEXES_PER_SECOND: Final = 1_000_000
@@ -30,9 +32,24 @@ def first_numbers(last_term: int, last_index: int, now_s: float) -> tuple[int, i
         last_term, last_index: the highest known ones of the old cluster.
         now_s: the time of day, in seconds since 1970.
     """
-    passed_s = int(now_s) - COUNTED_SINCE
-    term, index = passed_s * TERMS_PER_SECOND, passed_s * INDEXES_PER_SECOND
+    passed_s = now_s - COUNTED_SINCE
+    term, index = int(passed_s * TERMS_PER_SECOND), int(passed_s * INDEXES_PER_SECOND)
     return (
         term if term > last_term else last_term + TERMS_AHEAD,
         index if index > last_index else last_index + INDEXES_AHEAD,
     )
+
+
+def has_predecessor(term: int) -> bool:
+    """Return whether a cluster in this term was made from the state of another one."""
+    return term >= TERMS_AHEAD
+
+
+def cluster_id_of(backup_end: bytes, incarnation: str) -> str:
+    """Return the id of the cluster that a blank node begins with an uploaded backup. It is always
+    the same, so a caller that missed the reply recognizes the cluster.
+
+    Args:
+        backup_end: the last 32 bytes of the file, its checksum.
+    """
+    return hashlib.sha256(backup_end + incarnation.encode()).hexdigest()[: 2 * CLUSTER_ID_BYTES]

@@ -43,12 +43,13 @@ DISPLACED_HINT: Final = (
     "run one process for each node: stop this one, or correct the address of node {node} in the membership"
 )
 COPIED_HINT: Final = (
-    "start the named nodes; if one is lost permanently and this is the newest copy: stop this node, then "
+    "start the named nodes; if one is lost permanently, or none is named, and this is the newest copy: stop this node, then "
     "raft-engine accept-copy {path}"
 )
 
 SUPERSEDED_HINT: Final = (
-    "its data is kept; to bring this machine into that cluster, stop the node, then "
+    "its data is kept, and may hold writes that the new cluster lacks (docs/disaster.md); to bring this machine into "
+    "that cluster, stop the node, then "
     "raft-engine new-cluster --config node.toml --join {}"
 )
 

@@ -46,6 +46,7 @@ class Evidence(msgspec.Struct, frozen=True):
         silent: The voters that did not answer.
         runs_at: Where another process runs as this node.
         outdated: Why this is not the newest directory of the node, or "" if no reason is known.
+        knows_members: False for a wiped log, which names nobody to ask.
     """
 
     last: LogId
@@ -54,6 +55,7 @@ class Evidence(msgspec.Struct, frozen=True):
     runs_at: str
     outdated: str
     beside: tuple[OtherDirectory, ...]
+    knows_members: bool = True
 
     @property
     def on_copies(self) -> tuple[NodeId, ...]:
@@ -99,6 +101,7 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
         runs_at=addresses[me.node_id] if other is not None and other.node_id == me.node_id else "",
         outdated=verdict.outdated if verdict is not None else "",
         beside=tuple(await asyncio.to_thread(_beside, path, identity)),
+        knows_members=not newest.membership.is_empty,
     )
 
 

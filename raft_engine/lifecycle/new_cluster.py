@@ -8,7 +8,6 @@ Described in docs/disaster.md.
 
 from __future__ import annotations
 
-import hashlib
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -18,12 +17,12 @@ from typing import NamedTuple
 import msgspec
 
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, Survivor, UnreadablePlanError, decode_plan
-from raft_engine.common.start_position import first_numbers
+from raft_engine.common.start_position import CLUSTER_ID_BYTES, first_numbers
 from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
 from raft_engine.storage.backup_format import BackupDescription, BackupReader
 from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster, join_cluster, replay
 from raft_engine.storage.directory.private_directory import prepare_directory
-from raft_engine.storage.directory.replacement import finish_replacement, remove_tree
+from raft_engine.storage.directory.replacement import REPLACEMENT_NAME, finish_replacement, last_replaced, remove_tree
 from raft_engine.storage.directory.wipe import finish_interrupted
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.identity import DirectoryLock, Identity, check_belongs, load_identity, new_incarnation
@@ -36,7 +35,6 @@ from raft_engine.types.membership import NodeAddress
 from raft_engine.types.replaced import KnownBoot, ReplacedCluster
 
 _FILES = Files()
-CLUSTER_ID_BYTES = 16
 
 
 class Site(NamedTuple):
@@ -56,9 +54,23 @@ class Begun(NamedTuple):
     description: BackupDescription
 
 
+class Locked(NamedTuple):
+    """A locked data directory.
+
+    Attributes:
+        identity: None if it has none.
+        retired: The name of the directory with the data that the present data replaced, or "".
+        was_interrupted: That replacement was incomplete until now.
+    """
+
+    identity: Identity | None
+    retired: str
+    was_interrupted: bool
+
+
 @contextmanager
-def locked(site: Site, *, joins: str = "") -> Iterator[Identity | None]:
-    """Lock the data directory. Yield its identity, if it has one.
+def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
+    """Lock the data directory, and complete a replacement that was interrupted.
 
     Args:
         joins: the id of a cluster that the node is to join, which may need another node id than its
@@ -70,12 +82,13 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Identity | None]:
         prepare_directory(path, _FILES)
         lock = DirectoryLock(path, _FILES)
         try:
+            was_interrupted = _FILES.exists(path / REPLACEMENT_NAME)
             finish_replacement(path, _FILES)
             identity = load_identity(path, _FILES)
             if identity is not None:
                 is_renamed = joins not in {"", identity.cluster_id} or (joins != "" and not identity.has_promised)
                 check_belongs(identity, path, site.cluster, identity.node_id if is_renamed else site.node_id)
-            yield identity
+            yield Locked(identity, last_replaced(path, identity, _FILES), was_interrupted)
         finally:
             lock.release()
     except OSError as error:
@@ -107,6 +120,7 @@ def begin_with_backup(
     *,
     replaces: bool = False,
     cluster_id: str = "",
+    check: Callable[[BackupDescription], None] = lambda _found: None,
 ) -> Begun:
     """Replace a locked directory by that of the only voter of a new cluster with the backup's
     state.
@@ -114,6 +128,7 @@ def begin_with_backup(
     Args:
         replaces: nodes of the old cluster that start again must stop.
         cluster_id: "": a random one.
+        check: called before anything is changed; it may raise.
     Raises: Damaged, NewerFormat: the backup cannot be used. WouldLose: it has another kind of
     state. Nothing was changed.
     """
@@ -125,6 +140,7 @@ def begin_with_backup(
             path=name,
             hint="restore it with the program that made it",
         )
+    check(found)
     ends = [found.last_log_id, _last_entry(site.directory)]
     term, index = first_numbers(max(end.term for end in ends), max(end.index for end in ends), _FILES.utc_now().timestamp())
     base = LogId(Term(term), site.node_id, LogIndex(index))
@@ -147,16 +163,6 @@ def begin_with_backup(
         remove_tree(site.directory / retired, _FILES)
         retired = ""
     return Begun(retired, new.cluster_id, found)
-
-
-def cluster_id_of(backup_end: bytes, incarnation: str) -> str:
-    """Return the id of the cluster that a blank node begins with an uploaded backup. It is always
-    the same, so a caller that missed the reply recognizes the cluster.
-
-    Args:
-        backup_end: the last 32 bytes of the file, its checksum.
-    """
-    return hashlib.sha256(backup_end + incarnation.encode()).hexdigest()[: 2 * CLUSTER_ID_BYTES]
 
 
 def _last_entry(path: Path) -> LogId:
@@ -186,6 +192,13 @@ def load_plan(path: Path) -> RecoveryPlan:
 def has_followed(plan: RecoveryPlan, identity: Identity | None) -> bool:
     """Return whether the node already belongs to the new cluster."""
     return identity is not None and (identity.cluster, identity.cluster_id) == (plan.cluster, plan.new_cluster_id)
+
+
+def has_joined(cluster_id: str, identity: Identity | None) -> bool:
+    """Return whether the node has data of this cluster, which may be the only copy. A fenced
+    directory does not count: only an empty one can take its place.
+    """
+    return identity is not None and identity.cluster_id == cluster_id and identity.has_promised and not identity.fenced
 
 
 def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> None:

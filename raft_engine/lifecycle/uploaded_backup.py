@@ -9,9 +9,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raft_engine.errors import NotAllowed, StorageError
+from raft_engine.common.start_position import cluster_id_of
+from raft_engine.errors import NotAllowed
 from raft_engine.lifecycle.member import Member
-from raft_engine.lifecycle.new_cluster import Site, begin_with_backup, cluster_id_of, opened
+from raft_engine.lifecycle.new_cluster import Site, begin_with_backup, opened
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.directory.replacement import UPLOAD_NAME
 from raft_engine.storage.files import Files, storage_failed
@@ -67,7 +68,7 @@ class UploadedBackup:
             if identity.cluster_id == cluster_id:
                 return Received(part.size_bytes, cluster_id)
             if self._member.bootstrap_state is not BootstrapState.BLANK or identity.cluster_id:
-                hint = "empty its data directory; with [bootstrap] in node.toml it forms a cluster at once, so take that out first"
+                hint = "stop the node; raft-engine new-cluster --config node.toml --from FILE keeps its old data"
                 raise NotAllowed(f"node {identity.node_id} belongs to a cluster", hint)
             await asyncio.to_thread(self._keep, part)
             if self._received < part.size_bytes:
@@ -98,8 +99,6 @@ class UploadedBackup:
         try:
             with opened(self._path) as read:
                 begin_with_backup(site, self._kind(), read, "the uploaded backup", identity, cluster_id=cluster_id)
-        except StorageError:
-            self._received = 0
-            raise
         finally:
+            self._received = 0
             self._files.unlink(self._path)

@@ -61,7 +61,7 @@ def new_cluster(
         raise ConfigError("give either a backup or a plan")
     site = Site(Path(directory), cluster, NodeId(node_id), NodeAddress(address, ""))
     kind = state_kind_of(state_machine)
-    with locked(site) as identity:
+    with locked(site) as (identity, _retired, _was_interrupted):
         if backup is not None:
             with opened(Path(backup)) as read:
                 retired = begin_with_backup(site, kind, read, str(backup), identity).retired

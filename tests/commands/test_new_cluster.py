@@ -4,10 +4,12 @@ it is taken back.
 
 from __future__ import annotations
 
+import errno
 import io
 import secrets
 import sys
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -15,10 +17,14 @@ import pytest
 from raft_engine.__main__ import main
 from raft_engine.commands import new_cluster
 from raft_engine.common.recovery_plan import EntryId, Lost, RecoveryPlan, Start, Survivor, encode_plan
+from raft_engine.errors import TransportError
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.stream import STATE_MACHINE
+from raft_engine.lifecycle import joining
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.storage.backup_format import BackupDescription, encode_backup
+from raft_engine.storage.directory import replacement
+from raft_engine.storage.directory.audit_file import FILE_NAME as AUDIT_NAME
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import load_identity
@@ -45,6 +51,11 @@ def config(tmp_path) -> Path:
         'cluster = "demo"\nnode_id = 1\ndata_dir = "n1"\n[listen]\nmanagement = "127.0.0.1:9101"\nraft = "127.0.0.1:9201"\n'
     )
     return file
+
+
+@pytest.fixture(autouse=True)
+def _no_other_node_answers(monkeypatch):
+    monkeypatch.setattr(joining, "bootstrap_call", AsyncMock(side_effect=TransportError("refused")))
 
 
 def expected_store() -> MemoryStore:
@@ -145,8 +156,29 @@ def test_repeating_it_changes_nothing(tmp_path, config, directory, capsys):
     assert "part of cluster" in refused(tmp_path, capsys, arguments, 0)
 
 
+def test_a_repetition_reports_what_it_completed(tmp_path, config, directory, capsys, monkeypatch):
+    arguments = [*write_plan(tmp_path, plan_for(directory)), *NAMED]
+    with monkeypatch.context() as patch:
+        patch.setattr(replacement, "_finish", Mock(side_effect=OSError(errno.EIO, "interrupted")))
+        assert main(arguments) != 0
+    capsys.readouterr()
+    assert main(arguments) == 0
+    out, err = capsys.readouterr()
+    assert "completed the interrupted command" in err
+    assert load_identity(Path(out.strip()), Files()) is not None
+    assert Path(out.strip()).name in (directory / AUDIT_NAME).read_text()
+
+
+def test_joining_its_own_cluster_leaves_a_node_its_data(tmp_path, config, directory, capsys):
+    assert main([*write_plan(tmp_path, plan_for(directory)), *NAMED]) == 0
+    before = load_identity(directory, Files())
+    assert main(["new-cluster", "--config", str(config), "--join", NEW_ID, *NAMED]) == 0
+    assert load_identity(directory, Files()) == before
+
+
 def test_another_survivor_becomes_an_empty_node_that_only_this_cluster_takes_in(tmp_path, config, directory, capsys):
     plan = plan_for(directory, chosen=2)
+    plan = msgspec.structs.replace(plan, survivors=(*plan.survivors, Survivor(2, "d" * 32, 4, EntryId(1, 1, 9))))
     assert main([*write_plan(tmp_path, plan), *NAMED]) == 0
     assert Path(capsys.readouterr().out.strip()).name.startswith("retired-")
     identity = load_identity(directory, Files())

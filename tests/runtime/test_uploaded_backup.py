@@ -5,11 +5,14 @@ raft_engine/lifecycle/uploaded_backup.py.
 from __future__ import annotations
 
 import asyncio
+import errno
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from raft_engine.errors import Damaged, NotAllowed, WouldLose
+from raft_engine.lifecycle import uploaded_backup
 from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.node_config import load_node_config
 from raft_engine.server.node import Node
@@ -63,6 +66,16 @@ async def test_a_cluster_begins_with_the_last_part(node, tmp_path):
     assert await node.take_backup(last) == received, "a caller whose reply was lost asks again"
     with pytest.raises(NotAllowed):
         await node.take_backup(Part(b"x" * 32, 100, 0, b""))
+
+
+async def test_an_upload_begins_anew_after_a_full_disk(node, tmp_path, monkeypatch):
+    data = write_backup(tmp_path / "b").read_bytes()
+    with monkeypatch.context() as patch:
+        patch.setattr(uploaded_backup, "begin_with_backup", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        with pytest.raises(OSError, match="full"):
+            await send(node, data)
+    assert await node.take_backup(Part(data[-32:], len(data), 0, b"")) == (0, "")
+    assert (await send(node, data)).cluster_id
 
 
 async def test_a_backup_that_cannot_be_used_leaves_the_node_empty(node, tmp_path):

@@ -228,10 +228,11 @@ def _check_may_come_back(path: Path, name: str, files: Files) -> None:
         raise StorageError("there is no identity in it", path=str(path / name), hint="restore its whole content")
     present = load_identity(path, files)
     if present is None or present.incarnation != replaced.incarnation:
+        last = last_replaced(path, present, files)
         raise WouldLose(
             f"{name} was not replaced by the current data: entries that the node acknowledged in between would be lost",
             path=str(path),
-            hint=_last_replaced(path, present, files),
+            hint=f"that is {last}" if last else "",
         )
     written = _written_since(path, replaced.begins, files)
     if written:
@@ -242,12 +243,13 @@ def _check_may_come_back(path: Path, name: str, files: Files) -> None:
         )
 
 
-def _last_replaced(path: Path, present: Identity | None, files: Files) -> str:
+def last_replaced(path: Path, present: Identity | None, files: Files) -> str:
+    """Return the name of the directory whose data the present data replaced; "": there is none."""
     for name in files.names(path):
         if present is not None and is_replaced(path / name, files):
             with suppress(StorageError):
                 if _read_replaced(path / name, files).incarnation == present.incarnation:
-                    return f"that is {name}"
+                    return name
     return ""
 
 
