@@ -20,8 +20,10 @@ from raftctl.client.tls import ending, speak_no_tls
 from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
-from raftctl.config.file import ConfigFile, ContextEntry
+from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.file import ConfigFile
 from raftctl.config.node_number import node_number
+from raftctl.config.paths import config_path
 from raftctl.config.settings import Engine, Flags, OutputFormat, Settings
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.deadline import Deadline, TimeoutMeaning, timeout_meaning_of
@@ -93,6 +95,13 @@ class Session:
     @functools.cached_property
     def client(self) -> ClusterClient:
         """The client of the cluster. In a dry run it sends GET requests only."""
+        self._fall_back_to_plaintext()
+        endpoints = self.settings.endpoints
+        entry = self.settings.context if self.settings.endpoints_are_of_context else None
+        context, named = (None, None) if entry is None else (self.settings.context_name, entry.cluster_id)
+        return self._client(endpoints, ClusterIdentity(context, named, self.flags.confirm, self.output.note))
+
+    def _fall_back_to_plaintext(self) -> None:
         settings = self.settings
         if settings.engine is not Engine.ETCD and settings.may_mean_plaintext and speak_no_tls(settings.endpoints):
             without = ", and no token is sent" if settings.token is not None else ""
@@ -100,7 +109,31 @@ class Session:
                 f"the nodes speak no TLS, so http is used{without}; remove cacert, cert and key, or switch TLS on"
             )
             settings.use_plaintext()
-        return self._client(settings.endpoints, settings.context if settings.endpoints_are_of_context else None)
+
+    def aim_at(self, endpoints: Sequence[str], cluster_id: str) -> None:
+        """Make `client` that of a new cluster, whichever one the context is pinned to. The context's
+        token and certificates still apply.
+        """
+        self._fall_back_to_plaintext()
+        self.client = self._client(endpoints, ClusterIdentity(named=cluster_id))
+
+    def pin_context(self, observed: Observation) -> None:
+        """Pin the context to a cluster that has taken the place of its own, if it has an endpoint in it."""
+        name, entry, leader = self.settings.context_name, self.settings.context, observed.leader
+        if name is None or entry is None or leader is None or not self.settings.endpoints_are_of_context:
+            return
+        places = {host_and_port(node.management): node.status for node in observed.nodes}
+        reached = {
+            url: status
+            for url in self.settings.endpoints
+            if (status := places.get(host_and_port(url))) is not None and status.cluster_id == leader.cluster_id
+        }
+        if reached and not entry.cluster_id:
+            ClusterIdentity(name, report=self.output.note).adopt(reached)
+        elif reached and entry.cluster_id != leader.cluster_id:
+            self.output.warn(
+                f'context {printable(name)} names the old cluster; write cluster-id = "{leader.cluster_id}" into {config_path()}'
+            )
 
     def client_of(self, endpoints: Sequence[str], tls: Tls | None = None) -> ClusterClient:
         """Return a client of other endpoints. No context is needed.
@@ -108,9 +141,11 @@ class Session:
         Args:
             tls: for another cluster than that of the context, whose token must not go there.
         """
-        return self._client(endpoints, None, tls)
+        if tls is None:
+            self._fall_back_to_plaintext()
+        return self._client(endpoints, ClusterIdentity(confirmed=self.flags.confirm), tls)
 
-    def _client(self, endpoints: Sequence[str], entry: ContextEntry | None, tls: Tls | None = None) -> ClusterClient:
+    def _client(self, endpoints: Sequence[str], identity: ClusterIdentity, tls: Tls | None = None) -> ClusterClient:
         if self.settings.engine is Engine.ETCD:
             return self._client_of_etcd(endpoints, tls)
         load_httpx()
@@ -134,9 +169,7 @@ class Session:
             http.check_tls()
         if is_own and self.warns_of_credentials:
             self._warn_of_credentials(tls)
-        context = settings.context_name if entry is not None else None
-        named = entry.cluster_id if entry is not None else None
-        return HttpClusterClient(http, endpoints, ClusterIdentity(context, named, self.flags.confirm, self.output.note))
+        return HttpClusterClient(http, endpoints, identity)
 
     def _client_of_etcd(self, endpoints: Sequence[str], tls: Tls | None) -> ClusterClient:
         check_supported(self.command)

@@ -13,6 +13,7 @@ data:
     [advertise]
     management = "https://raft-@ORDINAL@.raft:9101"
     raft = "raft-@ORDINAL@.raft:9201"
+    # Remove this section once the cluster runs, or nodes that all lost their volumes form an empty one.
     [bootstrap.members]
     1 = { management = "https://raft-0.raft:9101", raft = "raft-0.raft:9201" }
     2 = { management = "https://raft-1.raft:9101", raft = "raft-1.raft:9201" }

@@ -1,4 +1,4 @@
-"""Uploads a backup to an empty node, which begins a new cluster with it.
+"""Plans a new cluster that begins with a backup, and uploads the backup to its first node.
 
 The node says how much it has, so an upload that was cut off goes on; once the cluster has begun, it
 only says so.
@@ -6,17 +6,26 @@ only says so.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from raft_engine.common.progress import ProgressBar
+from raft_engine.common.start_position import cluster_id_of
+from raftctl.actions.action import Plan
+from raftctl.actions.backup_file import BackupFile, Summary, opened
+from raftctl.actions.survey import survey
+from raftctl.checks.restore_rules import member_rules, no_living_cluster, shares_address
+from raftctl.client.http import NoTimeLeftError
 from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
-from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.observation import Observation
+from raftctl.cluster.signs_of_life import SignsOfLife
+from raftctl.config.endpoint_url import ENDPOINT_HINT
 from raftctl.deadline import STARTED_WITHIN_S, Deadline
-from raftctl.errors import CtlError, usage
-from raftctl.session import Session
-from raftctl.text import listed, node_list
+from raftctl.errors import IS_IT_THERE, CtlError, ExitCode, usage
+from raftctl.output.prompt import Tier
+from raftctl.session import CREDENTIALS_HINT, Session
+from raftctl.text import for_shell, listed, node_list, printable
 
 _PART_BYTES: Final = 700 * 1024
 """The most that a node takes."""
@@ -24,80 +33,153 @@ _CHECKSUM_BYTES: Final = 32
 _CHECK_WAIT_S: Final = 600.0
 """After the last part the node reads the whole backup and writes its state."""
 _RETRY_S: Final = 0.5
+_MAY_START: Final = frozenset({"", IS_IT_THERE, ENDPOINT_HINT})
+"""The hints of the errors that a node causes while it starts."""
 
 
-def observe_members(session: Session, members: Mapping[int, Address]) -> Observation:
-    """Poll all endpoints. Nodes that do not answer may have been started a moment ago, and get some
-    time.
+class RestorePlan(Plan, frozen=True, kw_only=True):
+    """A new cluster from a backup.
 
-    Raises: CtlError: no node answers.
+    Attributes:
+        checksum: The end of the backup that was read; no other one is uploaded.
+        first: The node that gets the backup.
+        cluster_id: The id that the cluster gets. It follows from backup and node, so a node that
+            was emptied again meanwhile does not have it.
+        has_begun: An earlier command made the cluster, and nothing is uploaded.
     """
-    starting = Deadline(STARTED_WITHIN_S)
+
+    file: Path
+    checksum: bytes
+    first: int
+    cluster_id: str
+    has_begun: bool
+
+
+def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -> RestorePlan:
+    """Read the backup, look at the nodes, and return the plan. The first member gets the backup.
+
+    Raises:
+        CtlError: The backup is damaged, or a node does not answer.
+    """
+    with opened(file) as (stream, name):
+        summary = BackupFile(stream, name).read_to_the_end()
+        stream.seek(-_CHECKSUM_BYTES, 2)
+        checksum = stream.read()
+    _choose_context(session, members)
+    statuses = _statuses(session, members)
+    ids = {node: cluster_id_of(checksum, status.incarnation) for node, status in statuses.items()}
+    begun = [node for node, status in statuses.items() if status.cluster_id == ids[node]]
+    first = begun[0] if begun else next(iter(members))
+    cluster, others = printable(statuses[first].cluster), sorted(members.keys() - {first})
+    findings = member_rules(members, statuses, ids[first], for_shell(str(file)))
+    findings.append(
+        no_living_cluster(members, SignsOfLife() if begun else _neighbours(session, summary, members), ids[first])
+    )
+    upload = f"restore nothing: node {first} began with this backup earlier" if begun else f"send it to node {first}"
+    return RestorePlan(
+        name="restore",
+        what=f"beginning cluster {cluster} on {node_list(sorted(members))} with a backup of {printable(summary.about.cluster)}",
+        cluster=statuses[first].cluster,
+        tier=Tier.MODERATE,
+        findings=findings,
+        steps=[
+            f"backup: {summary.text}",
+            upload,
+            *([f"add {node_list(others, 'as a voter', 'as voters')}"] if others else []),
+        ],
+        details={"cluster": statuses[first].cluster, "members": sorted(members), "backup": summary.data},
+        file=file,
+        checksum=checksum,
+        first=first,
+        cluster_id=ids[first],
+        has_begun=bool(begun),
+    )
+
+
+def _choose_context(session: Session, members: Mapping[int, Address]) -> None:
+    """Use the current context only if a node is one of its endpoints, so that its token does not go
+    to the machines of a rehearsal.
+    """
+    settings = session.settings
+    if session.flags.context is not None:
+        return
+    if settings.context_or_none is not None:
+        if _overlap([Address(management=url) for url in settings.endpoints_or_none], members):
+            return
+        name = for_shell(settings.context_name or "")
+        session.output.note(f"context {name} is not used, as it has none of these nodes; -c {name} uses its credentials")
+    session.override_flags(endpoint=session.flags.endpoint or tuple(address.management for address in members.values()))
+
+
+def _overlap(addresses: Sequence[Address], members: Mapping[int, Address]) -> bool:
+    return any(shares_address(address, member) for address in addresses for member in members.values())
+
+
+def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, NodeStatus]:
+    """Return the status at the address of each member. A node that does not answer may have been
+    started a moment ago, and gets some time; one that rejects the credentials does not.
+    """
+    urls = [address.management for address in members.values()]
+    client, starting = session.client_of(urls), Deadline(STARTED_WITHIN_S)
     is_noted = False
     while True:
-        observed = session.client.observe(full_timeout_for=ALL_NODES)
-        silent = [
-            address.management
-            for node, address in sorted(members.items())
-            if observed.status(node) is None and not observed.is_misplaced(node)
-        ]
-        if not silent or starting.is_over or not session.deadline.again(every_s=0.5):
-            return session.observe(full_timeout_for=ALL_NODES) if not observed.statuses else observed
+        answers = client.statuses_at(urls)
+        statuses = {
+            node: one for node, url in zip(members, urls, strict=True) if isinstance(one := answers[url], NodeStatus)
+        }
+        errors = [error for error in answers.values() if isinstance(error, CtlError)]
+        if not errors:
+            return statuses
+        for error in errors:
+            if error.exit_code is ExitCode.AUTH:
+                raise CtlError(error.code, f"{error.message}; nothing was changed", hint=CREDENTIALS_HINT)
+            if error.code != "unreachable" or not (isinstance(error, NoTimeLeftError) or error.hint in _MAY_START):
+                raise error
+        silent = sorted(members.keys() - statuses.keys())
+        where = listed(members[node].management for node in silent)
+        if starting.is_over or not session.deadline.again(every_s=0.5):
+            message = f"{node_list(silent, 'does', 'do')} not answer at {where}; nothing was changed"
+            raise CtlError("unreachable", message, hint="start it, empty")
         if not is_noted:
-            session.output.note(f"waiting up to {STARTED_WITHIN_S:g} s for {listed(silent)}")
+            session.output.note(f"waiting up to {STARTED_WITHIN_S:g} s for {where}")
             is_noted = True
 
 
-def check_members(observed: Observation, members: Mapping[int, Address], first: int) -> None:
-    """Raises: CtlError: a node does not answer, or belongs to another cluster than the first
-    one.
+def _neighbours(session: Session, summary: Summary, members: Mapping[int, Address]) -> SignsOfLife:
+    """Return what runs beside the members, in the backup's cluster and in that of the context.
+
+    A cluster without an address in common with them is not asked: this is a rehearsal.
     """
-    away = [report for node in sorted(members) if (report := observed.report(node)) is not None and report.is_misplaced]
-    if away:
-        hint = "start it with an empty data directory"
-        raise CtlError(
-            "refused", f"{away[0].management} {away[0].silence}; nothing was changed", hint=hint, rule_ids=["all-empty"]
-        )
-    silent = sorted(node for node in members if observed.status(node) is None)
-    if silent:
-        where = listed(members[node].management for node in silent)
-        raise CtlError(
-            "unreachable",
-            f"{node_list(silent, 'does', 'do')} not answer at {where}; nothing was changed",
-            hint="start it, empty",
-        )
-    ids = {status.node_id: status.cluster_id for status in observed.statuses}
-    full = sorted(node for node in members if ids[node] not in {"", ids[first]})
-    names = {status.cluster for status in observed.statuses}
-    if full or len(names) > 1:
-        why = (
-            node_list(full, "has data", "have data")
-            if full
-            else f"the nodes are set up for different clusters: {listed(sorted(names))}"
-        )
-        hint = "start it with an empty data directory" if full else "set the same cluster in every node.toml"
-        raise CtlError(
-            "refused", f"{why}; nothing was changed", hint=hint, rule_ids=["all-empty" if full else "same-cluster"]
-        )
+    of_backup = [Address(one.raft, one.management) for one in summary.about.membership.membership.nodes.values()]
+    of_context = [Address(management=url) for url in session.settings.endpoints_or_none]
+    around = [address for known in (of_backup, of_context) if _overlap(known, members) for address in known]
+    return survey(session, [address for address in around if not _overlap([address], members)])
 
 
 class BackupUpload:
-    """One backup for one node."""
+    """The backup of a plan, for its first node."""
 
-    def __init__(self, session: Session, file: Path, node: int) -> None:
+    def __init__(self, session: Session, plan: RestorePlan) -> None:
         self._session = session
-        self._file = file
-        self._node = node
+        self._plan = plan
+        self._file = plan.file
+        self._node = plan.first
 
-    def run(self) -> NodeStatus:
-        """Return the leader of the new cluster, once there is one. Raises: CtlError."""
-        with self._file.open("rb") as file:
-            cluster_id = self._send(file)
+    def run(self) -> Observation:
+        """Return the new cluster, once it has a leader. Raises: CtlError."""
+        if not self._plan.has_begun:
+            with self._file.open("rb") as file:
+                cluster_id = self._send(file)
+            if cluster_id != self._plan.cluster_id:
+                message = (
+                    f"node {self._node} was emptied again meanwhile, and began cluster {cluster_id[:8]} with the backup"
+                )
+                raise CtlError("precondition_failed", message, hint="repeat this command to go on with it")
         while True:
-            leader = self._session.observe().leader
-            if leader is not None and leader.cluster_id == cluster_id:
+            observed = self._session.observe()
+            if observed.leader is not None:
                 self._session.changes.seen()
-                return leader
+                return observed
             if not self._session.deadline.again():
                 raise CtlError(
                     "not_observed", f"node {self._node} has the backup, but does not lead yet", hint="see: raftctl status"
@@ -105,10 +187,10 @@ class BackupUpload:
 
     def _send(self, file: BinaryIO) -> str:
         size = file.seek(0, 2)
-        if size <= _CHECKSUM_BYTES:
-            raise usage(f"{self._file} changed meanwhile")
-        file.seek(-_CHECKSUM_BYTES, 2)
+        file.seek(max(size - _CHECKSUM_BYTES, 0))
         checksum, offset, data = file.read(), 0, b""
+        if checksum != self._plan.checksum:
+            raise usage(f"{self._file} has changed since it was read; nothing was sent", "repeat this command")
         output = self._session.output
         quiet = self._session.flags.quiet or not output.for_people
         with ProgressBar(quiet=quiet, color=output.colors_stderr, title="sending the backup") as bar:

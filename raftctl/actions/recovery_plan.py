@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import socket
 import time
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
@@ -17,19 +16,17 @@ import msgspec
 
 from raft_engine.common.recovery_plan import EntryId, Lost, Member, RecoveryPlan, Start, Survivor, encode_plan
 from raft_engine.common.start_position import first_numbers
+from raftctl.actions.perform import warn_of
+from raftctl.actions.survey import survey
 from raftctl.checks.findings import refusal, with_overrides
 from raftctl.checks.recovery import Choice, Report, choose, read_report, rules
-from raftctl.client.parallel import call_all
 from raftctl.cluster.models import LogId
-from raftctl.cluster.observation import ALL_NODES
-from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.paths import path_of
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 from raftctl.views.recovery import recovery_view
 
 _REPORT: Final = "on its machine, with the node stopped: raft-engine inspect DIR -o json > n1.json"
-_CONNECT_TIMEOUT_S: Final = 3.0
 
 
 def plan_recovery(session: Session, names: Sequence[str], lost: Mapping[int, str], to: str | None) -> None:
@@ -40,9 +37,11 @@ def plan_recovery(session: Session, names: Sequence[str], lost: Mapping[int, str
     reports = [_read(name) for name in names]
     choice = choose(reports, lost)
     session.check_name(choice.cluster)
-    findings = with_overrides(rules(choice, *_signs_of_life(session, choice)), session.flags.override)
+    signs = survey(session, choice.configuration.nodes.values(), session.settings.endpoints_or_none)
+    findings = with_overrides(rules(choice, signs), session.flags.override)
     plan = make_plan(choice, time.time())
     error = refusal(findings, f"a recovery of cluster {choice.cluster}")
+    warn_of(session, findings)
     written = to if error is None and not session.flags.dry_run else None
     if written is not None:
         _write(path_of(written, "--to", code="usage"), encode_plan(plan))
@@ -99,47 +98,6 @@ def _starts(reports: Sequence[Report]) -> tuple[Start, ...]:
             if known is None or known.number < start.number:
                 latest[start.node_id, start.incarnation] = start
     return tuple(latest[key] for key in sorted(latest))
-
-
-def _signs_of_life(session: Session, choice: Choice) -> tuple[list[int], dict[int, str]]:
-    """Return the lost nodes that run with the data that is given up, and those that may, with the
-    reason why that is not known.
-
-    A node without a status is silent only if its address accepts no connection: a rejected token, a
-    failed handshake and a paused process all look like a missing reply.
-    """
-    urls = {
-        node: address.management
-        for node, address in sorted(choice.configuration.nodes.items())
-        if node in choice.lost and address.management
-    }
-    if not urls:
-        return [], {}
-    observed = session.client_of(list(urls.values())).observe(full_timeout_for=ALL_NODES)
-    answering = sorted(
-        status.node_id
-        for status in observed.statuses
-        if status.node_id in choice.lost and status.cluster_id == choice.cluster_id and not status.stopped
-    )
-    rows = {host_and_port(row.management): row for row in observed.nodes}
-    reasons: dict[int, str] = {}
-    for node, url in urls.items():
-        row = rows.get(host_and_port(url))
-        if row is None or row.status is None:
-            reasons[node] = row.error.detail if row is not None and row.error is not None else f"{url} gave no status"
-    listening = call_all(_accepts_connections, [urls[node] for node in reasons]) if reasons else []
-    return answering, {node: why for (node, why), listens in zip(reasons.items(), listening, strict=True) if listens}
-
-
-def _accepts_connections(url: str) -> bool:
-    place = host_and_port(url)
-    if place is None:
-        return False
-    try:
-        socket.create_connection(place, _CONNECT_TIMEOUT_S).close()
-    except (OSError, UnicodeError):
-        return False
-    return True
 
 
 def _read(name: str) -> Report:

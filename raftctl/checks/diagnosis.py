@@ -68,6 +68,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     certificate_folder: Path = Path(FOLDER)
     version: str = ""
     is_local: bool = False
+    lost_cluster: str = ""
+    """The id of the context's earlier cluster, if the present one began empty in its place."""
     unfinished_runs: Mapping[str, Sequence[str]] = {}
     backup_problem: str = ""
     """What is wrong with the last recorded backup; empty: nothing."""

@@ -30,6 +30,8 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     sure = [node for node in able if node in _winners(observed, [other for other in moved if other != node])]
     leaderless = f"no node leads (latest term {observed.term})"
     if not observed.membership.configs:
+        if observed.has_other_cluster:
+            return  # `one-cluster` says what to do
         wrong = [
             f"{node.management}: {node.error.hint}; then " for node in observed.nodes if node.is_misplaced and node.error
         ]
@@ -152,6 +154,17 @@ def _config_settled(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _one_cluster(facts: DoctorInput) -> Iterator[Diagnosis]:
     yield from _misplaced(facts, "other_cluster", SUPERSEDED)
+
+
+def _data_kept(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Nodes with `[bootstrap.members]` form a healthy, empty cluster when all their disks are lost."""
+    if facts.lost_cluster and facts.context is not None:
+        evidence = f"this cluster began empty in place of cluster {facts.lost_cluster[:8]}, whose data it does not have"
+        fix = (
+            'restore a backup (docs/disaster.md, "Everything is gone"); '
+            f"if an empty cluster was meant: raftctl context use {quote(facts.context)}"
+        )
+        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
 
 
 def _one_node_per_id(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -292,6 +305,7 @@ RULES: Final[Mapping[str, Rule]] = {
     "odd-voters": _odd_voters,
     "config-settled": _config_settled,
     "one-cluster": _one_cluster,
+    "data-kept": _data_kept,
     "one-node-per-id": _one_node_per_id,
     "strangers": _non_members,
     "term-churn": _term_churn,

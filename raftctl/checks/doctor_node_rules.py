@@ -100,7 +100,7 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
             evidence = f"its data directory is new (incarnation {status.incarnation[:8]}, expected {incarnations[-1][:8]})"
             fix = for_new_incarnation(facts.now, status.node_id)
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
-        elif status.bootstrap_state != "started":
+        elif status.bootstrap_state != "started" and (facts.now.membership.configs or not facts.now.has_other_cluster):
             fix = to_add(status) if facts.now.membership.configs else "raftctl init"
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=f"is {status.bootstrap_state}", fix=fix)
 

@@ -29,12 +29,12 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
     membership = observed.membership
     members = {*membership.voters, *membership.learners} - {target}
     asked = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
-    indexes = {index_of(status.membership.log_id) for status in asked}
+    log_ids = {status.membership.order for status in asked}
     sets = "->".join("{" + ",".join(map(str, config)) + "}" for config in membership.configs) or "{}"
     committed = "committed" if membership.committed else "not committed"
-    known = {0: "known by no running member", 1: "known by all"}.get(len(indexes), "not yet known by all")
+    known = {0: "known by no running member", 1: "known by all"}.get(len(log_ids), "not yet known by all")
     measured = f"{sets} of {membership.log_id or '-'}, {committed}, {known}"
-    settled = len(membership.configs) == 1 and membership.committed and len(indexes) == 1
+    settled = len(membership.configs) == 1 and membership.committed and len(log_ids) == 1
     return finding("config-settled", settled, measured, "one voter set, committed, known by all")
 
 

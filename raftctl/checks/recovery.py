@@ -10,17 +10,16 @@ Source: Raft paper 5.4.1 and figure 8; docs/disaster.md.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from typing import Final
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from raft_engine.common.start_position import has_predecessor
 from raftctl.checks.findings import Finding, finding, unknown
-from raftctl.cluster.models import Address, LogId
+from raftctl.cluster.models import BEFORE_LOG, Address, LogId
+from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.errors import usage
-from raftctl.text import by_count, node_list
-
-BEFORE_LOG: Final = LogId(0, 0, 0)
+from raftctl.text import by_count, listed, node_list, printable
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,6 +33,11 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def voters(self) -> tuple[int, ...]:
         return tuple(sorted({node for config in self.configs for node in config}))
+
+    @property
+    def members(self) -> dict[int, str]:
+        """The incarnation of every voter and learner."""
+        return {node: incarnation for config in (self.learners, *self.configs) for node, incarnation in config.items()}
 
 
 class KnownStart(msgspec.Struct, frozen=True):
@@ -84,6 +88,10 @@ class _Machine(msgspec.Struct, frozen=True):
     applied: LogId | None = None
 
 
+class _Problem(msgspec.Struct, frozen=True):
+    kind: str
+
+
 class Contact(msgspec.Struct, frozen=True):
     """At this time the log held everything that its leader had."""
 
@@ -104,6 +112,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     snapshots: tuple[_Snapshot, ...] | None = None
     state_machine: _Machine | None = None
     contact: Contact | None = None
+    problems: tuple[_Problem, ...] = ()
 
     @property
     def node_id(self) -> int:
@@ -118,7 +127,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def keeps_promises(self) -> bool:
         """Whether it holds everything that it acknowledged."""
-        is_whole = self.log is None or self.log.is_complete
+        has_lost = any(problem.kind in {"lost_vote", "lost_entries"} for problem in self.problems)
+        is_whole = not has_lost and (self.log is None or self.log.is_complete)
         is_recovering = self.hard_state is None or self.hard_state.recovery is not None
         return is_whole and not is_recovering and not self.identity.excluded
 
@@ -164,6 +174,17 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
     forks: Mapping[int, int]
     """Per survivor, from which index on its log differs from the chosen one."""
 
+    @property
+    def sound(self) -> dict[int, str]:
+        """The incarnation of each survivor that holds everything that it acknowledged."""
+        return _sound(self.survivors)
+
+    @property
+    def sound_voters(self) -> list[int]:
+        """The voters that could be started as they are."""
+        members = self.configuration.members
+        return [node for node in self.configuration.voters if self.sound.get(node) == members[node]]
+
     def survivor(self, node: int) -> Report | None:
         return next((report for report in self.survivors if report.node_id == node), None)
 
@@ -188,14 +209,10 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     _check_together(reports, lost)
     configuration = _newest_configuration(reports)
     committed = max(report.committed for report in reports)
-    holding = [report for report in reports if report.last.index >= committed.index] or list(reports)
-    chosen = max(holding, key=lambda report: (report.last.term, report.last.index, -report.node_id))
-    contacts = [
-        report.contact.at
-        for report in reports
-        if report.contact is not None and report.contact.last.index <= chosen.last.index
-    ]
-    sound = {report.node_id: report.identity.incarnation for report in reports if report.keeps_promises}
+    holding = [report for report in reports if report.last >= committed and report.last.index >= committed.index]
+    chosen = max(holding or reports, key=lambda report: (report.last.term, report.last.index, -report.node_id))
+    contacts = [report.contact.at for report in reports if report.contact is not None and report.contact.last <= chosen.last]
+    sound = _sound(reports)
     return Choice(
         cluster=chosen.identity.cluster,
         cluster_id=chosen.identity.cluster_id,
@@ -233,6 +250,10 @@ def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
     if len(clusters) > 1:
         text = "; ".join(f"{path}: {name} ({cluster_id[:8]})" for (name, cluster_id), path in clusters.items())
         raise usage(f"the reports are of different clusters: {text}", "name the reports of one cluster")
+
+
+def _sound(reports: Sequence[Report]) -> dict[int, str]:
+    return {report.node_id: report.identity.incarnation for report in reports if report.keeps_promises}
 
 
 def _newest_configuration(reports: Sequence[Report]) -> Configuration:
@@ -277,24 +298,27 @@ def _leader_at(log: _Log, index: int) -> tuple[int, int] | None:
 # --- the rules ------------------------------------------------------------------------------------
 
 
-def rules(choice: Choice, answering: Collection[int], unidentified: Mapping[int, str] | None = None) -> list[Finding]:
+def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
     """Return what must hold before a cluster is given up.
 
     Args:
-        answering: the lost nodes that run.
-        unidentified: the lost nodes at whose address something listens, and why it gave no status.
+        signs: What runs at the addresses of its members and of the context.
     """
-    configuration = choice.configuration
-    present = {report.node_id: report.identity.incarnation for report in choice.survivors}
+    configuration, sound = choice.configuration, choice.sound
     left = [
-        f"{_left(config, present)} of {len(config)} voters {by_count(_left(config, present), 'is', 'are')} left, {len(config) // 2 + 1} needed"
+        f"{_left(config, sound)} of {len(config)} voters {by_count(_left(config, sound), 'is', 'are')} left, {len(config) // 2 + 1} needed"
         for config in configuration.configs
     ]
-    has_quorum = all(_left(config, present) > len(config) // 2 for config in configuration.configs) and bool(
-        configuration.configs
-    )
-    missing = [node for node in configuration.voters if node not in present and node not in choice.lost]
-    running = [report.node_id for report in choice.survivors if report.running_process is not None]
+    has_quorum = bool(left) and all(_left(config, sound) > len(config) // 2 for config in configuration.configs)
+    missing = [node for node in sorted(configuration.members) if choice.survivor(node) is None and node not in choice.lost]
+    alive = {
+        status.node_id
+        for status in signs.statuses.values()
+        if status.cluster_id == choice.cluster_id and not (status.stopped and status.fatal)
+    }
+    running = [
+        report.node_id for report in choice.survivors if report.running_process is not None or report.node_id in alive
+    ]
     return [
         finding(
             "majority-lost",
@@ -306,31 +330,60 @@ def rules(choice: Choice, answering: Collection[int], unidentified: Mapping[int,
         finding(
             "all-accounted",
             not missing,
-            f"nothing is known of {node_list(missing)}" if missing else "every voter is reported or --lost",
-            "a report or a reason for each voter",
+            f"nothing is known of {node_list(missing)}" if missing else "every member is reported or --lost",
+            "a report or a reason for each voter and learner",
             hint=" ".join(f'--lost {node}="WHY"' for node in missing) + ", if it is destroyed; else name its report",
         ),
-        _lost_silent(answering, unidentified or {}),
+        _lost_silent(sorted(alive.difference(running)), signs),
         finding(
             "stopped",
             not running,
-            f"{node_list(running, 'was', 'were')} running when reported" if running else "no survivor ran",
+            f"{node_list(running, 'was', 'were')} running at or after the report" if running else "no survivor ran",
             "reports of stopped nodes",
             hint="stop it, and make its report again",
         ),
+        _not_recovered(choice, signs),
     ]
 
 
-def _lost_silent(answering: Collection[int], unidentified: Mapping[int, str]) -> Finding:
+def _lost_silent(answering: Sequence[int], signs: SignsOfLife) -> Finding:
     rule, required = "lost-silent", "no lost node runs"
-    if unidentified and not answering:
-        return unknown(
-            rule,
-            "; ".join(f"something listens at the address of node {node}: {why}" for node, why in unidentified.items()),
-            required,
-            hint="repeat this with the cluster's token and certificates (--context, or --token-file and --cacert); "
-            f"if what listens there is certainly not the node: --override {rule}",
-            overridable=True,
-        )
-    measured = node_list(sorted(answering), "answers", "answer") if answering else "none of the lost nodes answers"
-    return finding(rule, not answering, measured, required, hint="it is not lost: stop it, and name its report")
+    if answering:
+        hint = "it is not lost: stop it, and name its report"
+        return finding(rule, False, node_list(answering, "answers", "answer"), required, hint=hint)
+    if signs.unidentified:
+        return not_identified(rule, required, signs)
+    return finding(rule, True, "none of the lost nodes answers", required, overridable=True)
+
+
+def not_identified(rule: str, required: str, signs: SignsOfLife) -> Finding:
+    """Return the result of a rule that needs silence where something listens and gives no status."""
+    first = next(iter(signs.unidentified.values()))
+    return unknown(
+        rule,
+        printable(f"something listens at {listed(signs.unidentified)}, and gives no status: {first}"),
+        required,
+        hint="repeat this with the cluster's token and certificates (--context, or --token-file and --cacert); "
+        f"if what listens there is certainly no node of it: --override {rule}",
+        overridable=True,
+    )
+
+
+def _not_recovered(choice: Choice, signs: SignsOfLife) -> Finding:
+    """Return the rule against a second successor. Nodes of 0.2.0 do not name what they continue."""
+    rule, required = "not-recovered", "no other cluster continues this one"
+    urls = {address.management for address in choice.configuration.nodes.values()}
+    for url, status in signs.statuses.items():
+        is_in_its_place = url in urls and status.cluster == choice.cluster and has_predecessor(status.term)
+        if (
+            status.cluster_id != choice.cluster_id
+            and status.membership.configs
+            and (is_in_its_place or choice.cluster_id in status.continues)
+        ):
+            hint = (
+                "go on with that one: raftctl recover finish, with its plan; a second recovery makes two clusters "
+                f"that both take writes. If that is meant: --override {rule}"
+            )
+            measured = printable(f"{url} is node {status.node_id} of the newer cluster {status.cluster_id[:8]}")
+            return finding(rule, False, measured, required, hint=hint, overridable=True)
+    return finding(rule, True, "none was found", required, overridable=True)

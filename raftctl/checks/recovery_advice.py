@@ -120,6 +120,8 @@ def no_leader(observed: Observation) -> tuple[str, str]:
     up.
     """
     quorum = observed.quorum
+    if not quorum.voters and observed.has_other_cluster:
+        return "no node of the expected cluster leads, and a node of another one answers", "see: raftctl doctor"
     if not quorum.voters:
         return "no node leads", "form a cluster with raftctl init; see: raftctl status"
     if quorum.unknown:

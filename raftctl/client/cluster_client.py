@@ -88,6 +88,9 @@ class HttpClusterClient:
         # decoded here: the first use of a type by msgspec is not thread-safe
         return {node: _digest(reply, urls[node]) for node, reply in zip(nodes, call_all(ask, nodes), strict=True)}
 
+    def statuses_at(self, urls: Sequence[str]) -> Mapping[str, NodeStatus | CtlError]:
+        return self._nodes.statuses_at(urls)
+
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
         """The `date` header is cut off to whole seconds, so the result is a range of one second and
         the round trip.
@@ -268,7 +271,7 @@ class HttpClusterClient:
         try:
             return self._try_each(method, path, body, headers)
         except CtlError as error:
-            if error.code == "other_cluster":
+            if error.code == "other_cluster" or (error.code == "unreachable" and self._nodes.identity.has_refused):
                 self._nodes.observe()  # the same nodes may have begun a new cluster, after a recovery
                 if self._nodes.identity.id == meant:
                     raise

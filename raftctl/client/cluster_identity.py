@@ -10,8 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+import msgspec
+
+from raft_engine.common.start_position import has_predecessor
 from raftctl.cluster.foreign_nodes import formed_and_valid
 from raftctl.cluster.models import NodeStatus
+from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.known_clusters import KnownCluster, recall, remember
 from raftctl.errors import CtlError
 from raftctl.text import listed, printable
@@ -43,6 +47,8 @@ class ClusterIdentity:
         self._remembered = self.id
         self._report = report
         self._mixed = ""
+        self.has_refused = False
+        """Whether a node of another cluster was met, which may be the successor of this one."""
 
     def must_be_learned(self, endpoints: int) -> bool:
         """Whether a request may reach the wrong cluster: there are several endpoints, or they are a
@@ -70,26 +76,45 @@ class ClusterIdentity:
         if not self._mixed:
             self._remember({url: status for url, status in founded.items() if status.cluster_id == self.id}, is_sure=is_sure)
 
+    def adopt(self, statuses: Mapping[str, NodeStatus]) -> None:
+        """Remember the one cluster of these endpoints, whichever one was known before."""
+        self.id = next(iter(statuses.values())).cluster_id
+        self._remember(statuses, is_sure=True)
+
     def _is_recreated(self, statuses: Mapping[str, NodeStatus]) -> bool:
-        """Whether the same nodes have another cluster of the same name: after a recovery, or in a
-        test environment.
+        """Whether another cluster of the same name has taken the place of the known one: it says
+        so, as after a recovery, or it has the same nodes, as after a restore.
         """
         known = self._known
         if known is None or any(status.cluster != known.name for status in statuses.values()):
             return False
-        pairs = [(known.nodes[url], status.node_id) for url, status in statuses.items() if url in known.nodes]
+        if all(known.id in status.continues for status in statuses.values()):
+            return True
+        ids = {host_and_port(url): node for url, node in known.nodes.items()}
+        pairs = [(ids[place], status.node_id) for url, status in statuses.items() if (place := host_and_port(url)) in ids]
         return bool(pairs) and all(before == now for before, now in pairs)
 
     def _remember(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool) -> None:
-        before = self._known.nodes if self._known is not None and self._known.id == self.id else {}
-        name = next(iter(statuses.values())).cluster
-        nodes = {**before, **{url: status.node_id for url, status in statuses.items()}}
-        self._known = KnownCluster(self.id, name, nodes)
-        if self._context is not None and is_sure:
-            remember(self._context, self._known)
-            if self._remembered != self.id:
-                self._remembered = self.id
-                self._report(f"context {printable(self._context)} is now pinned to cluster {printable(name)} (id {self.id})")
+        """Remember the cluster with all its members: any of them may be the one that survives."""
+        newest = max(statuses.values(), key=lambda status: status.membership.order)
+        members = {address.management: node for node, address in newest.membership.nodes.items() if address.management}
+        answered = {url: status.node_id for url, status in statuses.items()}
+        known = self._known
+        if known is not None and known.id == self.id:
+            self._known = msgspec.structs.replace(known, name=newest.cluster, nodes=known.nodes | members | answered)
+        else:
+            lost = known.id if known is not None and not has_predecessor(newest.term) else ""
+            self._known = KnownCluster(self.id, newest.cluster, members | answered, lost)
+        if self._context is None or not is_sure:
+            return
+        remember(self._context, self._known)
+        if self._remembered != self.id:
+            self._remembered = self.id
+            self._report(
+                f"context {printable(self._context)} is now pinned to cluster {printable(newest.cluster)} (id {self.id})"
+            )
+            if self._known.lost:
+                self._report(f"it began empty, without the data of cluster {self._known.lost[:8]}; see: raftctl doctor")
 
     @property
     def meant(self) -> tuple[str, str] | None:
@@ -102,6 +127,7 @@ class ClusterIdentity:
         """Return why nothing may be sent to a node: it belongs to another cluster."""
         if not self.id or cluster_id in {"", self.id}:
             return None
+        self.has_refused = True
         ours = self.id[:8] if self._known is None else f"{printable(self._known.name)!r} ({self.id[:8]})"
         return CtlError("other_cluster", f"{url} belongs to cluster {cluster_id[:8]}, not to {ours}", hint=self._hint())
 

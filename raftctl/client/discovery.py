@@ -16,7 +16,6 @@ from raftctl.client.http import Http, NoTimeLeftError
 from raftctl.client.http_types import Reply
 from raftctl.client.parallel import ParallelCalls, call_all
 from raftctl.client.replies import cluster_id_of, converted, decoded, failure, problem_of
-from raftctl.cluster import models
 from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation
@@ -64,7 +63,10 @@ class Discovery:
         answers = self._ask_each(self._http.full_timeout_s if fully_for_all else self._http.poll_timeout_s)
         if self.may_wait and not fully_for_all and all(_is_silent(answer) for answer in answers.values()):
             answers = self._ask_each(self._http.full_timeout_s)
+        meant = self.identity.id
         answers = self._of_one_cluster(answers)
+        if meant and self.identity.id != meant:  # a recovered cluster: its members were not polled
+            return self.observe(full_timeout_for=full_timeout_for)
         members = _members(answers.values())
         homes, found = _ids_by_url(members), _found(answers.values())
         self._add_to_inventory(members)
@@ -204,6 +206,11 @@ class Discovery:
         replies = call_all(lambda url: self.get(url + _STATUS, within_s=within_s), urls)
         return {url: self._answer(reply, url) for url, reply in zip(urls, replies, strict=True)}
 
+    def statuses_at(self, urls: Sequence[str]) -> dict[str, NodeStatus | CtlError]:
+        """Return the status at each URL, of whichever cluster, or why there is none."""
+        answers = self._ask_all([url.rstrip("/") for url in urls], self._http.full_timeout_s)
+        return {url: answers[url.rstrip("/")][0] for url in urls}
+
     def get(self, url: str, *, within_s: float | None = None) -> Reply | CtlError:
         try:
             return self._http.send("GET", url, within_s=within_s)
@@ -331,7 +338,7 @@ def _silent_leader(answers: Mapping[str, Answer], members: Mapping[int, Address]
 def _members(answers: Iterable[Answer]) -> dict[int, Address]:
     """Return the members of the latest membership; that of a leader takes precedence."""
     statuses = [status for status, _raw in answers if not isinstance(status, CtlError)]
-    ordered = sorted(statuses, key=lambda status: (status.leads, models.index_of(status.membership.log_id)))
+    ordered = sorted(statuses, key=lambda status: (status.leads, status.membership.order))
     return dict(ordered[-1].membership.nodes) if ordered else {}
 
 

@@ -87,6 +87,9 @@ class ClusterClient(Protocol):
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
         """Return the digest of each node, or its error. `at` None: at the present entry of each."""
 
+    def statuses_at(self, urls: Sequence[str]) -> Mapping[str, NodeStatus | CtlError]:
+        """Return the status at each URL, of whichever cluster, or why there is none."""
+
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
         """Return by how many seconds, at least and at most, the clock of each node is ahead. Nodes
         that do not answer are left out.

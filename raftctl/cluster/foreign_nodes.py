@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
-from raftctl.cluster.models import Membership, NodeStatus, index_of
+from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.errors import CtlError
 from raftctl.text import printable
 
@@ -57,9 +57,35 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
             message = f"is node {status.node_id} of the replaced cluster {status.cluster_id[:8]}"
             found[url] = SupersededError("other_cluster", message, hint=superseded.hint)
             continue
-        hint = f"if it is meant for this cluster: {AWAY}, so that it starts empty with cluster = {printable(name)!r}"
-        found[url] = CtlError("other_cluster", message, hint=f"{hint}; otherwise remove {url} from the context")
+        is_reached = any(other.cluster_id == cluster_id for other in statuses.values())
+        hint = _remedy(url, status, name, cluster_id if is_reached else None)
+        found[url] = CtlError("other_cluster", message, hint=hint)
     return found
+
+
+def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> str:
+    """Return what to do about a node of another cluster. Its data may be the only copy, unless it
+    has none.
+
+    Args:
+        cluster_id: Of the expected cluster; None: none of its nodes answers.
+    """
+    drop = f"otherwise remove {url} from the context"
+    if not status.membership.configs:
+        return f"if it is meant for this cluster: {AWAY}, so that it starts empty with cluster = {printable(name)!r}; {drop}"
+    if cluster_id is None:
+        return (
+            "keep its data; if that is the right cluster now, as after a recovery: raftctl context use NAME, or "
+            f'cluster-id = "{status.cluster_id}" if the context has that key; {drop}'
+        )
+    if status.cluster == name:
+        return (
+            "two clusters of this name run, and both may hold writes that the other lacks: decide which writes count, "
+            "stop all nodes of the other cluster, and save its data with raft-engine backup DIR FILE "
+            '(docs/disaster.md, "Two clusters"); '
+            f"if {cluster_id[:8]} is the one to keep, then on each of them: raft-engine new-cluster --config node.toml --join {cluster_id}"
+        )
+    return f"if it is meant for this cluster: back up cluster {printable(status.cluster)!r} and remove the node from it first; {drop}"
 
 
 def formed_and_valid(statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus]:
@@ -99,9 +125,7 @@ def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, Ctl
 
 def _membership(statuses: Mapping[str, NodeStatus]) -> Membership:
     """Return the latest membership; that of a leader takes precedence."""
-    latest = max(
-        statuses.values(), key=lambda status: (status.leads, status.term, index_of(status.membership.log_id)), default=None
-    )
+    latest = max(statuses.values(), key=lambda status: (status.leads, status.term, status.membership.order), default=None)
     return latest.membership if latest is not None else Membership()
 
 

@@ -7,6 +7,8 @@ Source: docs/http-api.md.
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 
@@ -19,6 +21,9 @@ class LogId(msgspec.Struct, frozen=True, order=True):
 
     def __str__(self) -> str:
         return f"T{self.term}-N{self.node_id}.{self.index}"
+
+
+BEFORE_LOG: Final = LogId(0, 0, 0)
 
 
 class Vote(msgspec.Struct, frozen=True):
@@ -45,6 +50,13 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def voters(self) -> tuple[int, ...]:
         return tuple(sorted({node_id for config in self.configs for node_id in config}))
+
+    @property
+    def order(self) -> LogId:
+        """The key by which the newest of a cluster's memberships is found. An index alone would
+        prefer a change that a deposed leader never committed.
+        """
+        return self.log_id or BEFORE_LOG
 
 
 class Recovery(msgspec.Struct, frozen=True):

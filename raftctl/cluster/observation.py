@@ -120,6 +120,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return [node.status for node in self.nodes if node.status is not None]
 
     @property
+    def has_other_cluster(self) -> bool:
+        """Whether a node of another cluster answers. It may be the right one, so none is to be formed."""
+        return any(node.error is not None and node.error.code in {"other_cluster", SUPERSEDED} for node in self.nodes)
+
+    @property
     def knows_members(self) -> bool:
         """Whether a leader says who the members are; without one, any endpoint may be a member."""
         return self.leader is not None
@@ -163,7 +168,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """The node whose membership is used: the leader, else the node with the latest one."""
         return self.leader or max(
             self.statuses,
-            key=lambda status: (_order(status), status.term),
+            key=lambda status: (status.membership.order, status.term),
             default=None,
         )
 
@@ -320,8 +325,3 @@ def _is_number(host: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def _order(status: NodeStatus) -> tuple[int, int]:
-    log_id = status.membership.log_id
-    return (log_id.term, log_id.index) if log_id is not None else (0, 0)

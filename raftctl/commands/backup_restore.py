@@ -7,17 +7,16 @@ from typing import Annotated, Final
 
 import typer
 
-from raftctl.actions.backup_file import BackupFile, opened, require_file
-from raftctl.actions.new_cluster import BackupUpload, check_members, observe_members
-from raftctl.cluster.models import Address
+from raftctl.actions.backup_file import require_file
+from raftctl.actions.new_cluster import BackupUpload, plan_restore
+from raftctl.actions.perform import approve
 from raftctl.commands.cluster_setup import parse_member
 from raftctl.deadline import timeout_means
 from raftctl.errors import usage
-from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
 from raftctl.runbook.runner import start
 from raftctl.session import Session
-from raftctl.text import node_list, printable
+from raftctl.text import for_shell, node_list, printable
 
 _CATCH_UP_S: Final = 900.0
 
@@ -34,41 +33,32 @@ def restore(
     """Create a new cluster from a backup, on empty nodes.
 
     The first node gets the backup and leads alone; then the others join, and the data of all is
-    compared. Run it again to resume after an interruption.
+    compared. Run it again to resume after an interruption; that restores nothing a second time.
     """
     require_file(file, "restore")
     named = [parse_member(text) for text in member]
     members = dict(named)
     if len(members) != len(named):
         raise usage("--member names a node twice", "every node needs an id of its own")
-    first = named[0][0]
-    with opened(file) as (stream, name):
-        summary = BackupFile(stream, name).read_to_the_end()
-    session.override_flags(endpoint=tuple(address.management for address in members.values()))
-    observed = observe_members(session, members)
-    session.check_name(observed.cluster)
-    check_members(observed, members, first)
-    cluster = printable(observed.cluster)
-    what = f"beginning cluster {cluster} on {node_list(sorted(members))} with a backup of {printable(summary.about.cluster)}"
-    if session.flags.dry_run:
-        data = {"cluster": observed.cluster, "members": sorted(members), "backup": summary.data}
-        session.output.show("plan", data, [f"would do: {what}", f"backup: {summary.text}"], names=sorted(members))
+    plan = plan_restore(session, file, members)
+    if not approve(session, plan):
         return
-    session.output.note(f"backup: {summary.text}")
-    session.confirm(Tier.MODERATE, what, observed.cluster)
-    session.override_flags(yes=True)
-    leader = BackupUpload(session, file, first).run()
-    if len(members) == 1:
-        voters = leader.membership.voters
-        message = f"cluster {cluster} ({leader.cluster_id[:8]}) of {node_list(voters)} holds the backup"
-        data = {"cluster": observed.cluster, "cluster_id": leader.cluster_id, "voters": voters}
-        view = [message, *(["add others with raftctl member add"] if len(voters) == 1 else [])]
-        session.output.show("new-cluster", data, view, names=[leader.cluster_id])
+    session.aim_at([address.management for address in members.values()], plan.cluster_id)
+    observed = BackupUpload(session, plan).run()
+    if plan.has_begun:
+        session.output.warn(
+            "nothing was restored now: the cluster began with this backup earlier, and what was written since stays; "
+            f"to see the difference: raftctl backup restore-keys {for_shell(str(file))} --all --dry-run"
+        )
+    if len(members) > 1:
+        session.override_flags(yes=True, override=())  # the plan has named these steps
+        params = GrowParams(cluster_id=plan.cluster_id, first=plan.first, members=members, timeout_s=session.timeout_s)
+        start(session, FinishRecovery(params))
         return
-    _grow(session, leader.cluster_id, first, members)
-
-
-def _grow(session: Session, cluster_id: str, first: int, members: dict[int, Address]) -> None:
-    start(
-        session, FinishRecovery(GrowParams(cluster_id=cluster_id, first=first, members=members, timeout_s=session.timeout_s))
-    )
+    session.pin_context(observed)
+    voters = observed.membership.voters
+    state = "began with the backup earlier" if plan.has_begun else "holds the backup"
+    message = f"cluster {printable(plan.cluster)} ({plan.cluster_id[:8]}) of {node_list(voters)} {state}"
+    data = {"cluster": plan.cluster, "cluster_id": plan.cluster_id, "voters": voters, "restored_earlier": plan.has_begun}
+    view = [message, *(["add others with raftctl member add"] if len(voters) == 1 else [])]
+    session.output.show("new-cluster", data, view, names=[plan.cluster_id])

@@ -20,6 +20,7 @@ from raftctl.cluster.models import Certificate
 from raftctl.cluster.observation import Observation
 from raftctl.commands.all_contexts import show_all
 from raftctl.commands.options import AllContextsOption
+from raftctl.config.known_clusters import recall
 from raftctl.credentials.renewal import folder_of
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
@@ -80,6 +81,7 @@ def _gather(session: Session) -> DoctorInput:
     again = _second_poll(session)
     now = before if again is None else again
     entry = session.settings.context_or_none
+    known = recall(session.settings.context_name or "") if session.settings.endpoints_are_of_context else None
     return DoctorInput(
         before=before,
         now=now,
@@ -94,6 +96,7 @@ def _gather(session: Session) -> DoctorInput:
         certificate_folder=folder_of(session.settings.cacert),
         version=__version__,
         is_local=entry is not None and bool(entry.sandbox),
+        lost_cluster=known.lost if known is not None else "",
         unfinished_runs=_unfinished(now.cluster),
         backup_problem=_backup_problem(session, now),
     )

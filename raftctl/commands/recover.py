@@ -8,14 +8,16 @@ import typer
 
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, UnreadablePlanError, decode_plan
 from raftctl.actions.recovery_plan import plan_recovery
-from raftctl.cluster.models import Address
+from raftctl.cluster.models import Address, NodeStatus
 from raftctl.commands.cluster_setup import parse_member
+from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.paths import path_of
 from raftctl.deadline import TIMEOUT_S, timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
 from raftctl.runbook.runner import start
 from raftctl.session import Session
+from raftctl.text import for_shell
 
 _CATCH_UP_S: Final = 900.0
 
@@ -62,7 +64,8 @@ def finish(
 ) -> None:
     """Add the remaining voters to a recovered cluster.
 
-    The surviving nodes and those of --add become voters, and their data is compared.
+    The surviving nodes and those of --add become voters, and their data is compared. Repeat it
+    to add more nodes; no voter is removed.
     """
     recovery = read_plan(plan_file)
     members = {
@@ -79,7 +82,27 @@ def finish(
     params = GrowParams(
         cluster_id=recovery.new_cluster_id, first=recovery.chosen, members=members, timeout_s=session.timeout_s
     )
+    urls = [address.management for address in members.values() if address.management]
+    by_place = {host_and_port(url): url for url in (*urls, *session.settings.endpoints_or_none)}
+    session.aim_at(list(by_place.values()), recovery.new_cluster_id)
+    _check_is_followed(session, recovery, plan_file, list(by_place.values()))
     start(session, FinishRecovery(params))
+
+
+def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str, urls: list[str]) -> None:
+    """Raises: CtlError: refused, the node to go on with still belongs to the old cluster."""
+    for status in session.client.statuses_at(urls).values():
+        if isinstance(status, NodeStatus) and (status.node_id, status.cluster_id) == (
+            recovery.chosen,
+            recovery.old_cluster_id,
+        ):
+            raise CtlError(
+                "refused",
+                f"node {recovery.chosen} still belongs to the old cluster: the plan was not carried out; nothing was changed",
+                hint="it was started after its report, so stop it and begin again: raft-engine inspect DIR -o json, then "
+                f"raftctl recover plan; {for_shell(plan_file)} is out of date",
+                rule_ids=["all-prepared"],
+            )
 
 
 def read_plan(name: str) -> RecoveryPlan:

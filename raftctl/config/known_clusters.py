@@ -20,12 +20,17 @@ _writing: Final = threading.Lock()
 """Threads of one process; of two processes, the later one counts."""
 
 
-class KnownCluster(msgspec.Struct, frozen=True):
-    """`nodes`: the node id that answered at each endpoint."""
+class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The cluster of a context.
+
+    `nodes`: the node id at each endpoint and member's URL. `lost`: the id of the cluster that the
+    context reached before, if this one began empty in its place.
+    """
 
     id: str
     name: str
     nodes: dict[str, int]
+    lost: str = ""
 
 
 def recall(context: str) -> KnownCluster | None:

@@ -183,6 +183,11 @@ class Settings:
         urls = [endpoint_url(url, where, scheme) for url in chosen]
         return tuple(f"https:{url.partition(':')[2]}" if self.always_tls else url for url in urls)
 
+    @property
+    def endpoints_or_none(self) -> tuple[str, ...]:
+        """The endpoints, for a command that also works without any."""
+        return self.endpoints if self._chosen_endpoints()[0] else ()
+
     @functools.cached_property
     def always_tls(self) -> bool:
         """Whether every node is asked over TLS: an endpoint is https, or an option or the context
@@ -203,7 +208,7 @@ class Settings:
         """
         adds_certificates = self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES)
         is_plain = all(url.lower().startswith("http://") for url in self._chosen_endpoints()[0])
-        return self.always_tls and is_plain and not adds_certificates
+        return self.always_tls and is_plain and not adds_certificates and bool(self.endpoints_or_none)
 
     def use_plaintext(self) -> None:
         """Use the endpoints as they are written. The token stays back: with certificates it never

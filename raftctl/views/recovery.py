@@ -12,7 +12,7 @@ from raftctl.text import for_shell, node_list
 def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> list[Table | str]:
     """Return the view. `written`: the file that has the plan, None if there is none."""
     voters = choice.configuration.voters
-    left = [report.node_id for report in choice.survivors if report.node_id in voters]
+    left = choice.sound_voters
     columns = [
         Column("NODE", right=True),
         Column("LOG ENDS"),
@@ -53,13 +53,16 @@ def _to_add(choice: Choice) -> str:
     """Return the options for empty nodes at the addresses of the lost ones."""
     nodes = choice.configuration.nodes
     lost = {node: nodes[node] for node in choice.configuration.voters if choice.survivor(node) is None and node in nodes}
-    return "".join(f" --add {node}={address.raft},{address.management or 'URL'}" for node, address in lost.items())
+    return "".join(
+        " --add " + for_shell(f"{node}={address.raft},{address.management or 'URL'}") for node, address in lost.items()
+    )
 
 
 def _row(choice: Choice, report: Report) -> list[Cell | str]:
     fork = choice.forks.get(report.node_id)
     notes = [
         "continue with this log" if report is choice.chosen else "",
+        "learner" if report.node_id in choice.configuration.learners else "",
         f"differs from entry {fork} on" if fork is not None else "",
         "damaged behind its end" if report.log is not None and not report.log.is_complete else "",
         "lacks what it had promised" if not report.keeps_promises else "",
@@ -84,7 +87,7 @@ def _kept(choice: Choice) -> list[str]:
 def _missing(choice: Choice) -> list[str]:
     if choice.loses_nothing:
         return ["Missing   nothing that was acknowledged: each quorum had one of these nodes"]
-    gone = [node for node in choice.configuration.voters if choice.survivor(node) is None]
+    gone = [node for node in choice.configuration.voters if node not in choice.sound_voters]
     since = (
         f"after {choice.level_until}"
         if choice.level_until is not None

@@ -143,8 +143,7 @@ class LivedIn(Cluster):
         self.raftctl("backup", "save", "first.raftbackup")
         self.lose(FOUNDER)
         self.start_empty(FOUNDER)
-        self.raftctl("-c", self.name, "backup", "restore", "first.raftbackup", "--member", self.address(FOUNDER), "--yes")
-        self.raftctl("status", code=None)
+        self.raftctl("backup", "restore", "first.raftbackup", "--member", self.address(FOUNDER), "--yes")
 
     def _add_learners(self, *node_ids: int) -> None:
         members = list(self.nodes)

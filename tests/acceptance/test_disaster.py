@@ -38,12 +38,12 @@ def lose(cluster: Cluster) -> tuple[Node, list[Node]]:
     return survivor, lost
 
 
-def make_plan(cluster: Cluster, survivor: Node, lost: list[Node]) -> dict:
+def make_plan(cluster: Cluster, survivor: Node, lost: list[Node], *options: str) -> dict:
     """Plan to go on with the survivor alone; return the plan."""
     report = cluster.directory / "report.json"
     report.write_text(raft_engine("inspect", survivor.data, "-o", "json"))
     given_up = [option for node in lost for option in ("--lost", f"{node.node_id}=burnt")]
-    cluster.raftctl("recover", "plan", str(report), *given_up, "--to", "plan.json", more=SHORT_TIMEOUTS)
+    cluster.raftctl("recover", "plan", str(report), *given_up, "--to", "plan.json", *options, more=SHORT_TIMEOUTS)
     return json.loads((cluster.directory / "plan.json").read_text())["plan"]
 
 
@@ -151,7 +151,7 @@ def test_lost_nodes_that_never_stopped_raise_an_alarm_everywhere(make_cluster: C
     survivor.kill()
     for node in lost:
         node.pause()
-    make_plan(cluster, survivor, lost)
+    make_plan(cluster, survivor, lost, "--override", "lost-silent")
     for node in lost:
         node.resume()
     follow_plan(cluster, survivor)
@@ -185,3 +185,18 @@ def test_everything_is_destroyed_and_a_backup_is_left(make_cluster: ClusterMaker
     assert min(later.revisions.values()) > max(load.revisions.values())
     again = cluster.raftctl("backup", "restore", "last.raftbackup", *members[:2], "--yes", "-o", "json").data
     assert (again["cluster_id"], again["voters"]) == (result["cluster_id"], [1, 2, 3])
+    assert again["restored_earlier"]
+
+
+def test_a_member_that_lost_its_disk_is_not_restored_beside_its_cluster(make_cluster: ClusterMaker):
+    cluster = make_cluster(**QUICK)
+    cluster.begin()
+    cluster.raftctl("backup", "save", "last.raftbackup")
+    node = cluster.followers()[0]
+    node.kill()
+    node.data.rename(node.directory / "lost")
+    raft_engine("new-cluster", "--config", node.config, "--from", cluster.directory / "last.raftbackup", code=5)
+    node.start()
+    member = f"{node.node_id}={node.raft_address},{node.url}"
+    refused = cluster.raftctl("-e", node.url, "backup", "restore", "last.raftbackup", "--member", member, "--yes", code=5)
+    assert f"raftctl rejoin-node {node.node_id} --blank" in refused.stderr

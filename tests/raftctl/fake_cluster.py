@@ -20,6 +20,7 @@ import httpx
 import respx
 
 from raftctl import __version__
+from raftctl.actions import survey
 from raftctl.client import transport
 
 Json = dict[str, Any]
@@ -179,6 +180,10 @@ class FakeCluster:
 
     # -- answering ---------------------------------------------------------------------------------
 
+    def accepts_connections(self, address: str, _timeout_s: float) -> bool:
+        node = int(address.rpartition(":")[2]) % 100
+        return node in self.nodes and not isinstance(self.down.get(node), httpx.ConnectError)
+
     def _answer(self, request: httpx.Request) -> httpx.Response:
         node, path = node_of(request), request.url.path
         is_json = "json" in request.headers.get("content-type", "")
@@ -217,6 +222,7 @@ class FakeCluster:
         with (
             respx.mock(assert_all_called=False) as router,
             mock.patch.object(transport, "in_background", lambda work: work()),
+            mock.patch.object(survey, "accepts_connections", self.accepts_connections),
         ):
             router.route().mock(side_effect=self.handle)
             yield self

@@ -271,6 +271,7 @@ BY_HAND = {
     'write .*mode = "([a-z]+)"': Operator.set_tls,
     "^none if it ends soon; otherwise see whether": Operator.link_again,
     "move its data directory away": Operator.put_right,
+    "raft-engine new-cluster .* --join": Operator.put_right,
     "raft-engine set-address": Operator.tell_all_nodes,
     r"^start nodes? [\d, and]+ with|^bring back nodes? [\d, and]+": Operator.start,
     "^start its process": Operator.start,

@@ -5,8 +5,11 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from tests.raftctl.fake_cluster import url
+from raft_engine.common.start_position import cluster_id_of
+from raftctl.session import Session
+from tests.raftctl.fake_cluster import problem, url
 from tests.raftctl.test_backup import KEYS, backup_of
+from tests.raftctl.test_other_clusters import endpoints
 
 CLUSTER_ID = "c" * 32
 PATH = "/v1/new-cluster"
@@ -27,29 +30,90 @@ def reply(received: int, cluster_id: str | None = None) -> httpx.Response:
     return httpx.Response(200, json={"received_bytes": received, "cluster_id": cluster_id})
 
 
+@pytest.fixture(autouse=True)
+def _empty_nodes(cluster):
+    for status in cluster.nodes.values():
+        status |= {"cluster_id": "", "birth": "blank", "state": "follower", "leader": None, "membership": {}}
+
+
+def begin(cluster, file) -> str:
+    """Let node 1 lead the cluster that it makes of the file; return its id."""
+    cluster_id = cluster_id_of(file.read_bytes()[-32:], cluster.nodes[1]["incarnation"])
+    cluster.nodes, cluster.voters = {1: cluster.nodes[1] | {"cluster_id": cluster_id, "birth": "started"}}, [1]
+    cluster.lead(1, 10**9)
+    return cluster_id
+
+
 def test_an_upload_goes_on_where_the_node_says(cluster, raftctl, file):
     size, part = file.stat().st_size, 700 * 1024
     lost = httpx.ReadError("connection reset")
-    cluster.answers(PATH, reply(0), reply(part), lost, reply(0), reply(part), reply(size, CLUSTER_ID), method="PUT")
+    cluster.answers(PATH, reply(0), reply(part), lost, reply(0), reply(part), method="PUT")
+    cluster.answers(PATH, lambda _request: reply(size, begin(cluster, file)), method="PUT")
     got = raftctl(f"backup restore {file} {member(1)} --yes")
-    assert "of nodes 1, 2 and 3 holds the backup" in got.out
+    assert "of node 1 holds the backup" in got.out
+    assert "context demo is now pinned" in got.err
     sent = [body["offset"] for _, _, path, body in cluster.mutations if path == PATH]
     assert sent == [0, 0, part, part, 0, part]
 
 
+def test_a_repetition_says_that_it_restored_nothing(cluster, raftctl, file):
+    begin(cluster, file)
+    got = raftctl(f"backup restore {file} {member(1)} --yes")
+    assert "holds the backup" not in got.out
+    assert "nothing was restored now" in got.err
+    assert raftctl(f"backup restore {file} {member(1)} --yes -o json").data["restored_earlier"]
+    assert cluster.mutations == []
+
+
 def test_nothing_is_sent_in_a_dry_run(cluster, raftctl, file):
     assert (
-        "would do: beginning cluster demo on nodes 1 and 2"
-        in raftctl(f"backup restore {file} {member(1)} {member(2)} --dry-run").out
+        "beginning cluster demo on nodes 1 and 2" in raftctl(f"backup restore {file} {member(1)} {member(2)} --dry-run").out
     )
     assert cluster.mutations == []
 
 
-def test_a_node_with_data_of_another_cluster_is_refused(cluster, raftctl, file):
-    cluster.nodes[1]["cluster_id"] = ""
-    assert (
-        "node 2 has data; nothing was changed" in raftctl(f"backup restore {file} {member(1)} {member(2)} --yes", code=5).err
-    )
+@pytest.mark.parametrize("node", [1, 2])
+def test_a_node_with_data_of_another_cluster_is_refused(cluster, raftctl, file, node):
+    cluster.nodes[node]["cluster_id"] = CLUSTER_ID
+    assert f"node {node} has data" in raftctl(f"backup restore {file} {member(1)} {member(2)} --yes", code=5).err
+    assert cluster.mutations == []
+
+
+def test_the_address_of_another_node_is_refused(cluster, raftctl, file):
+    err = raftctl(f"backup restore {file} --member 1=127.0.0.1:9201,{url(2)} --yes", code=5).err
+    assert f"{url(2)} is node 2, not node 1" in err
+
+
+@pytest.mark.parametrize(("leader", "advice"), [(2, "raftctl rejoin-node 1 --blank"), (None, "raftctl recover plan")])
+def test_a_member_of_a_running_cluster_is_refused(cluster, raftctl, file, leader, advice):
+    cluster.nodes[2] |= {"cluster_id": CLUSTER_ID, "membership": cluster.membership(), "leader": leader}
+    assert advice in raftctl(f"backup restore {file} {member(1)} --yes", code=5).err
+    assert cluster.mutations == []
+
+
+def test_a_neighbour_without_a_status_is_not_taken_for_dead(cluster, raftctl, file):
+    cluster.answers("/v1/status", *[problem(401, "unauthorized")] * 2, method="GET", node=2)
+    assert "no-living-cluster" in raftctl(f"backup restore {file} {member(1)} --yes", code=5).err
+    raftctl(f"backup restore {file} {member(1)} --dry-run --override no-living-cluster")
+
+
+@pytest.mark.parametrize(("endpoint", "options", "is_sent"), [(1, "", True), (3, "", False), (3, "-c demo", True)])
+def test_the_token_of_the_context_goes_to_its_own_nodes(cluster, raftctl, file, tmp_path, endpoint, options, is_sent):
+    (tmp_path / "token").write_text("secret")
+    endpoints(raftctl, endpoint, more='token-file = "token"\n')
+    got = raftctl(f"backup restore {file} {member(1)} --dry-run {options}")
+    assert {"authorization" in headers for headers in cluster.headers} == {is_sent}
+    assert ("-c demo" in got.err) != is_sent
+
+
+def test_a_rejected_token_is_not_waited_for(cluster, raftctl, file):
+    cluster.answers("/v1/status", problem(401, "unauthorized"), method="GET", node=1)
+    assert "--token-file" in raftctl(f"backup restore {file} {member(1)} --yes", code=12).err
+
+
+def test_only_the_backup_that_was_confirmed_is_sent(cluster, raftctl, file, monkeypatch):
+    monkeypatch.setattr(Session, "confirm", lambda *_question: file.write_bytes(backup_of(KEYS)))
+    assert "has changed" in raftctl(f"backup restore {file} {member(1)}", code=2).err
     assert cluster.mutations == []
 
 
@@ -65,7 +129,7 @@ def test_a_node_that_was_just_started_gets_time_to_answer(cluster, raftctl, file
     cluster.answers("/v1/status", *[refused] * 4, method="GET", node=2)
     got = raftctl(f"backup restore {file} {member(1)} {member(2)} --dry-run")
     assert f"waiting up to 30 s for {url(2)}" in got.err
-    assert "would do: beginning cluster demo on nodes 1 and 2" in got.out
+    assert "beginning cluster demo on nodes 1 and 2" in got.out
 
 
 def test_wrong_usage_is_named(raftctl, file):

@@ -15,6 +15,7 @@ from raftctl import deadline
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_tls_rules
 from raftctl.client import event_watch
 from raftctl.commands import doctor as command
+from raftctl.config.known_clusters import KnownCluster, remember
 from raftctl.credentials import certificates
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node
 from raftctl.runbook import lock
@@ -47,6 +48,10 @@ def cluster(monkeypatch, raftctl):
 def copied_file(world: World) -> None:
     """The new machine for node 3 has the node.toml of node 2."""
     world.starts_empty(3, node_id=2)
+
+
+def founded_anew(world: World) -> None:
+    remember("demo", KnownCluster("b" * 32, "demo", {url(1): 1}))
 
 
 def removed(world: World) -> None:
@@ -287,6 +292,7 @@ CASES = {
         "a wrong name": lambda w: w.starts_empty(3, cluster="dmeo"),
         "another id": lambda w: w.nodes[3].update(cluster_id="d" * 32, incarnation="e" * 32),
     },
+    "data-kept": {"an empty cluster was meant": founded_anew},
     "one-node-per-id": {"a copied node.toml": copied_file},
     "strangers": {"a removed node runs": removed},
     "term-churn": {"elections": elections},

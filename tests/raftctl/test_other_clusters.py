@@ -8,7 +8,8 @@ import threading
 import httpx
 import pytest
 
-from tests.raftctl.fake_cluster import url
+from raftctl.config.known_clusters import KnownCluster, remember
+from tests.raftctl.fake_cluster import log_id, url
 
 CHANGES = [
     "kv put key value",
@@ -192,3 +193,75 @@ def test_a_lost_node_that_returns_does_not_hide_the_member_that_took_its_id(clus
     observed = raftctl("status -o json").data
     assert (observed["reachable"], observed["failure_tolerance"]) == (3, 1)
     assert [row["state"] for row in observed["nodes"]] == ["leader", "follower", "follower", "superseded"]
+
+
+def recover(cluster, *voters, **status):
+    """Make a new cluster of these nodes; the others are empty."""
+    cluster.voters = list(voters)
+    cluster.lead(voters[0], 10**9)
+    for node in cluster.nodes:
+        blank = {"cluster_id": "", "birth": "blank", "membership": {"nodes": {}}, "leader": None, "term": 0}
+        cluster.nodes[node] |= {"cluster_id": "e" * 32, **status} if node in voters else blank
+
+
+def fixes(raftctl) -> dict[str, str]:
+    return {one["rule"]: one["fix"] for one in raftctl("doctor -o json", code=None).data["findings"]}
+
+
+def test_a_context_follows_a_survivor_that_it_has_never_heard_from(cluster, raftctl):
+    cluster.down[3] = httpx.ConnectError("[Errno 111] Connection refused")
+    raftctl("kv put key value")
+    cluster.down = dict.fromkeys((1, 2), cluster.down[3])
+    recover(cluster, 3)
+    raftctl("kv put key other")
+
+
+def test_a_context_follows_a_cluster_that_continues_its_own(cluster, raftctl):
+    remember("demo", KnownCluster("c" * 32, "demo", {}))
+    recover(cluster, 3, continues={"c" * 32: None})
+    assert "is now pinned" in raftctl("status").err
+
+
+def test_the_command_that_follows_a_recovery_polls_members_that_are_no_endpoints(cluster, raftctl):
+    endpoints(raftctl, 1)
+    raftctl("status")
+    recover(cluster, 1, 2, 3)
+    assert raftctl("status -o json").data["reachable"] == 3
+
+
+def test_the_only_copy_of_the_data_is_not_to_be_moved_away(cluster, raftctl):
+    remember("demo", KnownCluster("c" * 32, "demo", {}))
+    recover(cluster, 3)
+    found = fixes(raftctl)
+    assert "raftctl context use" in found["one-cluster"]
+    assert not [fix for fix in found.values() if "away" in fix or "raftctl init" in fix]
+
+
+def test_two_clusters_of_one_name_both_hold_writes(cluster, raftctl):
+    stray(cluster, 3, name="demo")
+    assert "both may hold writes" in fixes(raftctl)["one-cluster"]
+
+
+def test_an_empty_cluster_in_place_of_the_known_one_is_a_problem_until_it_is_accepted(cluster, raftctl):
+    raftctl("status")
+    for status in cluster.nodes.values():
+        status["cluster_id"] = "e" * 32
+    assert "it began empty" in raftctl("status").err
+    assert "raftctl context use demo" in fixes(raftctl)["data-kept"]
+    raftctl("context use demo")
+    assert "data-kept" not in fixes(raftctl)
+
+
+def test_a_restored_cluster_has_kept_its_data(cluster, raftctl):
+    raftctl("status")
+    recover(cluster, 1, 2, 3)
+    assert "data-kept" not in fixes(raftctl)
+
+
+def test_a_change_that_a_deposed_leader_never_committed_hides_no_member(cluster, raftctl):
+    endpoints(raftctl, 1, 2)
+    cluster.lead(None, 4)
+    cluster.nodes[2]["membership"]["log_id"] = log_id(60, 4)
+    cluster.voters = [1, 2]
+    cluster.nodes[1]["membership"] = cluster.membership() | {"log_id": log_id(90, 2)}
+    assert raftctl("status -o json", code=None).data["reachable"] == 3

@@ -12,6 +12,9 @@ import pytest
 from raft_engine.common.recovery_plan import EntryId, decode_plan
 from raftctl.actions.recovery_plan import make_plan
 from raftctl.checks.recovery import choose, read_report, rules
+from raftctl.client.listening import accepts_connections
+from raftctl.cluster.models import NodeStatus
+from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.errors import CtlError
 from tests.raftctl.fake_cluster import url
 
@@ -74,8 +77,9 @@ def read(*documents: dict):
     return [read_report(json.dumps(document).encode(), "report") for document in documents]
 
 
-def failed(choice, answering=()) -> list[str]:
-    return [item.rule for item in rules(choice, answering) if item.verdict == "fail"]
+def failed(choice, answering=(), **status) -> list[str]:
+    statuses = {url(node): NodeStatus(cluster="orders", cluster_id=CLUSTER_ID, node_id=node, **status) for node in answering}
+    return [item.rule for item in rules(choice, SignsOfLife(statuses)) if item.verdict.refuses]
 
 
 # -- which log -------------------------------------------------------------------------------------
@@ -148,7 +152,7 @@ def test_each_voter_of_a_joint_configuration_is_accounted_for():
     joint = configuration(1, 2, 3, at=entry(5, 30), joint=(3, 4, 5))
     choice = choose(read(report(1, entry(5, 40), memberships=[joint])), {2: "x", 3: "x"})
     assert failed(choice) == ["all-accounted"]
-    assert "nodes 4 and 5" in next(item.measured for item in rules(choice, ()) if item.rule == "all-accounted")
+    assert "nodes 4 and 5" in next(item.measured for item in rules(choice, SignsOfLife()) if item.rule == "all-accounted")
 
 
 def test_the_membership_of_a_snapshot_supersedes_the_first_one():
@@ -167,6 +171,39 @@ def test_a_lost_node_that_answers_is_not_lost():
     assert failed(choose(read(report(1, entry(5, 40))), {2: "x", 3: "x"}), [3]) == ["lost-silent"]
 
 
+def test_a_node_whose_engine_is_stopped_is_lost_only_after_a_failure():
+    choice = choose(read(report(1, entry(5, 40))), {2: "x", 3: "x"})
+    assert failed(choice, [3], state="shutdown") == ["lost-silent"]
+    assert failed(choice, [3], state="shutdown", fatal="the directory is gone") == []
+
+
+def test_a_running_node_that_the_survivor_never_heard_of_refuses_the_plan():
+    assert failed(choose(read(report(1, entry(5, 40))), {2: "x", 3: "x"}), [6]) == ["lost-silent"]
+
+
+def test_a_survivor_that_runs_again_needs_a_new_report():
+    assert failed(choose(read(report(1, entry(5, 40))), {2: "x", 3: "x"}), [1]) == ["stopped"]
+
+
+def test_a_learner_needs_a_report_or_a_reason():
+    members = configuration(1, 2, 3, at=entry(5, 30)) | {"learners": {"4": incarnation(4)}}
+    reports = read(report(1, entry(5, 40), memberships=[members]))
+    assert failed(choose(reports, {2: "x", 3: "x"})) == ["all-accounted"]
+    assert failed(choose(reports, {2: "x", 3: "x", 4: "x"})) == []
+
+
+def test_a_survivor_that_cannot_start_is_no_part_of_a_quorum(raftctl, reported):
+    (reported / "n2.json").write_text(json.dumps(report(2, entry(5, 20), problems=[{"kind": "lost_entries"}])))
+    got = raftctl(f"recover plan {reported}/n1.json {reported}/n2.json --lost 3=burnt")
+    assert "1 of 3 voters is left" in got.out
+    assert "writes that nodes 2 and 3 acknowledged" in got.out
+
+
+def test_contact_in_a_later_term_says_nothing_about_the_chosen_log():
+    cut = report(1, entry(6, 10), contact="2026-01-01T00:00:07Z")
+    assert choose(read(cut, report(2, entry(5, 40), committed=entry(5, 30))), {3: "x"}).level_until is None
+
+
 def test_a_report_of_a_running_node_does_not_count():
     assert failed(choose(read(report(1, entry(5, 40), running_process=7)), {2: "x", 3: "x"})) == ["stopped"]
 
@@ -175,7 +212,7 @@ def test_a_report_of_a_running_node_does_not_count():
 
 
 @pytest.fixture
-def reported(tmp_path) -> Path:
+def reported(tmp_path, cluster) -> Path:
     (tmp_path / "n1.json").write_text(json.dumps(report(1, entry(5, 40), committed=entry(5, 30))))
     return tmp_path
 
@@ -194,19 +231,29 @@ def test_the_plan_is_written_and_says_what_to_type(raftctl, reported):
 
 
 @pytest.mark.parametrize("reply", [httpx.Response(401), httpx.ReadTimeout("paused")])
-def test_a_lost_node_that_listens_without_a_status_is_not_silent(raftctl, tmp_path, cluster, monkeypatch, reply):
-    document = report(1, entry(5, 40))
-    document["identity"]["membership"]["nodes"]["2"]["management"] = url(2)
-    (tmp_path / "n1.json").write_text(json.dumps(document))
-    line = f"recover plan {tmp_path}/n1.json --lost 2=burnt --lost 3=burnt"
+def test_a_lost_node_that_listens_without_a_status_is_not_silent(raftctl, reported, cluster, reply):
+    line = f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt"
     cluster.answers("/v1/status", *[reply] * 10, method="GET", node=2)
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        connect, address = socket.create_connection, listener.getsockname()
-        monkeypatch.setattr(socket, "create_connection", lambda _place, timeout: connect(address, timeout))
-        assert "something listens at the address of node 2" in raftctl(f"{line} --to {tmp_path}/plan.json", code=5).err
-        assert not (tmp_path / "plan.json").exists()
-        raftctl(f"{line} --override lost-silent")
+    got = raftctl(f"{line} --to {reported}/plan.json -o json", code=5)
+    assert {rule["rule"]: rule["verdict"] for rule in got.data["rules"]}["lost-silent"] == "unknown"
+    assert not (reported / "plan.json").exists()
+    raftctl(f"{line} --override lost-silent")
+    cluster.down[2] = httpx.ConnectError("[Errno 111] Connection refused")
     raftctl(line)
+
+
+def test_a_listener_that_never_answers_accepts_connections():
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        assert accepts_connections(address, 30)
+        assert accepts_connections(f"https://{address}", 30)
+        assert not accepts_connections(f"127.0.0.1:{closed.getsockname()[1]}", 30)
+
+
+def test_a_cluster_is_not_recovered_twice(raftctl, reported, cluster):
+    cluster.nodes[2]["continues"] = {CLUSTER_ID: entry(5, 40)}
+    assert "not-recovered" in raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt", code=5).err
 
 
 def test_without_a_reason_for_each_lost_node_nothing_is_written(raftctl, reported):
@@ -242,7 +289,7 @@ def test_numbers_are_beyond_what_the_old_cluster_can_have_given():
     choice = choose(read(report(1, entry(5, 40))), {2: "x", 3: "x"})
     first, second = make_plan(choice, NOW), make_plan(choice, NOW + 1)
     assert first.base.index > 10**13
-    assert second.base.index > first.base.index
+    assert second.base.index > make_plan(choice, NOW + 0.5).base.index > first.base.index
     assert first.new_cluster_id != second.new_cluster_id
 
 
@@ -281,7 +328,7 @@ def test_nodes_that_start_are_waited_for_and_may_have_new_addresses(raftctl, rep
     cluster.lead(None)
     cluster.nodes[1]["cluster_id"] = new_id
     refused = httpx.ConnectError("[Errno 111] Connection refused")
-    starts = [refused] * 4
+    starts = [refused] * 8
 
     def elected(_request: httpx.Request) -> httpx.Response:
         cluster.lead(1)
@@ -292,6 +339,28 @@ def test_nodes_that_start_are_waited_for_and_may_have_new_addresses(raftctl, rep
     got = raftctl(f"recover finish {reported}/plan.json --add 4=127.0.0.1:9204,{url(4)} --yes")
     assert "waiting up to 30 s" in got.err
     assert "has 2 voters: nodes 1 and 4" in got.out
+
+
+def test_finishing_again_keeps_the_voters_that_were_added_before(raftctl, reported, cluster):
+    raftctl("status")  # the context is pinned to another cluster
+    raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
+    new_id = decode_plan((reported / "plan.json").read_bytes()).new_cluster_id
+    cluster.voters = [1, 2]
+    cluster.lead(1)
+    for status in cluster.nodes.values():
+        status |= {"cluster_id": new_id, "cluster": "orders"}
+    got = raftctl(f"recover finish {reported}/plan.json --add 3=127.0.0.1:9203,{url(3)} --yes")
+    assert cluster.voters == [1, 2, 3]
+    assert "has 3 voters" in got.out
+    assert "pinned" not in raftctl("kv put key value").err
+
+
+def test_finishing_before_the_plan_was_carried_out_leaves_the_only_copy_in_place(raftctl, reported, cluster):
+    raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
+    cluster.nodes[1]["cluster_id"] = CLUSTER_ID
+    err = raftctl(f"recover finish {reported}/plan.json --add 3=127.0.0.1:9203,{url(3)} --yes", code=5).err
+    assert "the plan was not carried out" in err
+    assert "--join" not in err
 
 
 def test_reports_of_two_clusters_are_refused():

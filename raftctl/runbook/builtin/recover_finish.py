@@ -2,7 +2,7 @@
 they hold the same.
 
 Every other node is empty, joins as a learner, catches up, and becomes a voter with all others in
-one joint change. Nothing is undone after a failure: a learner changes no quorum, and the run
+one joint change. No voter is ever removed. Nothing is undone after a failure: a learner changes no quorum, and the run
 continues where it ended.
 Source: docs/disaster.md.
 """
@@ -10,12 +10,12 @@ Source: docs/disaster.md.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
-from raftctl.checks.findings import Finding, LockHolder, finding
+from raftctl.checks.findings import Finding, LockHolder, Verdict, finding
 from raftctl.checks.member_rules import no_lock, one_leader
 from raftctl.cluster.models import Address, Expect, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -27,13 +27,14 @@ from raftctl.runbook.steps.digest_proof import prove_equal
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, retry_on_leader_change
 from raftctl.runbook.steps.node_outage import check_rules
 from raftctl.session import Session
-from raftctl.text import are, human_seconds, node_list
+from raftctl.text import are, human_seconds, node_list, printable
 
 _POLL_EVERY_S: Final = 0.2
 
 
 class GrowParams(msgspec.Struct, frozen=True, kw_only=True):
-    """`first`: the node that holds the state. `members`: all voters that there shall be.
+    """`first`: the node that holds the state. `members`: the nodes that shall be voters, besides
+    those that are.
     `timeout_s`: for each catch-up.
     """
 
@@ -56,12 +57,16 @@ class FinishRecovery(Runbook):
     def others(self) -> list[int]:
         return sorted(self.params.members.keys() - {self.params.first})
 
+    def _voters(self, observed: Observation) -> list[int]:
+        """Return the voters afterwards: the present ones and the named ones."""
+        return sorted({self.params.first, *self.params.members, *observed.membership.voters})
+
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        others, voters = self.others, sorted({self.params.first, *self.params.members})
+        others, voters = self.others, self._voters(observed)
         steps = [
             f"add {node_list(others, 'as a learner', 'as learners')}, which changes no quorum",
             "wait until each has received all data",
-            f"make {node_list(voters)} voters in one joint change",
+            f"make {node_list(others, 'a voter', 'voters')} in one joint change; every present voter stays",
             f"compare the data of {node_list(others)} with the leader",
         ]
         return Plan(
@@ -71,6 +76,7 @@ class FinishRecovery(Runbook):
                 *self._rules(session, observed),
                 one_leader(observed),
                 no_lock(observed, self.params.first, lock_holder),
+                *self._warnings(observed),
             ],
             tier=Tier.MODERATE,
             node=self.params.first,
@@ -105,13 +111,16 @@ class FinishRecovery(Runbook):
         silent = [node for node, status in sorted(statuses.items()) if status is None and node not in strangers]
         emptied = [node for node, status in statuses.items() if status is not None and observed.is_new_incarnation(status)]
         text = "; ".join(strangers[node] for node in sorted(strangers))
+        remedy = f"stop it, then on its machine: raft-engine new-cluster --config node.toml --join {wanted}"
+        if self.params.first in strangers:  # it holds the data to go on with
+            remedy = f"keep the data of node {self.params.first}; is this the plan that was carried out there?"
         return [
             finding(
                 "all-prepared",
                 not strangers,
                 text or f"all belong to cluster {wanted[:8]}, or to none",
                 f"every node is part of cluster {wanted[:8]}, or empty",
-                hint=f"stop it, then on its machine: raft-engine new-cluster --config node.toml --join {wanted}",
+                hint=remedy,
             ),
             finding(
                 "all-running",
@@ -129,16 +138,34 @@ class FinishRecovery(Runbook):
             ),
         ]
 
+    def _warnings(self, observed: Observation) -> Iterator[Finding]:
+        count = len(self._voters(observed))
+        if count % 2 == 0:
+            measured = f"{count} voters tolerate no more failures than {count - 1}"
+            yield Finding(rule="odd-voters", verdict=Verdict.WARN, measured=measured, threshold="an odd number of voters")
+        for node, named in sorted(self.params.members.items()):
+            present = observed.membership.nodes.get(node, named)
+            if present.raft != named.raft:
+                measured = printable(f"node {node} is a member at {present.raft} already, and {named.raft} is not used")
+                yield Finding(
+                    rule="addresses", verdict=Verdict.WARN, measured=measured, threshold="a free id for another node"
+                )
+
     def _at_new_addresses(self, session: Session, observed: Observation) -> dict[int, NodeStatus]:
         """Return the status of nodes that are neither endpoints nor members yet."""
-        urls = [address.management for node, address in self.params.members.items() if observed.report(node) is None]
-        if not urls:
-            return {}
-        found = session.client_of(urls).observe(full_timeout_for=ALL_NODES)
-        return {status.node_id: status for status in found.statuses if status.node_id in self.params.members}
+        urls = {node: address.management for node, address in self.params.members.items() if observed.report(node) is None}
+        answers = session.client.statuses_at(list(urls.values()))
+        return {
+            node: status
+            for node, url in urls.items()
+            if isinstance(status := answers[url], NodeStatus) and status.node_id == node
+        }
 
     def _preflight(self, run: Run) -> Facts:
-        return check_rules(run, self._rules(run.session, self._observe(run)), "finishing the recovery")
+        observed = self._observe(run)
+        facts = check_rules(run, self._rules(run.session, observed), "finishing the recovery")
+        run.session.pin_context(observed)
+        return facts
 
     def _observe(self, run: Run) -> Observation:
         return run.session.observe(full_timeout_for=ALL_NODES)
@@ -166,22 +193,23 @@ class FinishRecovery(Runbook):
         return {"catch_up_s": seconds, "summary": f"all have caught up in {human_seconds(seconds)}"}
 
     def _promote(self, run: Run) -> Facts:
-        voters = sorted({self.params.first, *self.params.members})
+        voters: list[int] = []
 
         def attempt() -> None:
             observed = run.client.observe()
+            voters[:] = self._voters(observed)
             if set(observed.membership.voters) != set(voters):
-                run.client.set_voters(voters, retain=False, expect=self._expectation(observed), wait_s=BARRIER_WAIT_S)
+                run.client.set_voters(voters, retain=True, expect=self._expectation(observed), wait_s=BARRIER_WAIT_S)
 
         retry_on_leader_change(run, attempt)
-        return {"summary": are("voter", voters)}
+        return {"voters": voters, "summary": are("voter", voters)}
 
     def _are_voters(self, run: Run) -> None:
         again = run.poll(BARRIER_WAIT_S, every_s=_POLL_EVERY_S)
         while True:
             membership = run.client.observe().membership
             is_settled = membership.committed and len(membership.configs) == 1
-            if is_settled and set(membership.voters) == {self.params.first, *self.params.members}:
+            if is_settled and set(membership.voters) >= {self.params.first, *self.params.members}:
                 return
             if not again():
                 raise CtlError("needs_attention", f"{are('voter', membership.voters)}, still")
@@ -211,7 +239,7 @@ class FinishRecovery(Runbook):
     def receipt(self, run: Run) -> Facts:
         return {
             "cluster_id": self.params.cluster_id,
-            "voters": sorted({self.params.first, *self.params.members}),
+            "voters": run.facts.get("voters") or sorted({self.params.first, *self.params.members}),
             "catch_up_s": run.facts.get("catch_up_s"),
             "proofs": run.facts.get("proofs", {}),
         }
@@ -220,6 +248,10 @@ class FinishRecovery(Runbook):
         proof = next(iter(data["proofs"].values()), None)
         return [
             f"Cluster {data['cluster']} ({data['cluster_id'][:8]}) has {len(data['voters'])} voters: {node_list(data['voters'])}.",
-            *([f"  proof:     {proof['algorithm']} {proof['digest']} on each of them"] if proof is not None else []),
+            *(
+                [f"  proof:     {proof['algorithm']} {proof['digest']} on {len(data['proofs']) + 1} nodes"]
+                if proof is not None
+                else []
+            ),
             "  next:      take a backup: raftctl backup save DIR/",
         ]

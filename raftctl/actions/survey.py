@@ -1,0 +1,41 @@
+"""Looks for nodes that still run, before a command treats their cluster as dead.
+
+A rejected token, a failed handshake and a paused process all look like a missing reply. An address
+is therefore silent only if it accepts no connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from raftctl.client.listening import accepts_connections
+from raftctl.client.parallel import call_all
+from raftctl.cluster.models import Address, NodeStatus
+from raftctl.cluster.signs_of_life import SignsOfLife
+from raftctl.config.endpoint_url import host_and_port
+from raftctl.session import Session
+
+
+def survey(session: Session, addresses: Collection[Address], others: Collection[str] = ()) -> SignsOfLife:
+    """Return what runs at the addresses.
+
+    Args:
+        addresses: Those of the members.
+        others: Further URLs, which may belong to any cluster: only a status counts there.
+    """
+    urls = list(dict.fromkeys(url for url in (*(address.management for address in addresses), *others) if url))
+    answers = session.client_of(urls).statuses_at(urls) if urls else {}
+    statuses = {url: answer for url, answer in answers.items() if isinstance(answer, NodeStatus)}
+    identified = {status.advertised.raft for status in statuses.values()}
+    answered = {host_and_port(url) for url in statuses}
+    reasons: dict[str, str] = {}
+    for address in addresses:
+        if host_and_port(address.management) in answered or (address.raft and address.raft in identified):
+            continue
+        why = str(answers.get(address.management, "it has no management address"))
+        reasons |= {place: why for place in (address.management, address.raft) if place}
+    timeout_s = session.settings.request_timeout_s
+    listening = call_all(lambda place: accepts_connections(place, timeout_s), list(reasons)) if reasons else []
+    return SignsOfLife(
+        statuses, {place: reasons[place] for place, is_open in zip(reasons, listening, strict=True) if is_open}
+    )

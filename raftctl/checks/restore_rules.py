@@ -1,0 +1,98 @@
+"""The rules of `backup restore`: the named nodes are empty, and no running cluster counts on them.
+
+Source: docs/disaster.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from raftctl.checks.findings import Finding, finding
+from raftctl.checks.recovery import not_identified
+from raftctl.cluster.models import Address, NodeStatus
+from raftctl.cluster.signs_of_life import SignsOfLife
+from raftctl.config.endpoint_url import host_and_port
+from raftctl.text import listed, node_list, printable
+
+_NO_MEMBER: Final = ("no-living-cluster", "no running cluster has a member at these addresses")
+
+
+def member_rules(
+    members: Mapping[int, Address], statuses: Mapping[int, NodeStatus], cluster_id: str, file: str
+) -> list[Finding]:
+    """Return the rules about the named nodes.
+
+    Args:
+        statuses: What answers at the address of each.
+        cluster_id: Of the cluster that begins with the backup. Its nodes may have data.
+        file: The backup, quoted for a shell.
+    """
+    wrong = [
+        f"{members[node].management} is node {status.node_id}, not node {node}"
+        for node, status in statuses.items()
+        if status.node_id != node
+    ]
+    full = sorted(node for node, status in statuses.items() if status.cluster_id not in {"", cluster_id})
+    names = sorted({printable(status.cluster) for status in statuses.values()})
+    if any(status.cluster_id == cluster_id for status in statuses.values()):
+        emptying = f"stop it, then on its machine: raft-engine new-cluster --config node.toml --join {cluster_id}"
+    else:
+        emptying = (
+            f"to restore keys into a running cluster: raftctl backup restore-keys {file} --all --dry-run; to begin a new "
+            f"one, stop all nodes, then on the first machine: raft-engine new-cluster --config node.toml --from {file}"
+        )
+    return [
+        finding(
+            "right-nodes",
+            not wrong,
+            "; ".join(wrong) or "every node has the id that --member gives it",
+            "the id of each --member is the node_id of its node",
+            hint="correct --member",
+        ),
+        finding(
+            "all-empty",
+            not full,
+            node_list(full, "has data", "have data") if full else "no node has other data",
+            "every node is empty",
+            hint=f"{emptying}, which keeps the old data",
+        ),
+        finding(
+            "same-cluster",
+            len(names) == 1,
+            f"the nodes are set up for {listed(names)}",
+            "one name of the cluster",
+            hint="set the same cluster in every node.toml",
+        ),
+    ]
+
+
+def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluster_id: str) -> Finding:
+    """Return the rule that an empty node is not merely a member that has lost its disk.
+
+    Args:
+        signs: What runs at the other addresses of the backup's cluster and of the context.
+        cluster_id: Of the cluster that begins with the backup.
+    """
+    rule, required = _NO_MEMBER
+    others = [status for status in signs.statuses.values() if status.cluster_id != cluster_id and not status.is_superseded]
+    for status in sorted(others, key=lambda status: not status.leads):
+        for node, address in sorted(status.membership.nodes.items()):
+            if not any(shares_address(address, member) for member in members.values()):
+                continue
+            hint = f"that cluster is newer than the backup; give the node its data: raftctl rejoin-node {node} --blank"
+            if status.leader is None:
+                hint = "its data is newer than the backup: start the other nodes, or if they are destroyed: raftctl recover plan"
+            measured = (
+                f"node {status.node_id} of cluster {status.cluster_id[:8]} runs, and has node {node} at {address.raft}"
+            )
+            return finding(rule, False, printable(measured), required, hint=hint)
+    if signs.unidentified:
+        return not_identified(rule, required, signs)
+    return finding(rule, True, "none was found", required, overridable=True)
+
+
+def shares_address(one: Address, other: Address) -> bool:
+    """Return whether the two have the same raft address, or the same management address."""
+    place = host_and_port(one.management)
+    return (bool(one.raft) and one.raft == other.raft) or (place is not None and place == host_and_port(other.management))

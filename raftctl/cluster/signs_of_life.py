@@ -1,0 +1,21 @@
+"""What runs at some addresses, whichever cluster it belongs to."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from raftctl.cluster.models import NodeStatus
+
+
+class SignsOfLife(msgspec.Struct, frozen=True):
+    """The addresses at which something runs. Only an address that is in neither field is silent.
+
+    Attributes:
+        statuses: The nodes that said who they are, by URL.
+        unidentified: The addresses that accept connections, with the reason why no status came.
+    """
+
+    statuses: Mapping[str, NodeStatus] = {}
+    unidentified: Mapping[str, str] = {}
