@@ -80,8 +80,9 @@ class NodeConfig(msgspec.Struct, frozen=True):
 def load_node_config(path: Path) -> NodeConfig:
     """Return the settings in the file.
 
-    Raises: ConfigError: it cannot be read, or a setting is unknown, missing, of the wrong type or
-    dangerous.
+    Raises:
+        ConfigError: It cannot be read, or a setting is unknown, missing, of the wrong type or
+            dangerous.
     """
     try:
         document = parse_toml(read_text(path), str(path))
@@ -110,7 +111,7 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
     Args:
         target: if the file is a link, the directory of its target.
 
-    Raises: ConfigError.
+    May raise ConfigError.
     """
     _only(document, "", [*keys_of(""), "raft"])
     cluster = _cluster_name(_need(document, "cluster", str))
@@ -158,7 +159,7 @@ def why_not_reached(config: NodeConfig) -> str:
 
 
 def check_address(address: NodeAddress, where: str) -> NodeAddress:
-    """Return `address` if other nodes can connect to it. Raises: ConfigError, which names
+    """Return `address` if other nodes can connect to it. May raise ConfigError, which names
     `where`.
     """
     _host_port(address.raft, f"{where}.raft")
@@ -302,7 +303,8 @@ def _check_exposure(
 ) -> tuple[Alarm, ...]:
     """Return alarms for what any process on the network could do, if the file accepts that.
 
-    Raises: ConfigError: it does not.
+    Raises:
+        ConfigError: It does not.
     """
     table = _table(document, "security")
     accepts_plaintext = _optional(table, "security.insecure_allow_plaintext", bool)
@@ -341,7 +343,7 @@ def _check_exposure(
 def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
     """Return the tokens in a file, and the alarm if others can read or change it.
 
-    Raises: ConfigError.
+    May raise ConfigError.
     """
     tokens = load_tokens(path)
     try:

@@ -3,7 +3,7 @@ it is read.
 
 A backup is a file of `storage.backup_format`. Only its header and end are in memory; the snapshot
 is read from disk.
-Source: own design; etcd's `snapshot save` for the checksum after the data.
+The checksum after the data follows etcd's `snapshot save`.
 """
 
 from __future__ import annotations
@@ -62,8 +62,12 @@ class Backup:
     def __init__(
         self, description: BackupDescription, snapshot: HeldSnapshot, size_bytes: int, abandoned: threading.Event
     ) -> None:
-        """Read and verify the whole snapshot. Blocks. Raises: Damaged, StorageError; Stopped:
-        `abandoned` was set.
+        """Read and verify the whole snapshot. Blocks.
+
+        Raises:
+            Damaged: Stored data is corrupt.
+            StorageError: The data directory cannot be used.
+            Stopped: `abandoned` was set.
         """
         self.description = description
         self.is_closed = False
@@ -111,7 +115,11 @@ class Backup:
         return b"".join(pieces)
 
     def __iter__(self) -> Iterator[bytes]:
-        """Yield the whole file in pieces. Blocks. Raises: StorageError: the backup was closed."""
+        """Yield the whole file in pieces. Blocks.
+
+        Raises:
+            StorageError: The backup was closed.
+        """
         for offset in range(0, self.size_bytes, PIECE_BYTES):
             yield self.read(offset, PIECE_BYTES)
 

@@ -30,7 +30,8 @@ def check_apart(file: Path, management: str, raft: str) -> None:
     Args:
         file: the file with the addresses.
 
-    Raises: ConfigError: they are the same address, possibly written differently.
+    Raises:
+        ConfigError: They are the same address, possibly written differently.
     """
     try:
         (family, (host, port)), (other_family, (other_host, other_port)) = _resolved(management), _resolved(raft)

@@ -22,7 +22,8 @@ held and so rarely compete."""
 def limit_arenas(count: int = ARENAS_MAX) -> bool:
     """Limit the number of arenas to `count`. Call it before threads are started.
 
-    Returns: whether this C library has arenas; others need no limit.
+    Returns:
+        Whether this C library has arenas; others need no limit.
     """
     import ctypes
 

@@ -16,7 +16,7 @@ from raft_engine.storage.identity import check_belongs, load_identity
 def check_usable(config: NodeConfig) -> None:
     """Check that a start by this user could lock the directory. No file is left behind.
 
-    Raises: WrongDirectory, Damaged, NewerFormat, StorageFailed.
+    May raise WrongDirectory, Damaged, NewerFormat or StorageFailed.
     """
     path = config.data_dir
     try:
@@ -47,7 +47,8 @@ def _try_to_make(path: Path) -> None:
     """Create and remove a directory in the nearest existing parent, as only this shows whether it
     is possible.
 
-    Raises: OSError: it is not.
+    Raises:
+        OSError: It is not.
     """
     nearest = next(parent for parent in path.absolute().parents if os.path.lexists(parent))
     try:

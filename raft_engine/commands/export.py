@@ -10,7 +10,7 @@
 
 Check it with `head -n -1 FILE | sha256sum`. Data after a damaged place cannot be exported:
 `complete` is false then.
-Source: own; etcd's and databend's exports are lines too.
+etcd's and databend's exports are lines too.
 """
 
 from __future__ import annotations
@@ -35,7 +35,9 @@ Line = dict[str, Any]
 
 
 class Exported(NamedTuple):
-    """`missing`: what could not be exported, one sentence each; `counts`: lines of each kind."""
+    """The result of an export: the lines of each kind, and a sentence for each thing that is
+    `missing`.
+    """
 
     missing: list[str]
     counts: dict[str, int]
@@ -45,7 +47,8 @@ class Exported(NamedTuple):
 def export(path: Path, report: Line, stream: BinaryIO) -> Exported:
     """Write the lines for the directory that `report` describes.
 
-    Raises: OSError: the stream cannot be written.
+    Raises:
+        OSError: The stream cannot be written.
     """
     digest = hashlib.sha256()
     counts = {"item": 0, "idempotency_key": 0, "chunk": 0, "entry": 0}

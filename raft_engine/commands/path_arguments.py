@@ -14,7 +14,7 @@ from raft_engine.common.paths import expand
 def written_path(text: str) -> Path:
     """Return the path that an argument means.
 
-    Raises: argparse.ArgumentTypeError.
+    May raise argparse.ArgumentTypeError.
     """
     if os.path.lexists(text):
         return Path(text)

@@ -38,7 +38,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Raises: StorageError, StorageFailed, ConfigError."""
+    """Carry out `raft-engine set-address` and return its exit code."""
     given = dict(_parse(text) for text in options.members)
     path, cluster, node_id = whose(options)
     data_dir = DataDir(path, cluster, node_id, open_stores=False, starts=False)
@@ -56,7 +56,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _parse(text: str) -> tuple[NodeId, NodeAddress]:
-    """Raises: ConfigError."""
+    """Return the node id and the addresses in an argument, or raise ConfigError."""
     node_id, _, addresses = text.partition("=")
     raft, _, management = addresses.partition(",")
     if not (node_id.isascii() and node_id.isdecimal() and int(node_id) and raft):

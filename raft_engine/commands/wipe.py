@@ -103,7 +103,7 @@ def _log_id(text: str) -> LogId:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Raises: StorageError, StorageFailed, ConfigError."""
+    """Carry out `raft-engine wipe` and return its exit code."""
     path, cluster, node_id = whose(options)
     until: LogId | None = options.recover_until
     if until is None:
@@ -136,7 +136,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def run_restore(options: argparse.Namespace) -> int:
-    """Raises: StorageError, StorageFailed, ConfigError."""
+    """Carry out `raft-engine restore` and return its exit code."""
     path, cluster, node_id = whose(options)
     if not confirmed(options, cluster, f"brings back the retired data of node {node_id}"):
         return not_confirmed(options)
@@ -154,7 +154,11 @@ def whose(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
     """Return the directory, and the cluster and node that it must belong to, from node.toml or the
     directory itself.
 
-    Raises: ConfigError, Damaged, NewerFormat; NoSuchDirectory: it is not a data directory.
+    Raises:
+        ConfigError: A setting is invalid.
+        Damaged: Stored data is corrupt.
+        NewerFormat: A later version wrote the data.
+        NoSuchDirectory: It is not a data directory.
     """
     if options.config is not None:
         config = load(options.config)

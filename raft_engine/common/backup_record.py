@@ -54,8 +54,10 @@ def encode_record(record: BackupRecord) -> bytes:
 
 
 def decode_record(data: bytes) -> BackupRecord:
-    """Return the record in the key's value. Raises: ValueError: the value is no record; any client
-    can write the key.
+    """Return the record in the key's value.
+
+    Raises:
+        ValueError: The value is no record; any client can write the key.
     """
     try:
         record = _decode(data)

@@ -15,7 +15,8 @@ def expand(text: str, base: Path | None = None) -> Path:
 
     A path that exists literally is used unchanged.
 
-    Raises: ValueError: it is empty, or names a user or variable that does not exist.
+    Raises:
+        ValueError: It is empty, or names a user or variable that does not exist.
     """
     written = text.strip()
     if not written:

@@ -44,7 +44,7 @@ use, as that costs 1 % of a start of raftctl."""
 
 
 class UnreadableTextError(ValueError):
-    """`str()` gives the position and the problem, `hint` the remedy."""
+    """A text cannot be read. The message gives the position and the problem, `hint` the remedy."""
 
     def __init__(self, message: str, hint: str) -> None:
         super().__init__(message)
@@ -68,7 +68,9 @@ def decode(data: bytes, name: str) -> str:
 def read_text(path: Path) -> str:
     """Read a file and return `decode` of its content.
 
-    Raises: UnreadableTextError: also if it is larger than anything that people write; OSError.
+    Raises:
+        UnreadableTextError: Also if it is larger than anything that people write.
+        OSError: A system call failed.
     """
     with path.open("rb") as file:
         data = file.read(BYTES_MAX + 1)
@@ -82,8 +84,9 @@ def read_text(path: Path) -> str:
 def parse_toml(text: str, name: str) -> dict[str, Any]:
     """Return a TOML document.
 
-    Raises: UnreadableTextError: it names the line, and a character that a word processor has
-    substituted.
+    Raises:
+        UnreadableTextError: It names the line, and a character that a word processor has
+            substituted.
     """
     import tomli
 

@@ -376,7 +376,7 @@ def size_of(connection: sqlite3.Connection, keys: Sequence[Field]) -> tuple[int,
 
 
 def read_meta(connection: sqlite3.Connection, path: Path) -> Meta:
-    """Raise Damaged, NewerFormat or sqlite3.Error on failure."""
+    """Return the database's metadata. May raise Damaged, NewerFormat or sqlite3.Error."""
     row = connection.execute(_SELECT_META).fetchone()
     if row is None:
         raise Damaged("the applied log id is missing", path=str(path), hint=REBUILD_HINT)

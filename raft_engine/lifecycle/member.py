@@ -71,7 +71,16 @@ class OlderMemberError(RaftError):
 
 
 class Member:
-    """Owns an open `DataDir`. Call `start_raft` first and `close` at the end."""
+    """Owns an open `DataDir`. Call `start_raft` first and `close` at the end.
+
+    Args:
+        on_failure: Called when the engine has failed and the next start is possible.
+        make_state_machine: Called each time the engine starts.
+        forwarded: Carries out writes that other nodes pass on; None: they are refused.
+        started: Called with each engine that has started.
+        status: Returns the status of this node for other members; None: they are refused.
+        release_state_machine: Called in a thread when that engine has ended or could not start.
+    """
 
     def __init__(
         self,
@@ -88,15 +97,6 @@ class Member:
         tls: NodeTls | None = None,
         status: StatusSource | None = None,
     ) -> None:
-        """
-        Args:
-            on_failure: called when the engine has failed and the next start is possible.
-            make_state_machine: called each time the engine starts.
-            forwarded: carries out writes that other nodes pass on; None: they are refused.
-            started: called with each engine that has started.
-            status: returns the status of this node for other members; None: they are refused.
-            release_state_machine: called in a thread when that engine has ended or could not start.
-        """
         self.raft: Raft | None = None
         self.last_metrics: RaftMetrics | None = None
         """The last metrics of a stopped engine."""
@@ -178,8 +178,10 @@ class Member:
         self._config, self._listen_raft, self._address = config, listen_raft, address
 
     async def start_raft(self) -> None:
-        """Start the engine unless it runs. Raises: RaftError: the directory or the address cannot
-        be used.
+        """Start the engine unless it runs.
+
+        Raises:
+            RaftError: The directory or the address cannot be used.
         """
         async with self._lock:
             await self._start()
@@ -187,7 +189,7 @@ class Member:
     async def stay_stopped(self) -> None:
         """Read the metrics of a member from its hard state, instead of starting its engine.
 
-        Raises: Damaged, NewerFormat, StorageFailed.
+        May raise Damaged, NewerFormat or StorageFailed.
         """
         stored = await asyncio.to_thread(self.data_dir.stored_hard_state)
         self.last_metrics = RaftMetrics(
@@ -206,7 +208,9 @@ class Member:
         """Move log, snapshots and state machine to a directory and return its name. The vote is
         kept.
 
-        Raises: WouldLose: the barrier is older than the stop of the engine; StorageFailed.
+        Raises:
+            WouldLose: The barrier is older than the stop of the engine.
+            StorageFailed: The disk failed.
         """
         async with self._lock:
             assert self.raft is None, "only a stopped engine can be wiped"
@@ -455,17 +459,21 @@ class Member:
     # -- bootstrap ---------------------------------------------------------------------------------
 
     async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
-        """Form the cluster with these first members. Raises: InitializeError."""
+        """Form the cluster with these first members. May raise InitializeError."""
         members = {node_id: self._tls.secured(address) for node_id, address in members.items()}
         await bootstrap.initialise(self.identity.cluster, self.me.node_id, members, self._ask, self._first.data_elsewhere)
         await self._restarted()
 
     async def abort_init(self) -> None:
-        """Discard a preparation that was never started. Raises: InitializeError: it has started."""
+        """Discard a preparation that was never started.
+
+        Raises:
+            InitializeError: It has started.
+        """
         await bootstrap.abort(self.identity.cluster, self.identity, self._ask)
 
     async def identify(self, node_id: NodeId, address: str) -> PeerId:
-        """Return the peer that answers at this raft address, with its incarnation. Raises:
+        """Return the peer that answers at this raft address, with its incarnation. May raise
         InitializeError.
         """
         return await bootstrap.identify(self.identity.cluster, self.identity.cluster_id, node_id, address, self._ask)
@@ -488,8 +496,9 @@ class Member:
     async def ask_status(self, node_id: NodeId, address: NodeAddress) -> bytes:
         """Return the status of another member as JSON.
 
-        Raises: TransportError: it does not answer in time. OlderMemberError: it runs an earlier
-        version.
+        Raises:
+            TransportError: It does not answer in time.
+            OlderMemberError: It runs an earlier version.
         """
         raft_address = self._moved.get(node_id, address).raft
         hello = StatusHello(WIRE_VERSION, self.identity.cluster, self.identity.cluster_id, *self.me)

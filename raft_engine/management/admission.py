@@ -111,7 +111,8 @@ class Admission:
         """Accept `client`, which is among the open connections. If there are too many, close an
         idle one.
 
-        Raises: ProblemError: all connections are in use.
+        Raises:
+            ProblemError: All connections are in use.
         """
         descriptors = descriptors_max()
         most = connections_max(descriptors)
@@ -195,8 +196,10 @@ class Bodies:
         return True
 
     def take(self, count: int) -> None:
-        """Count further bytes. Raises: ProblemError: they exceed the limit; they are not
-        counted.
+        """Count further bytes.
+
+        Raises:
+            ProblemError: They exceed the limit; they are not counted.
         """
         if not self.takes(count):
             detail = f"the requests in progress occupy {self.held_bytes} bytes; nothing was accepted"

@@ -3,7 +3,7 @@
 An address that sent ten different wrong tokens may send a new one every two seconds. Others get 429
 and are not looked at, so that a right guess shows nothing. A token that was sent from there within
 the last hour is no new guess.
-Source: own design; RFC 6750; RFC 6585 4.
+Source: RFC 6750; RFC 6585 4.
 """
 
 from __future__ import annotations

@@ -65,7 +65,8 @@ class Preconditions(msgspec.Struct, frozen=True):
 def read_preconditions(fields: Fields) -> Preconditions | None:
     """Return the preconditions of a request; None: it has none.
 
-    Raises: ProblemError: one of the headers is not a list of tags.
+    Raises:
+        ProblemError: One of the headers is not a list of tags.
     """
     if fields.if_match is None and fields.if_none_match is None:
         return None
@@ -75,7 +76,8 @@ def read_preconditions(fields: Fields) -> Preconditions | None:
 def check_untagged(fields: Fields, method: str) -> None:
     """Check the preconditions for an existing resource without a tag.
 
-    Raises: ProblemError: they do not hold; nothing is changed.
+    Raises:
+        ProblemError: They do not hold; nothing is changed.
     """
     wanted = read_preconditions(fields)
     if wanted is None:

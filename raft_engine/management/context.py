@@ -1,7 +1,4 @@
-"""The state shared by the handlers of one endpoint: the node, and the requests in progress.
-
-Source: own design.
-"""
+"""The state shared by the handlers of one endpoint: the node, and the requests in progress."""
 
 from __future__ import annotations
 
@@ -61,7 +58,8 @@ class Context:
     def raft(self) -> Raft:
         """Return the running engine.
 
-        Raises: ProblemError: it was stopped, or it failed.
+        Raises:
+            ProblemError: It was stopped, or it failed.
         """
         raft = self.node.raft
         fatal = self.node.fatal
@@ -78,7 +76,8 @@ class Context:
     def admit(self, scope: Scope, needed: Role) -> Caller:
         """Return the client of a request, whose fields are in `scope`.
 
-        Raises: ProblemError: it may not do this.
+        Raises:
+            ProblemError: It may not do this.
         """
         if needed is Role.OPEN:
             return NOBODY
@@ -114,8 +113,8 @@ class Context:
         return caller
 
     def knows(self, scope: Scope) -> bool:
-        """Return whether the reply may say how the node stands: to any client if there are no
-        tokens, otherwise to one that sent a token.
+        """Return whether the response may include the node's term and leader: to any client if
+        there are no tokens, otherwise to one that sent a token.
         """
         if not self.node.security.tokens:
             return True
@@ -127,7 +126,8 @@ class Context:
     def check_expectation(self, expect: ExpectBody | None) -> None:
         """Check the caller's expectation, for actions that the engine does not handle.
 
-        Raises: ProblemError: it does not hold.
+        Raises:
+            ProblemError: It does not hold.
         """
         if expect is None:
             return

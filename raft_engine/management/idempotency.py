@@ -35,8 +35,9 @@ class Replays:
         Args:
             what: everything that distinguishes this request from others.
 
-        Raises: ProblemError: the key belongs to another request, or the first request is still in
-        progress.
+        Raises:
+            ProblemError: The key belongs to another request, or the first request is still in
+                progress.
         """
         fingerprint = sha256(b"\0".join(sha256(part).digest() for part in what)).digest()
         known = self._running.get(key)

@@ -3,7 +3,6 @@
 It is created in the background, so the request may end first; the id of the backup then leads to
 it. It is kept until it was unused for a while, or its engine ends. A new backup replaces it as soon
 as it is not being read.
-Source: own design.
 """
 
 from __future__ import annotations
@@ -35,8 +34,10 @@ class KeptBackup:
         self._used_at = asyncio.get_running_loop().time()
 
     async def ready(self, wait_s: float) -> Backup | None:
-        """Return the backup; None: it is not finished when the wait is over. Raises: RaftError: its
-        creation failed.
+        """Return the backup; None: it is not finished when the wait is over.
+
+        Raises:
+            RaftError: Its creation failed.
         """
         self._touch()
         await asyncio.wait((self._making,), timeout=wait_s)
@@ -60,7 +61,11 @@ class KeptBackup:
         return 0.0 if is_used else asyncio.get_running_loop().time() - self._used_at
 
     async def read(self, wanted: range) -> AsyncIterator[bytes]:
-        """Yield a part of it in pieces. Raises: StorageError: it was deleted meanwhile."""
+        """Yield a part of it in pieces.
+
+        Raises:
+            StorageError: It was deleted meanwhile.
+        """
         backup = self._making.result()
         self._readers += 1
         try:
@@ -98,8 +103,10 @@ class KeptBackups:
         return self._kept is None
 
     async def begin(self, raft: Raft, *, stale: bool) -> KeptBackup:
-        """Begin to create a backup. Raises: ProblemError: `busy`: another one is being created or
-        read.
+        """Begin to create a backup.
+
+        Raises:
+            ProblemError: `busy`: another one is being created or read.
         """
         before = self._kept
         if before is not None and not before.is_over and before.idle_s < RESUMED_WITHIN_S:
@@ -116,7 +123,7 @@ class KeptBackups:
         return kept
 
     def find(self, backup_id: str) -> KeptBackup:
-        """Raises: ProblemError: `backup_not_found`."""
+        """Return the backup with this id, or raise the ProblemError `backup_not_found`."""
         kept = self._kept
         if kept is None or kept.id != backup_id or (kept.is_over and not kept.has_failed):
             raise ProblemError(

@@ -1,7 +1,4 @@
-"""Keeps a client that repeats a mistake every second from filling the log.
-
-Source: own design.
-"""
+"""Keeps a client that repeats a mistake every second from filling the log."""
 
 from __future__ import annotations
 

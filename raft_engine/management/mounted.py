@@ -21,14 +21,13 @@ _PASSED_ON: Final = ("type", "asgi", "http_version", "method", "scheme", "query_
 class MountedApp:
     """An ASGI application for `app.mount(path, …)` of Starlette and FastAPI, or for use on its
     own.
+
+    Args:
+        home: The event loop of the engine, on which the endpoint runs.
+        is_open: Whether clients of other machines may use it without a token.
     """
 
     def __init__(self, app: ManagementApp, home: Home, *, is_open: bool) -> None:
-        """
-        Args:
-            home: the event loop of the engine, on which the endpoint runs.
-            is_open: whether clients of other machines may use it without a token.
-        """
         self._app = app
         self._home = home
         self._is_open = is_open

@@ -43,7 +43,9 @@ IF_IT_LASTS: Final = "if it persists, raftctl doctor finds the cause (or see GET
 
 
 class Row(NamedTuple):
-    """`retry_after_s`: when to repeat the request, None: waiting does not help. `hint`: used if the
+    """How one error code is reported.
+
+    `retry_after_s`: when to repeat the request, None: waiting does not help. `hint`: used if the
     error has none. `present_code`: the code is deprecated, and this one means the same.
     """
 
@@ -222,7 +224,7 @@ def as_problem(error: Exception) -> ProblemError:
             return ProblemError("internal", "this is a bug; the node's log has the details")
 
 
-_TELLING: Final = frozenset({"not_ready", "other_cluster", "other_node"})
+_REVEALING: Final = frozenset({"not_ready", "other_cluster", "other_node"})
 """The codes whose detail says something about the node."""
 
 
@@ -246,7 +248,7 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
     """
     title = PROBLEMS[problem.code].title
     if metrics is None:
-        detail = title if problem.code in _TELLING else problem.detail
+        detail = title if problem.code in _REVEALING else problem.detail
         hint = problem.hint or PROBLEMS[problem.code].hint or None
         return schema.Problem(
             type=_TYPE_PREFIX + problem.code, title=title, status=problem.status, detail=detail, code=problem.code, hint=hint

@@ -104,8 +104,9 @@ _FIELD_OF: Final = {name.replace("_", "-").encode(): name for name in Fields.__s
 def read_fields(headers: HeaderList) -> Fields:
     """Return the headers that this endpoint uses.
 
-    Raises: ProblemError: one of them is repeated, so that a proxy might interpret the request
-    differently.
+    Raises:
+        ProblemError: One of them is repeated, so that a proxy might interpret the request
+            differently.
     """
     fields = Fields()
     for name, value in headers:
@@ -126,7 +127,7 @@ def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) ->
 
     HTTP/1.0 needs no Host header, and browsers do not use it.
 
-    Raises: ProblemError.
+    May raise ProblemError.
     """
     if fields.origin is not None:
         raise ProblemError("origin_refused", "the request has an Origin header; web pages may not use this endpoint")
@@ -149,7 +150,7 @@ def admit_addressee(cluster_id: str, node_id: int, fields: Fields) -> None:
     """Refuse a request meant for another cluster or node. A node that belongs to no cluster accepts
     the id of any.
 
-    Raises: ProblemError.
+    May raise ProblemError.
     """
     meant = fields.x_raft_cluster
     if meant is not None and cluster_id and meant != cluster_id.encode():
@@ -170,7 +171,8 @@ def admit_addressee(cluster_id: str, node_id: int, fields: Fields) -> None:
 def read_query(query_string: bytes, known: Collection[str]) -> dict[str, bytes]:
     """Return the unescaped query parameters.
 
-    Raises: ProblemError: one is unknown or repeated, or has an invalid escape.
+    Raises:
+        ProblemError: One is unknown or repeated, or has an invalid escape.
     """
     if not query_string:
         return {}
@@ -195,7 +197,8 @@ def read_query(query_string: bytes, known: Collection[str]) -> dict[str, bytes]:
 def unescape(value: bytes, where: str) -> bytes:
     """Return URL-escaped bytes without their escapes.
 
-    Raises: ProblemError: a % without two hex digits.
+    Raises:
+        ProblemError: A % without two hex digits.
     """
     if b"%" not in value:
         return value
@@ -214,7 +217,7 @@ def printable(text: str) -> str:
 def parse_duration(value: bytes, name: str) -> float:
     """Return the seconds of `5s`, `500ms`, `2m` or `0`.
 
-    Raises: ProblemError.
+    May raise ProblemError.
     """
     if value == b"0":
         return 0.0
@@ -230,7 +233,7 @@ def parse_duration(value: bytes, name: str) -> float:
 def parse_count(value: bytes, name: str, least: int, most: int) -> int:
     """Return a whole number between `least` and `most`.
 
-    Raises: ProblemError.
+    May raise ProblemError.
     """
     if value.isdigit() and len(value) <= len(str(most)) and least <= int(value) <= most:
         return int(value)
@@ -240,7 +243,8 @@ def parse_count(value: bytes, name: str, least: int, most: int) -> int:
 def wants_redirect(query: dict[str, bytes]) -> bool:
     """Return whether the query has `?forward=redirect`.
 
-    Raises: ProblemError: `forward` has another value.
+    Raises:
+        ProblemError: `forward` has another value.
     """
     forward = query.get("forward")
     if forward is not None and forward != b"redirect":
@@ -252,7 +256,7 @@ def read_expectation(query: dict[str, bytes]) -> ExpectBody | None:
     """Return the expectation in `?expect=`, which is equivalent to `expect` in the body: some
     clients send no body with DELETE.
 
-    Raises: ProblemError.
+    May raise ProblemError.
     """
     value = query.get("expect")
     if value is None:
@@ -274,7 +278,8 @@ def parse_text(value: bytes, name: str) -> str:
 def idempotency_key(fields: Fields) -> bytes | None:
     """Return the Idempotency-Key.
 
-    Raises: ProblemError: it is not 1 to 255 printable ASCII characters.
+    Raises:
+        ProblemError: It is not 1 to 255 printable ASCII characters.
     """
     key = fields.idempotency_key
     if key is not None and _IDEMPOTENCY_KEY.fullmatch(key) is None:
@@ -288,8 +293,10 @@ async def read_body(receive: Receive, fields: Fields, bytes_max: int) -> bytes:
     The application may run behind any ASGI server, so the length is checked here too: some servers
     pass on an empty body if the client requested another protocol.
 
-    Raises: ProblemError: the body exceeds `bytes_max` (further bytes are never stored), differs
-    from its declared length, or has an unknown transfer coding. ClientGoneError.
+    Raises:
+        ProblemError: The body exceeds `bytes_max` (further bytes are never stored), differs from
+            its declared length, or has an unknown transfer coding.
+        ClientGoneError: The client closed the connection.
     """
     coding = fields.transfer_encoding
     if coding is not None and coding.lower() != b"chunked":
@@ -330,7 +337,8 @@ def media_type(fields: Fields) -> bytes:
 def decode_json(body: bytes, fields: Fields, decoder: msgspec.json.Decoder[T]) -> T:
     """Return a JSON body. A missing body means `{}`, as some actions need no parameters.
 
-    Raises: ProblemError: another content type, not JSON, an unknown field, a wrong type or value.
+    Raises:
+        ProblemError: Another content type, not JSON, an unknown field, a wrong type or value.
     """
     if body or fields.content_type is not None:
         found = media_type(fields)

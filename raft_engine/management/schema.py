@@ -39,7 +39,7 @@ class LogIdBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class VoteBody(msgspec.Struct, frozen=True):
-    """`committed`: a quorum is known to have granted it."""
+    """The vote of a node. It is `committed` if a quorum is known to have granted it."""
 
     term: int
     node_id: int
@@ -124,9 +124,9 @@ class TlsFailureBody(msgspec.Struct, frozen=True):
 
 
 class TlsBody(msgspec.Struct, frozen=True):
-    """The TLS settings in use. `authorities`: all that are trusted. `intermediates` and `authority`:
-    those that vouch for `certificate`, which works only while they are valid. `peers`: the
-    certificate that each other member has shown last. `links`: whether the connection to each
+    """The TLS settings in use. `authorities`: all that are trusted. `intermediates` and
+    `authority`: those that vouch for `certificate`, which works only while they are valid. `peers`:
+    the certificate that each other member has shown last. `links`: whether the connection to each
     member uses TLS. `failures`: the members to which none is possible because of certificates or
     TLS.
     """
@@ -188,7 +188,7 @@ class ElectRequest(Mutation, frozen=True, kw_only=True):
 
 
 class PurgeLogRequest(Mutation, frozen=True, kw_only=True):
-    """`upto` is inclusive. `strict`: refuse instead of clamping to the snapshot."""
+    """A request to purge through `upto`. With `strict` it is refused, not clamped to the snapshot."""
 
     upto: FirstIndex
     strict: bool = False
@@ -199,7 +199,9 @@ class TransferLeaderRequest(Mutation, frozen=True, kw_only=True):
 
 
 class AllowNextRevertRequest(Mutation, frozen=True, kw_only=True):
-    """`ttl_ms` 0: valid until used, withdrawn, or leadership is lost."""
+    """A request to give or withdraw the permission to revert. With a `ttl_ms` of 0 it is valid
+    until it is used or withdrawn, or leadership is lost.
+    """
 
     to: Id
     allow: bool = True
@@ -207,7 +209,7 @@ class AllowNextRevertRequest(Mutation, frozen=True, kw_only=True):
 
 
 class InitRequest(Mutation, frozen=True, kw_only=True):
-    """`abort`: discard a preparation that was never started."""
+    """A request to form a cluster. With `abort` it discards a preparation that was never started."""
 
     members: dict[Id, AddressBody] = {}
     abort: bool = False
@@ -225,7 +227,7 @@ class NewClusterRequest(Mutation, frozen=True, kw_only=True):
 
 
 class LearnerRequest(Mutation, frozen=True, kw_only=True):
-    """`blocking`: answer when the learner has caught up."""
+    """A request to add a learner. With `blocking` the reply comes when the learner has caught up."""
 
     id: Id
     raft: Name
@@ -234,8 +236,9 @@ class LearnerRequest(Mutation, frozen=True, kw_only=True):
 
 
 class VotersRequest(Mutation, frozen=True, kw_only=True):
-    """`voters`: the wanted voters, each a voter or a learner now. `add`, `remove`: changes relative
-    to the current voters. `retain`: removed voters become learners.
+    """A request to change the voters: either the complete set (`voters`), each a voter or a learner
+    already, or changes to the current set (`add`, `remove`). With `retain`, removed voters become
+    learners.
     """
 
     voters: Annotated[list[Id], Meta(max_length=1024)] | None = None
@@ -262,13 +265,17 @@ class RuntimeConfigRequest(Mutation, frozen=True, kw_only=True):
 
 
 class BackupRequest(Mutation, frozen=True, kw_only=True):
-    """`stale`: back up what this node has applied, without asking a quorum."""
+    """A request for a backup. With `stale` it holds what this node has applied, without asking a
+    quorum.
+    """
 
     stale: bool = False
 
 
 class BarrierRequest(Mutation, frozen=True, kw_only=True):
-    """`digest`: every node keeps a digest of its state machine at this entry."""
+    """A request for a barrier. With `digest` every node keeps a digest of its state machine at this
+    entry.
+    """
 
     exclude: Annotated[list[Id], Meta(max_length=1024)] = []
     digest: bool = False
@@ -285,9 +292,10 @@ class EngineRunBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class WipeRequest(Mutation, frozen=True, kw_only=True):
-    """`expect_engine_run`: the run of the engine that was stopped before the barrier. If the engine
-    ran again since, the wipe is refused, as it may have acknowledged later entries. `expect_life`:
-    its deprecated name, the only one that nodes of version 0.1 accept.
+    """A request to wipe a stopped node. `expect_engine_run` is the run of the engine that was
+    stopped before the barrier. If the engine ran again since, the wipe is refused, as it may have
+    acknowledged later entries. `expect_life` is its deprecated name, the only one that nodes of
+    version 0.1 accept.
     """
 
     confirm_node: Id
@@ -299,7 +307,7 @@ class WipeRequest(Mutation, frozen=True, kw_only=True):
 
 
 class RestoreRequest(Mutation, frozen=True, kw_only=True):
-    """`retired`: the directory that the wipe returned."""
+    """A request to undo a wipe, with the directory that the wipe returned as `retired`."""
 
     confirm_node: Id
     confirm_cluster: Name
@@ -307,7 +315,7 @@ class RestoreRequest(Mutation, frozen=True, kw_only=True):
 
 
 class PutOperation(msgspec.Struct, frozen=True, kw_only=True, tag_field="op", tag="put", forbid_unknown_fields=True):
-    """`key_base64` instead of `key` for a key that is not UTF-8."""
+    """An operation that writes a value. A key that is not UTF-8 is given as `key_base64`."""
 
     value_base64: bytes
     key: str | None = None
@@ -407,8 +415,9 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
-    """`reachable`: the number of voters that run the expected incarnation, are reached by their
-    leader, are not recovering and are not excluded. `failure_tolerance`: how many of them may fail.
+    """The health of the cluster. `reachable` is the number of voters that run the expected
+    incarnation, are reached by their leader, are not recovering and are not excluded.
+    `failure_tolerance` is how many of them may fail.
 
     During a joint change the numbers are those of the voter set with fewer reserves.
     """
@@ -446,9 +455,11 @@ class BarrierReply(msgspec.Struct, frozen=True):
 
 
 class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
-    """`observed` false: the backup is still being created, and the other fields are null.
-    `current`: a quorum confirmed that it contains every write acknowledged before `taken_at`.
-    `sha256`: of the whole file.
+    """The description of a backup. If `observed` is false, the backup is still being created, and
+    the other fields are null.
+    If `current` is true, a quorum confirmed that it contains every write acknowledged before
+    `taken_at`.
+    `sha256` covers the whole file.
     """
 
     id: str
@@ -492,7 +503,9 @@ class ProbeReply(msgspec.Struct, frozen=True):
 
 
 class WriteReply(msgspec.Struct, frozen=True):
-    """`duplicate`: a write with this Idempotency-Key was applied before, and this is its result."""
+    """The result of a write. If `duplicate` is true, it is the result of an earlier write with the
+    same Idempotency-Key.
+    """
 
     log_id: LogIdBody
     revision: int
@@ -500,7 +513,9 @@ class WriteReply(msgspec.Struct, frozen=True):
 
 
 class KeyValueItem(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`key_base64` is present if the key is not UTF-8; `key` is then only an approximation."""
+    """One key with its value. If the key is not UTF-8, `key_base64` has it, and `key` is only an
+    approximation.
+    """
 
     key: str
     value_base64: bytes
@@ -509,8 +524,8 @@ class KeyValueItem(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class KeyValueList(msgspec.Struct, frozen=True):
-    """`next`: pass it as `after` to get the next page, null: no more items. `next_base64`: the same
-    for keys that are not UTF-8.
+    """One page of keys. Pass `next` as `after` to get the next page; it is null on the last. For a
+    key that is not UTF-8, use `next_base64`.
     """
 
     items: list[KeyValueItem]

@@ -1,7 +1,5 @@
 """Reads the key-value store without blocking the event loop for a disk, as this would delay
 heartbeats.
-
-Source: own design.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ class SnapshotFailed(SnapshotDeferred):
 
 @contextlib.contextmanager
 def snapshot_errors(applied: LogId) -> Iterator[None]:
-    """Mark the exceptions of building a snapshot. Raises: SnapshotFailed."""
+    """Mark the exceptions of building a snapshot. May raise SnapshotFailed."""
     try:
         yield
     except _NOT_THE_MACHINES:

@@ -33,7 +33,7 @@ logger = logging.getLogger("raft_engine.node")
 
 
 class Node(OperatedNode):
-    """`await Node.open(config, ending)`, then `await node.run()`."""
+    """The node of `raft-engine serve`: `await Node.open(config, ending)`, then `await node.run()`."""
 
     def __init__(
         self,

@@ -113,8 +113,8 @@ def _load_without_secrets(path: Path) -> NodeConfig:
 
 
 def _without_token(path: Path, error: str) -> str:
-    """Return an error without the value of `security.tokens`, unless that is a file: a token may
-    stand where the path belongs, and every reader of the status sees alarms.
+    """Return an error without the value of `security.tokens`, unless that is a file: a token may be
+    written in place of the path, and every reader of the status sees alarms.
     """
     if "security.tokens" not in error:
         return error

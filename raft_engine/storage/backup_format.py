@@ -7,7 +7,7 @@ the whole.
 
 A backup is written and read sequentially in one pass, so it may come through a pipe. Only one chunk
 of the snapshot is in memory.
-Source: own format; the checksum after the data follows etcd's `snapshot save`.
+The checksum after the data follows etcd's `snapshot save`.
 """
 
 from __future__ import annotations
@@ -101,7 +101,8 @@ def file_stem(cluster: str) -> str:
 def encode_header(description: BackupDescription) -> bytes:
     """Return the bytes before the snapshot.
 
-    Raises: ValueError: the description is longer than a reader accepts.
+    Raises:
+        ValueError: The description is longer than a reader accepts.
     """
     encoded = _encode_description(description)
     if len(encoded) > DESCRIPTION_BYTES_MAX:
@@ -144,7 +145,8 @@ class BackupChecksum:
 def encode_backup(description: BackupDescription, snapshot: Iterable[bytes]) -> Iterator[bytes]:
     """Yield a backup in pieces; `snapshot` is the content of a snapshot file, cut anywhere.
 
-    Raises: ValueError: as `encode_header`.
+    Raises:
+        ValueError: As `encode_header`.
     """
     checksum = BackupChecksum()
     for piece in chain([encode_header(description)], snapshot):
@@ -157,7 +159,7 @@ def encode_backup(description: BackupDescription, snapshot: Iterable[bytes]) -> 
 
 
 def read_description(data: bytes, path: str) -> BackupDescription:
-    """Return the description at the beginning of a backup. Raises: Damaged, NewerFormat."""
+    """Return the description at the beginning of a backup. May raise Damaged or NewerFormat."""
     return BackupReader.describe(io.BytesIO(data).read, path)[0]
 
 
@@ -176,7 +178,7 @@ class BackupReader:
                 end.
             path: the name of the file in messages.
 
-        Raises: Damaged, NewerFormat; the exceptions of `read`.
+        May raise Damaged or NewerFormat, or the exceptions of `read`.
         """
         self._read = read
         self._path = path
@@ -208,7 +210,7 @@ class BackupReader:
     def chunks(self) -> Iterator[bytes]:
         """Yield the state machine's chunks, once.
 
-        Raises: Damaged, also for bytes after the end; the exceptions of `read`.
+        May raise Damaged, also for bytes after the end; the exceptions of `read`.
         """
         yield from self._chunks
         at = self._checksum.size_bytes
@@ -223,7 +225,7 @@ class BackupReader:
 
     @staticmethod
     def describe(read: Callable[[int], bytes], path: str) -> tuple[BackupDescription, bytes]:
-        """Return the description and its bytes. Raises: Damaged, NewerFormat; the exceptions of
+        """Return the description and its bytes. May raise Damaged or NewerFormat, or the exceptions of
         `read`.
         """
         fixed = _exactly(read, _HEADER.size)

@@ -162,7 +162,11 @@ def _listed(arguments: dict[str, Any]) -> str:
 
 
 def _draw(kind: Any, chance: random.Random, depth: int) -> Any:
-    """Return plain data that converts to this type. Raises: KeyError: the type is unknown."""
+    """Return plain data that converts to this type.
+
+    Raises:
+        KeyError: The type is unknown.
+    """
 
     def inner(of: Any) -> Any:
         return _draw(of, chance, depth - 1)

@@ -30,7 +30,7 @@ def token(
 
     The token itself is written to a file that only you can read. Nodes store only its hash.
     """
-    token = new_token(role, name)
+    created = new_token(role, name)
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
     if session.flags.dry_run:
         session.output.show("plan", {"file": str(path)}, [f"would write a token to {path}"], names=[path])
@@ -38,10 +38,10 @@ def token(
     if str(to) == STANDARD_INPUT:
         if sys.stdout.isatty():
             raise usage("--to - writes the token to standard output, which is a terminal", "name a file, or use a pipe")
-        session.output.say(f"line for the tokens file: {token.line}")
-        session.output.raw(token.secret.encode() + b"\n")
+        session.output.say(f"line for the tokens file: {created.line}")
+        session.output.raw(created.secret.encode() + b"\n")
         return
-    write([NewFile(path, token.secret.encode() + b"\n")], hint="choose another --to; a token that is in use stays valid")
+    write([NewFile(path, created.secret.encode() + b"\n")], hint="choose another --to; a token that is in use stays valid")
     session.output.note(f"the token is in {path}; the output belongs in the tokens file of every node")
-    data = {"role": role, "name": name, "file": str(path), "line": token.line}
-    session.output.show("token", data, [token.line], names=[token.line])
+    data = {"role": role, "name": name, "file": str(path), "line": created.line}
+    session.output.show("token", data, [created.line], names=[created.line])

@@ -99,7 +99,7 @@ class KeyValueRoutes:
     async def answer(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         """Return the complete reply.
 
-        Raises: ProblemError, RaftError, ClientGoneError.
+        May raise ProblemError, RaftError or ClientGoneError.
         """
         method: str = scope["method"]
         path = ITEM if len(scope["raw_path"]) > len(_COLLECTION_PATH) else COLLECTION
@@ -177,7 +177,7 @@ class KeyValueRoutes:
         return written_reply(await self._write(data, options.timeout_s), repeat_key)
 
     def _encoded(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
-        """Return the entry's data for a body. Raises: ProblemError."""
+        """Return the entry's data for a body. May raise ProblemError."""
         request = decode_json(body, scope["fields"], self._operations)
         try:
             operations, changes_operators = operations_of(request)
@@ -203,7 +203,7 @@ class KeyValueRoutes:
         current revision is read and checked, and the write requires that it has not changed;
         otherwise this is repeated.
 
-        Raises: ProblemError.
+        May raise ProblemError.
         """
         condition = None if wanted is None else wanted.as_condition()
         if wanted is None or condition is not None:

@@ -13,7 +13,9 @@ from raft_engine.management.schema import DeleteOperation, OperationsRequest, Pu
 def operations_of(request: OperationsRequest) -> tuple[list[Operation], bool]:
     """Return the store's operations, and whether one changes a key that belongs to raftctl.
 
-    Raises: ValueError: one has no key, or two. ProblemError: a value is too long.
+    Raises:
+        ValueError: One has no key, or two.
+        ProblemError: A value is too long.
     """
     operations: list[Operation] = []
     changes_operators = False

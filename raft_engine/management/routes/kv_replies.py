@@ -23,7 +23,8 @@ LIST_BYTES_MAX: Final = 4 * 1024 * 1024
 def written_reply(outcome: WriteOutcome, repeat_key: bytes | None) -> Reply:
     """Return the reply to an applied write, or to the first one with the same Idempotency-Key.
 
-    Raises: ProblemError: a condition did not hold, or the key belongs to another command.
+    Raises:
+        ProblemError: A condition did not hold, or the key belongs to another command.
     """
     result = outcome.result
     if isinstance(result, Applied):
@@ -53,7 +54,8 @@ def write_timed_out(timeout_s: float) -> ProblemError:
 def found_reply(found: tuple[bytes, int] | None, wanted: Preconditions | None) -> Reply:
     """Return the reply to a read.
 
-    Raises: ProblemError: the key does not exist, or its revision does not match the preconditions.
+    Raises:
+        ProblemError: The key does not exist, or its revision does not match the preconditions.
     """
     if found is None:
         raise ProblemError("key_not_found", "there is no such key")
@@ -72,7 +74,7 @@ def check_has_data(node: NodeControl) -> None:
     """Refuse reads of a node that has no data yet: even a stale read must not report that all keys
     are missing.
 
-    Raises: ProblemError.
+    May raise ProblemError.
     """
     metrics = metrics_of(node)
     if metrics.recovery is not None:

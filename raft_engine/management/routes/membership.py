@@ -50,7 +50,8 @@ async def add_learner(call: Call) -> Reply:
 def _leading(call: Call) -> Raft:
     """Return the engine if this node leads, as only the leader needs to contact the new node.
 
-    Raises: ProblemError: this node does not lead.
+    Raises:
+        ProblemError: This node does not lead.
     """
     raft = call.context.raft()
     leader = metrics_of(call.context.node).leader
@@ -64,7 +65,7 @@ def _leading(call: Call) -> Raft:
 def _check_not_a_lost_voter(call: Call, peer: PeerId) -> None:
     """Refuse to add a voter that lost its data: it has to rejoin instead.
 
-    Raises: ProblemError.
+    May raise ProblemError.
     """
     membership = metrics_of(call.context.node).membership.membership
     incarnations = {voter.incarnation for voter in membership.voters() if voter.node_id == peer.node_id}

@@ -22,7 +22,8 @@ def wanted_range(fields: Fields, size: int, tag: bytes) -> range | None:
     Args:
         tag: the strong entity tag of the content. With another tag in If-Range everything is sent.
 
-    Raises: ProblemError: the range is empty.
+    Raises:
+        ProblemError: The range is empty.
     """
     match = None if fields.range is None else _RANGE.fullmatch(fields.range)
     if match is None or (fields.if_range is not None and fields.if_range.strip() != b'"%b"' % tag):

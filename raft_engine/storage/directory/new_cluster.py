@@ -64,7 +64,7 @@ def begin_cluster(path: Path, identity: Identity, address: NodeAddress, base: Lo
     Args:
         base: the entry after which the log continues; the state counts as its result.
 
-    Raises: StorageError, StorageFailed, OSError, and the exceptions of `source`.
+    May raise StorageError, StorageFailed, OSError, and the exceptions of `source`.
     """
     incoming = begin_incoming(path, files)
     try:
@@ -90,9 +90,12 @@ def begin_cluster(path: Path, identity: Identity, address: NodeAddress, base: Lo
 
 def join_cluster(path: Path, identity: Identity, files: Files) -> str:
     """Make a locked data directory an empty one that only the cluster with the identity's id can
-    add. Returns: as `begin_cluster`.
+    add.
 
-    Raises: StorageError, StorageFailed, OSError.
+    Returns:
+        As `begin_cluster`.
+
+    May raise StorageError, StorageFailed or OSError.
     """
     incoming = begin_incoming(path, files)
     _save_hard_state(incoming, HardState(), files)
@@ -155,7 +158,8 @@ def replay_into(machine: StateMachine, path: Path, files: Files) -> list[LogId]:
     """Apply the newest snapshot and all readable entries of a data directory to an empty state
     machine. Return the last entry of each term, from the end of the snapshot on.
 
-    Raises: Damaged: neither snapshot nor log contain the beginning.
+    Raises:
+        Damaged: Neither snapshot nor log contain the beginning.
     """
     found = newest_snapshot(path, files)
     reached = BEFORE_LOG
@@ -174,7 +178,8 @@ def replay_into(machine: StateMachine, path: Path, files: Files) -> list[LogId]:
 def _entries_behind(path: Path, end: LogId, files: Files) -> Iterator[Entry]:
     """Yield the entries after a snapshot, up to the first damaged one.
 
-    Raises: Damaged: entries in between are missing.
+    Raises:
+        Damaged: Entries in between are missing.
     """
     if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
         return
