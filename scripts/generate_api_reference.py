@@ -22,6 +22,9 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 
 PUBLIC: Final = {
     "raft_engine": "*",
+    "raft_engine.sync": "*",
+    "raft_engine.recipes": "Shared:counter,dict,set,queue,lock Replicated:look,encode command query while_leading Claim "
+    "LockBusy LockLost NotYetSupported",
     "raft_engine.errors": "QuorumNotEnough InProgress EmptyMembership LearnerNotFound LearnerLagging VoteChanged "
     "LogNotFlushed TermMismatch LeaderMismatch LastLogIdMismatch MembershipLogIdMismatch NotInMembers RolledBack "
     "DirectoryLocked NoSuchDirectory WrongDirectory NewerFormat WouldLose",
@@ -35,6 +38,7 @@ PUBLIC: Final = {
     "ConditionFailed BadCommand",
     "raft_engine.kv.memory_store": "MemoryStore:get,scan,key_count,data_bytes,close",
     "raft_engine.testing.storage_suite": "run_suite MachineMaker",
+    "raft_engine.testing.replicated": "check_replicated",
     "raft_engine.testing.crash_points": "explore",
     "raft_engine.testing.log_scripts": "log_subject script",
     "raft_engine.testing.snapshot_scripts": "snapshot_subject",
@@ -46,6 +50,11 @@ PUBLIC: Final = {
 """The public names of each module. `*` is all that it exports; `Class:a,b` shows only these methods."""
 
 RETURNED: Final = {
+    "raft_engine.service.handle": "ServiceRaft:client_write,read,session,run,management_app,is_closed,wait_admitted,"
+    "wait_over,wait_closed,shutdown",
+    "raft_engine.recipes.shared": "SharedCounter SharedDict SharedSet",
+    "raft_engine.recipes.queues": "SharedQueue",
+    "raft_engine.recipes.locks": "SharedLock",
     "raft_engine.api.trigger": "Trigger",
     "raft_engine.api.wait": "Wait",
     "raft_engine.api.leader_watch": "Progresses Progress LeadershipWatch",
@@ -54,10 +63,14 @@ RETURNED: Final = {
 }
 """Classes whose objects applications receive, but do not import."""
 
-NOT_CONSTRUCTED: Final = {"Raft", "PendingWrite", "Session", *" ".join(RETURNED.values()).split()}
+NOT_CONSTRUCTED: Final = {
+    "Raft",
+    "SyncRaft",
+    "PendingWrite",
+    "Session",
+    *re.findall(r"[A-Z]\w+", " ".join(RETURNED.values())),
+}
 """Classes whose constructor is private."""
-
-LATER: Final = ("raft_engine.service", "raft_engine.recipes", "raft_engine.sync")
 
 _SECTION: Final = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?:    .*\n?)+)", re.MULTILINE)
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -133,8 +146,6 @@ def _find(module: str, name: str, shown: frozenset[str]) -> Item | None:
     item = _definitions(_source(module)).get(name)
     if item is None:
         return _find(*_imports(module)[name], shown) if name in _imports(module) else None
-    if module.startswith(LATER):
-        return None
     if isinstance(item.node, ast.ClassDef):
         own = [each for each in _definitions(item.node.body).values() if not each.name.startswith("_")]
         item.fields = [each for each in own if not isinstance(each.node, _Function | ast.ClassDef)]
@@ -240,9 +251,10 @@ def _attributes(item: Item) -> Iterator[str]:
         meaning = described.pop(each.name, " ".join(each.docstring.split()))
         rows.append((f"`{ast.unparse(each.node)}`", meaning))
     rows += [(f"`{name}`", meaning) for name, meaning in described.items()]
+    is_enum = isinstance(item.node, ast.ClassDef) and any("Enum" in ast.unparse(base) for base in item.node.bases)
     if any(meaning for _, meaning in rows):
-        yield table(("attribute", "meaning"), rows)
-    elif rows:
+        yield table(("attribute", "meaning"), [row for row in rows if row[1] or is_enum])
+    elif is_enum:
         yield textwrap.fill(f"Members: {', '.join(f'`{each.name}`' for each in item.fields)}.", 100)
 
 

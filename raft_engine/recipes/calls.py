@@ -70,9 +70,12 @@ def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
     """Mark a method of a `Replicated` class that changes the state.
 
     Args:
-        method: the method; it must not be a coroutine function or a generator.
-        since: the first version of the application with this command. Calls raise `NotYetSupported`
+        method: The method; it must not be a coroutine function or a generator.
+        since: The first version of the application with this command. Calls raise `NotYetSupported`
             until every member runs that version.
+
+    Returns:
+        A method that is applied on every node, and returns its result to the caller.
     """
     return functools.partial(Command, since=since) if method is None else Command(method, since)
 
@@ -89,7 +92,10 @@ def query(method: Callable[..., Any]) -> Any:
     converted like those of a command, and its result is a copy of the annotated type.
 
     Args:
-        method: the method; it must not be a coroutine function or a generator.
+        method: The method; it must not be a coroutine function or a generator.
+
+    Returns:
+        A method that reads the state and returns its result to the caller.
     """
     return Query(method)
 

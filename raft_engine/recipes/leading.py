@@ -40,6 +40,9 @@ def while_leading(raft: Raft | SyncRaft, work: Callable[[int], Any]) -> Awaitabl
         work: A coroutine function; with `raft_engine.sync`, an ordinary one, which runs in the
             calling thread.
 
+    Returns:
+        With asyncio, an awaitable that does all this; otherwise None, after the shutdown.
+
     Raises:
         Exception: Whatever `work` raises.
         Fatal: The engine failed.

@@ -161,6 +161,9 @@ class SharedQueue:
 
         Returns:
             False if the claim had ended before.
+
+        Raises:
+            ValueError: `delay_s` is negative or more than ten years.
         """
         if not 0 <= delay_s <= SECONDS_MAX:
             raise ValueError(f"delay_s is {delay_s:g}; it must be 0 or more, and at most ten years")

@@ -260,12 +260,23 @@ class Replicated(ServedMachine):
 
     @staticmethod
     def encode(name: str, arguments: dict[str, Any], *, now_ms: int) -> bytes:
-        """Return the data of the entry for a command, for tests that write it themselves."""
+        """Return the data of the entry for a command, for tests that write it themselves.
+
+        Args:
+            name: The name of the command.
+            arguments: Its arguments by name.
+            now_ms: The time that the command sees as `self.now_ms`.
+        """
         return encode_call(name, arguments, now_ms)
 
     def look(self, function: Callable[[Any], Any]) -> Any:
-        """Call `function` with the state and return a copy of its result. The read is linearizable
-        and works on any member. The function must not change the state.
+        """Read the state linearizably, on any member.
+
+        Args:
+            function: Called with this object. It must not change the state.
+
+        Returns:
+            A copy of what `function` returns. With asyncio, await it.
         """
         if self.applying_thread == get_ident() or get_ident() in self.raft_readers:
             return function(self)

@@ -31,7 +31,20 @@ Kind = Literal["counters", "dicts", "sets", "queues"]
 
 
 class Shared(Replicated):
-    """Values can be anything that msgpack can encode. Keys of dicts are strings."""
+    """A state machine with named counters, dicts, sets, queues and locks.
+
+    Every call on them works on any node and is applied exactly once. With asyncio, await it. Values
+    can be anything that msgpack can encode. A call raises `ForwardToLeader` if no leader took it in
+    time, so that nothing was done, and `OutcomeUnknown` if it may have been applied.
+
+    Attributes:
+        counters: This node's copy of the counters. Like the others, read it only in `look`, a
+            command or a query.
+        dicts: Its copy of the dicts.
+        sets: Its copy of the sets.
+        queues: Its copy of the queues.
+        locks: Its copy of the locks.
+    """
 
     counters: Counters
     dicts: Dicts
@@ -44,15 +57,19 @@ class Shared(Replicated):
         self._raft_expiry = Expiry()
 
     def counter(self, name: str) -> SharedCounter:
+        """Return the counter called `name`."""
         return SharedCounter(self, name)
 
     def dict(self, name: str) -> SharedDict:
+        """Return the dict called `name`."""
         return SharedDict(self, name)
 
     def set(self, name: str) -> SharedSet:
+        """Return the set called `name`."""
         return SharedSet(self, name)
 
     def queue(self, name: str) -> SharedQueue:
+        """Return the queue called `name`."""
         return SharedQueue(self, name)
 
     def lock(self, name: str, *, ttl_s: float = 10, wait_s: float | None = None) -> SharedLock:
@@ -338,10 +355,18 @@ class SharedCounter(_Named):
     _kind = "counters"
 
     def add(self, number: int = 1) -> Any:
-        """Return the sum."""
+        """Add `number` to the counter.
+
+        Returns:
+            The new value.
+
+        Raises:
+            OverflowError: The sum would have more than 63 bits. The counter is unchanged.
+        """
         return self._shared.counter_add(self.name, number)
 
     def value(self) -> Any:
+        """Return the current value."""
         return self._shared._counter_value(self.name)
 
 
@@ -351,17 +376,45 @@ class SharedDict(_Named):
     _kind = "dicts"
 
     def set(self, key: str, value: Any) -> Any:
+        """Store a value.
+
+        Args:
+            key: The key.
+            value: Its new value.
+
+        Returns:
+            None, once the value is stored.
+        """
         return self._shared.dict_set(self.name, key, value)
 
     def get(self, key: str, default: Any = None) -> Any:
+        """Return the value of a key.
+
+        Args:
+            key: The key.
+            default: What to return if the key does not exist.
+        """
         return self._shared.raft_ask(Shared._dict_get, (self.name, key), lambda found: found[0] if found else default)
 
     def pop(self, key: str) -> Any:
-        """Remove a key. Return its value, or None if there was none."""
+        """Remove `key`.
+
+        Returns:
+            Its value, or None if it did not exist.
+        """
         return self._shared.dict_pop(self.name, key)
 
     def swap(self, key: str, old: Any, new: Any) -> Any:
-        """Set `new` if the value is `old` (None: no such key). Return whether it was."""
+        """Replace a value atomically if it is the expected one.
+
+        Args:
+            key: The key.
+            old: The expected value; None matches an absent key.
+            new: The new value.
+
+        Returns:
+            Whether the value was replaced.
+        """
         return self._shared.dict_swap(self.name, key, old, new)
 
     def items(self) -> Any:
@@ -375,11 +428,19 @@ class SharedSet(_Named):
     _kind = "sets"
 
     def add(self, item: Item) -> Any:
-        """Return whether the item is new."""
+        """Add `item` to the set.
+
+        Returns:
+            Whether it is new.
+        """
         return self._shared.set_add(self.name, item)
 
     def discard(self, item: Item) -> Any:
-        """Return whether the item was in the set."""
+        """Remove `item` from the set.
+
+        Returns:
+            Whether it was in the set.
+        """
         return self._shared.set_discard(self.name, item)
 
     def items(self) -> Any:

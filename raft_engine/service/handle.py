@@ -42,7 +42,10 @@ class Look(Protocol):
 
 
 class ServiceRaft(Raft):
-    """A handle for the current engine of the node."""
+    """The `Raft` that `open_raft` returns, which can also write and read on any node.
+
+    It stays valid when an operator stops, wipes and restarts the node's engine.
+    """
 
     def __init__(
         self,
@@ -51,12 +54,13 @@ class ServiceRaft(Raft):
         failure: Callable[[], str | None],
         exclusion: Callable[[], Alarm | None],
     ) -> None:
-        """
+        """Create the handle before the first engine starts.
+
         Args:
-            close: ends the engine and everything around it.
-            failure: returns why the node has no engine, if it was not stopped on purpose.
-            management_app: returns the endpoint as an ASGI application.
-            exclusion: returns why the cluster runs without this node, if it does.
+            close: Ends the engine and everything around it.
+            management_app: Returns the endpoint as an ASGI application.
+            failure: Returns why the node has no engine, if it was not stopped on purpose.
+            exclusion: Returns why the cluster runs without this node, if it does.
         """
         # `Raft.__init__` is not called: there is no engine yet.
         self._watch = self._engines = EnginesWatch(failure)
@@ -106,12 +110,24 @@ class ServiceRaft(Raft):
     def client_write(
         self, data: bytes, *, timeout_s: float | None = 10, expect: Expectation = NOTHING_EXPECTED, forward: bool = False
     ) -> Coroutine[Any, Any, WriteOutcome]:
-        """As `Raft.client_write`. This is no coroutine function, as a second one would slow each
-        write.
+        """Write a command and wait until it is durable on a quorum and applied on this node.
+
+        Await the result. (It is not a coroutine function, as a second coroutine would slow each
+        write.)
 
         Args:
-            forward: allow the write on any node: forward it to the leader, and wait for one within
-                `timeout_s`. The result is that of this node's state machine.
+            data: The command for the state machine.
+            timeout_s: How long to wait; None waits without limit.
+            expect: The state that the node must be in; otherwise nothing is done.
+            forward: On a follower, pass the write to the leader, and wait for one if there is none.
+
+        Returns:
+            The entry's id and the result of this node's state machine.
+
+        Raises:
+            NotAdmitted: This node is empty and waits for an operator. Nothing was written.
+            ValueError: Both `forward` and `expect` were given.
+            RaftError: The same errors as from `Raft.client_write`.
         """
         if forward:
             if expect is not NOTHING_EXPECTED:
@@ -156,14 +172,27 @@ class ServiceRaft(Raft):
         return way
 
     async def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine with this handle on the engine's event loop, and return its result."""
+        """Return the result of `work(raft)`, a coroutine that runs on the engine's event loop.
+
+        Args:
+            work: A coroutine function that receives this handle.
+        """
         return await (work(self) if self._home.is_current else self._home.run(lambda: work(self)))
 
     async def session(self, *, timeout_s: float = 10) -> Session:
-        """Open a session, on any node. Each of its writes is done exactly once. The state machine
-        must be an `ExactlyOnce`.
+        """Open a session whose writes are applied exactly once, on any node.
 
-        Raises: as `Session.open`.
+        The state machine must be an `ExactlyOnce`.
+
+        Args:
+            timeout_s: How long to keep retrying.
+
+        Returns:
+            The open session.
+
+        Raises:
+            Refused: No leader answered in time. It is safe to retry.
+            Fatal: The engine has stopped.
         """
 
         def send(data: bytes, limit_s: float) -> Coroutine[Any, Any, WriteOutcome]:
@@ -172,10 +201,18 @@ class ServiceRaft(Raft):
         return await Session.open_within(send, timeout_s, self.why_not_committed)
 
     async def read(self, function: Callable[[Any], T], *, timeout_s: float = 10) -> T:
-        """Call `function` with the state machine and return its result. The read is linearizable
-        and works on any node. It waits for a leader within `timeout_s`.
+        """Read the state machine linearizably, on any node.
 
-        Raises: Refused: no quorum confirmed the read in time. Fatal.
+        Args:
+            function: Called with the state machine, never concurrently with `apply`.
+            timeout_s: How long to wait for a leader and its quorum.
+
+        Returns:
+            What `function` returns.
+
+        Raises:
+            Refused: No quorum confirmed the read in time. It is safe to retry.
+            Fatal: The engine has stopped.
         """
         if not self._home.is_current:
             return await self._home.run(lambda: self.read(function, timeout_s=timeout_s))
@@ -190,10 +227,12 @@ class ServiceRaft(Raft):
         return await self._queries.changed(data, reply.value, min(wait_s, WATCH_MAX_S)) or reply
 
     async def wait_admitted(self) -> None:
-        """Return when this node is a member of its cluster. A node that lost its directory is one
-        again once an operator has admitted it.
+        """Wait until this node is a member of its cluster.
 
-        Raises: Fatal: the engine ended first.
+        A node that lost its directory is a member again once an operator has admitted it.
+
+        Raises:
+            Fatal: The engine stopped first.
         """
         await self.wait(float("inf")).metrics(
             lambda seen: seen.membership.membership.is_member(seen.me), "being admitted to the cluster"
@@ -221,15 +260,22 @@ class ServiceRaft(Raft):
         await self._engines.wait_over()
 
     async def wait_closed(self) -> None:
-        """As `Raft.wait_closed`. Raises: Fatal: also if the engine could not be started again."""
+        """Wait until the node is shut down. A temporary stop by an operator does not count.
+
+        Raises:
+            Fatal: The engine failed, or could not be started again.
+        """
         await super().wait_closed()
         failure = self._engines.failure()
         if failure:
             raise Fatal(failure)
 
     async def shutdown(self, reason: str = "the engine was shut down") -> None:
-        """Transfer leadership, end the engine, and release the directory. Every waiting call is
-        answered.
+        """Transfer leadership, stop the engine, answer every waiting call and release the
+        directory.
+
+        Args:
+            reason: Accepted for compatibility with `Raft.shutdown`.
         """
         if not self._home.is_current:
             if self._home.loop.is_running():

@@ -45,17 +45,27 @@ def new_cluster(
     plan: str | Path | None = None,
     cluster: str = "raft",
 ) -> Path | None:
-    """Make a stopped node the first one of a new cluster. `open_raft` can then start it. Return the
-    directory with its old data.
+    """Make a stopped node the first member of a new cluster, from a backup or a recovery plan.
+
+    `open_raft` can then start it. Give either `backup` or `plan`.
 
     Args:
-        address: host:port of this node for its peers.
-        state_machine: an empty one that can load the state; do not use it afterwards.
-        backup: a file that `raft.backup()` has written.
-        plan: a file that `raftctl recover plan` has written. Call this function with it on every
+        directory: The node's data directory.
+        node_id: The id of this node.
+        address: The `host:port` on which this node listens for other nodes.
+        state_machine: An empty state machine that can load the state. Do not use it afterwards.
+        backup: A file that `Raft.backup` has written.
+        plan: A file that `raftctl recover plan` has written. Call this function with it on every
             remaining node; the others join the new cluster.
-    Raises: StorageError: the directory, the backup or the plan does not fit, and nothing was
-    changed. StorageFailed, ConfigError.
+        cluster: The name of the cluster.
+
+    Returns:
+        The directory in which the node's old data is kept, or None if nothing was put aside.
+
+    Raises:
+        StorageError: The directory, the backup or the plan does not fit. Nothing was changed.
+        StorageFailed: The disk failed.
+        ConfigError: An argument is invalid.
     """
     if (backup is None) == (plan is None):
         raise ConfigError("give either a backup or a plan")

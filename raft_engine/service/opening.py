@@ -46,27 +46,43 @@ async def open_raft(
     insecure_allow_plaintext: bool = False,
     wait_s: float | None = None,
 ) -> ServiceRaft:
-    """Open (or create) `directory` and return its running engine. `shutdown` closes everything.
-    `members` are the first members of the cluster. Each of them calls this function with the same
-    `members`.
+    """Open or create a data directory, and start a node on it.
+
+    Every first member of a cluster calls this with the same `members`.
 
     Args:
-        members: for each first member, including this node, its raft address host:port, or a
-            `Member` that also has the URL of its management endpoint.
-        state_machine: an object, which is called on the current event loop; or a class or function
+        directory: The node's data directory.
+        node_id: The id of this node.
+        members: The first members, including this node: for each, its raft address `host:port`, or
+            a `Member` that also has the URL of its management endpoint. They count only when the
+            cluster is formed.
+        state_machine: An object, which is called on the current event loop; or a class or function
             that creates one, and then the engine runs in its own thread. If it takes an argument,
             it gets a directory for the state, which a wipe removes.
-        management: host:port on which the node listens for raftctl; None: raftctl can use only
-            `management_app`.
-        tls: the settings of [tls] in node.toml, such as `{"cert": …, "key": …, "ca": …}`: all
-            members and the management endpoint speak TLS. New files are used without a restart.
-        tokens: file with the tokens for the management endpoint. It is read again when it changes.
-        allowed_hosts: further host names by which clients call the management endpoint.
-        insecure_allow_plaintext: let other machines use the management endpoint without encryption.
-        wait_s: how long the first start waits for the other members; None: until all of them run;
-            0: not at all. The cluster forms in any case as soon as all of them run.
-    Raises: ValueError: this node is not among the members. ConfigError, StorageError,
-    TransportError, Fatal.
+        cluster: The name of the cluster, the same on every node.
+        config: The engine's settings; by default `Config()`.
+        management: The `host:port` on which the node listens for raftctl. With None, raftctl can
+            use only `management_app`.
+        tls: The settings of [tls] in node.toml, such as `{"cert": …, "key": …, "ca": …}`. All
+            members and the management endpoint then speak TLS. New files are used without a
+            restart.
+        tokens: The file with the tokens for the management endpoint. It is read again when it
+            changes.
+        allowed_hosts: Further host names by which clients call the management endpoint.
+        insecure_allow_plaintext: Let other machines use the management endpoint without encryption.
+        wait_s: How long the first start waits for the other members; None waits until all of them
+            run. The cluster forms in any case as soon as they do.
+
+    Returns:
+        The running node. Its `shutdown` closes everything.
+
+    Raises:
+        ValueError: This node is not among the members.
+        ConfigError: An argument is invalid or unsafe; the message names it.
+        StorageError: The directory is in use, belongs to another node, or is corrupt. The message
+            says what to do.
+        TransportError: The node cannot listen on its address.
+        Fatal: The engine failed while it started.
     """
     options: dict[str, Any] = {
         "node_id": node_id,

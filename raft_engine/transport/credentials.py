@@ -53,7 +53,7 @@ def load_tls(settings: TlsSettings, node_id: NodeId) -> LoadedTls:
     """Read the files and check them. An expired certificate is no error, as the node must start to
     show it.
 
-    Raises: TlsFileError.
+    May raise TlsFileError.
     """
     own = read_credentials(settings.cert, settings.key, settings.ca)
     if exposed := why_exposed(settings.key):

@@ -5,6 +5,7 @@ embedding example.
 from __future__ import annotations
 
 import ast
+import pkgutil
 import re
 import shlex
 import tomllib
@@ -15,10 +16,12 @@ import pytest
 
 from raft_engine.node_config import load_node_config
 from raftctl.cli.app import whole_tree
+from tests.repo.test_tree import tracked
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / name for name in ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")]
 PAGES += [*sorted((ROOT / "docs").rglob("*.md")), ROOT / "spec" / "README.md"]
+SOURCES = [f"/{path.relative_to(ROOT)}" for path in tracked("*.py", "*.pyi")]
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 
 
@@ -47,11 +50,24 @@ def test_every_link_leads_to_a_file_and_to_a_heading_in_it(page: Path):
     assert [] == [f"{path}#{anchor}" for path, anchor in places if anchor and anchor not in anchors(path)]
 
 
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_named_modules_exist(page: Path):
+    text = page.read_text("utf-8")
+    files = re.findall(r"`([\w/]+\.pyi?)`", text)
+    assert [name for name in files if not any(source.endswith(f"/{name}") for source in SOURCES)] == []
+    for name in set(re.findall(r"`((?:raft_engine|raftctl)(?:\.\w+)+)", text)) - {
+        "raft_engine.audit",
+        "raft_engine.node",
+    }:  # loggers
+        pkgutil.resolve_name(name)
+
+
 def anchors(page: Path) -> set[str]:
     """Return what GitHub calls the headings of a page."""
     headings = re.findall(r"^#+ (.*)$", page.read_text("utf-8"), re.MULTILINE)
     shown = [re.sub(r"\[([^\]]*)\]\([^)]*\)", r"\1", heading) for heading in headings]
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in shown}
+    names = [re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in shown]
+    return {f"{name}-{number}" if number else name for name in set(names) for number in range(names.count(name))}
 
 
 def test_every_raftctl_command_that_is_shown_can_be_typed():

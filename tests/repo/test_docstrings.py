@@ -1,10 +1,11 @@
 """The form of docstrings, as CONTRIBUTING.md describes it."""
 
 import ast
+import re
 
 import pytest
 
-from scripts.generate_api_reference import Item, faults, interface
+from scripts.generate_api_reference import ROOT, Item, faults, interface
 
 
 def test_public_docstrings():
@@ -13,6 +14,19 @@ def test_public_docstrings():
     named += [(f"{item.name}.{member.name}", member) for item in items for member in item.members]
     assert "Raft.client_write" in dict(named)
     assert [f"{name}: {fault}" for name, item in named for fault in faults(item)] == []
+
+
+@pytest.mark.parametrize("package", ["api", "core", "kv", "runtime", "storage", "transport", "types"])
+def test_no_notation_in_internal_docstrings(package):
+    notation = re.compile(r"\A`|\AArgs:|\b(Raises|Returns): |\S (Raises|Returns):")
+    found = [
+        f"{path.relative_to(ROOT)}: {node.name}"
+        for path in (ROOT / "raft_engine" / package).rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text("utf-8")))
+        if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef)
+        and notation.search(ast.get_docstring(node) or "")
+    ]
+    assert found == []
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """The format of a log segment, and the distinction between incomplete writes and corruption.
 
     header    magic, version, first index, id of the entry before it, salt, CRC-32
-    then      records (see `types/entry`), one after the other, and seals between them (see `segment_seal`)
+    then      records (see `types/entry`), one after the other, and seals between them (see `seal`)
     then      zeros to the end of the file; in version 2, the earlier content of the file
 
 A seal states how many bytes of this file were durable when it was written. It decides what an

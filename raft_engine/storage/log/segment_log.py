@@ -8,12 +8,12 @@ Rules:
 - `marks` durably contains the purge point, the newest segment, and a truncation in progress, which
   the segments must match. It is written before files are removed. So the next start completes an
   interrupted removal, and detects files that are missing for other reasons.
-- Every full segment has an index beside it (`segment_index`). A start reads the indexes and decodes
+- Every full segment has an index beside it (`index`). A start reads the indexes and decodes
   only the records of the newest segment. It verifies as many bytes of the others as its budget
   allows, the newest first. An index may be missing or damaged; the records decide.
 - After a failed call the content of the disk is unknown, so every later write fails too.
 Source: dissertation 11.7.3; etcd `server/storage/wal`; fsyncgate (2018); formats in
-`segment_format` and `two_slots`.
+`format` and `two_slots`.
 """
 
 from __future__ import annotations

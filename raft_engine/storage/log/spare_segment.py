@@ -6,7 +6,7 @@ measured; fallocate helps little, as its blocks count as unwritten). There are t
 files:
 - A segment that was purged or dropped by a reset is kept and reused as it is, so nothing is written
   twice. It still contains older entries, which is why such a segment has a version of its own (see
-  `segment_format`).
+  `format`).
 - Without one, as in a log that only grows, a thread fills a new file with zeros in pieces. All at
   once this would delay the writer's syncs, and others on the disk, by tens of milliseconds.
 Source: etcd `server/storage/wal/file_pipeline.go`; PostgreSQL and RocksDB recycle their write-ahead
