@@ -8,6 +8,7 @@ are only comparable with themselves.
 
 from __future__ import annotations
 
+import json
 import statistics
 import subprocess
 import sys
@@ -36,6 +37,7 @@ HERE = Path(__file__).resolve().parent
 PLAIN = "ours, plain Python"
 SETTLES_WITHIN_S = 30
 MEMORY_GOAL = "80 MiB"
+STALL_GOAL = "50 ms"
 
 
 @dataclass
@@ -360,6 +362,22 @@ def _library_rate(tree: Path, program: str, seconds: float) -> float:
     return float(done.stdout.split()[-1])
 
 
+def snapshot_stall(options: Options) -> Iterator[Row]:
+    """A snapshot of a `Shared` with a million items, on three nodes at once."""
+    stall = Row("longest stall of the event loop during a snapshot of a million items", "ms", {STALL_GOAL: 1.0}, below=True)
+    words, tree, elections = [sys.executable, str(HERE / "snapshot_stall.py")], _trees(options)["ours"], 0
+    for name in turns(["ours"], options.rounds):
+        done = subprocess.run(words, capture_output=True, text=True, timeout=900, check=False, env=importing(tree))
+        if done.returncode != 0:
+            raise BenchError(f"snapshot_stall.py failed: {done.stderr.strip().splitlines()[-1:]}")
+        found = json.loads(done.stdout)
+        stall.add(name, found["stall_ms"])
+        stall.add(STALL_GOAL, 50)
+        elections += found["elections"]
+    stall.notes.append(f"{elections} elections during these snapshots; the goal is none")
+    yield stall
+
+
 GROUPS: dict[str, Group] = {
     "puts": puts,
     "batch-cost": batch_cost,
@@ -368,4 +386,5 @@ GROUPS: dict[str, Group] = {
     "failover": failover,
     "transfer": transfer,
     "library": library,
+    "snapshot-stall": snapshot_stall,
 }

@@ -28,6 +28,8 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
+from raft_engine.service.state_machine import ServedMachine
+
 SLICE: Final = 1000
 """The number of items for one call into C, which keeps the interpreter to itself. It is even."""
 SCALARS: Final = frozenset({NoneType, bool, int, float, str, bytes})
@@ -244,6 +246,8 @@ def kind_of(cls: type) -> Kind | None:
     """Return the kind of a class, or None if its instances cannot be kept."""
     if cls in KINDS:
         return KINDS[cls]
+    if issubclass(cls, ServedMachine):  # a value that refers back to its state machine
+        return None
     if issubclass(cls, Enum):
         return ENUM
     if issubclass(cls, msgspec.Struct):

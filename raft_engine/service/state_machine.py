@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from threading import Lock, get_ident
@@ -43,41 +44,41 @@ class ServedMachine:
     machine may use their names for something else.
     """
 
+    @abstractmethod
     def opened(self, client: Any) -> None:
         """Take the handle of the engine that runs this state machine."""
-        raise NotImplementedError
 
+    @abstractmethod
     async def announce(self, raft: Any) -> None:
         """Report this node's versions. It runs on the engine's loop after each start."""
-        raise NotImplementedError
 
+    @abstractmethod
     def raft_prepare(self) -> None:
         """Check the state before the first entry. Raises: TypeError: it cannot be replicated."""
-        raise NotImplementedError
 
+    @abstractmethod
     def raft_content(self) -> Iterator[bytes]:
         """Return the state for its digest. Unlike a snapshot, it is the same in every release."""
-        raise NotImplementedError
 
+    @abstractmethod
     def raft_is_upgrading(self) -> bool:
         """Return whether the next entries may convert the whole state, which takes long."""
-        raise NotImplementedError
 
+    @abstractmethod
     def raft_admit(self, data: bytes, members: Collection[int]) -> None:
         """Check a write of another process, before `client_write` does its own checks.
 
         Raises: Rejected: it is no command of the application. NotYetSupported: one of `members`
         does not know it.
         """
-        raise NotImplementedError
 
+    @abstractmethod
     def raft_reply(self, result: object) -> Reply:
         """Encode the result of such a write. An expired session is the error `SessionExpired`."""
-        raise NotImplementedError
 
+    @abstractmethod
     def raft_query(self, data: bytes) -> Reply:
         """Run an encoded query, inside `raft.read`. Raises: Rejected: it is not valid."""
-        raise NotImplementedError
 
 
 class ServiceMachine:

@@ -56,11 +56,15 @@ asyncio.run(main(*sys.argv[1:]))
 @pytest.fixture(params=RELEASED)
 def released(request, tmp_path) -> Path:
     """The source of a released version."""
+    return source_of(RELEASED[request.param], tmp_path)
+
+
+def source_of(commit: str, tmp_path: Path) -> Path:
     # the compiled build lies in a subdirectory of the clone, for which git would look into the
     # archive
     clone = ROOT.parent if ROOT.name == ".compiled" else ROOT
     archive = subprocess.run(
-        ["git", "-C", clone, "archive", RELEASED[request.param], "raft_engine", "raftctl"], capture_output=True, check=False
+        ["git", "-C", clone, "archive", commit, "raft_engine", "raftctl"], capture_output=True, check=False
     )
     if archive.returncode:
         pytest.skip(f"needs the history of the repository: {archive.stderr.decode().strip()}")

@@ -154,6 +154,7 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "failover",
         "transfer",
         "library",
+        "snapshot-stall",
         "command-line",
         "command-line-tls",
     ] == listed

@@ -1,0 +1,110 @@
+"""An application that runs on 0.2.0 and on later versions. As a program it is one node:
+
+    python shop.py CLASS DIRECTORY NODE_ID PORT... (raft and management of each member)
+
+It evaluates each line of its input, and prints the `repr` of the result.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import sys
+import threading
+from collections import Counter, OrderedDict, defaultdict, deque
+from datetime import datetime
+from decimal import Decimal
+from typing import ClassVar
+
+from raft_engine import Member, RaftError
+from raft_engine.recipes import Replicated, Shared, command
+from raft_engine.sync import open_raft
+
+
+class Size(enum.Enum):
+    SMALL = "s"
+    LARGE = "l"
+
+
+@dataclasses.dataclass
+class Order:
+    item: str
+    price: Decimal
+    size: Size = Size.SMALL
+
+
+class Shop(Shared):
+    """It works on 0.2.0, apart from the order of `waiting`."""
+
+    waiting: dict[str, Order]
+    seen: set[int]
+    pairs: dict[int, tuple[str, bytes]]
+
+    @command
+    def order(self, item: str, price: Decimal) -> int:
+        self.waiting[item] = Order(item, price)
+        self.seen.add(len(self.waiting) * 8)
+        self.pairs[-len(self.waiting)] = (item, b"\xff")
+        return len(self.waiting)
+
+    @command
+    def serve_oldest(self) -> str:
+        item = self.waiting.pop(next(iter(self.waiting))).item
+        self.queue_put("served", item)
+        return item
+
+
+class Unreadable(Replicated):
+    """0.2.0 writes its snapshots, and cannot read them."""
+
+    LIMIT: ClassVar[int] = 5
+    last_audit: datetime
+    owner: str = None
+    halves: dict[str, int]
+    counts: Counter[str]
+    ordered: OrderedDict[str, Order]
+    lists: defaultdict[str, list[int]]
+    versions: dict[str, str]
+
+    @command
+    def fill(self) -> None:
+        self.halves["a"] = 5 / 2
+        self.counts["a"] += 1
+        self.ordered["a"] = Order("a", Decimal("1.50"))
+        self.lists["a"] = [1]
+        self.versions["shop"] = "1.4"
+
+
+class Fatal(Shared):
+    """0.2.0 stops at its command, or at its first snapshot."""
+
+    recent: deque[int]
+
+    @command
+    def refuse(self) -> None:
+        self.recent.append(2**64)
+        raise PermissionError("it is taken")
+
+
+def keep_adding(shop, ending, sums):
+    while not ending.wait(0.02):
+        sums.append(shop.counter("hits").add())
+
+
+def main(class_name, directory, node_id, *ports):
+    pairs = enumerate(zip(ports[::2], ports[1::2], strict=True), start=1)
+    members = {node: Member(f"127.0.0.1:{raft}", f"http://127.0.0.1:{management}") for node, (raft, management) in pairs}
+    shop, ending, sums = globals()[class_name](), threading.Event(), []
+    management = members[int(node_id)].management.removeprefix("http://")
+    with open_raft(directory, node_id=int(node_id), members=members, state_machine=shop, management=management) as raft:
+        load = threading.Thread(target=keep_adding, args=(shop, ending, sums))
+        names = {"shop": shop, "raft": raft, "load": load, "ending": ending, "sums": sums}
+        for line in sys.stdin:
+            try:
+                print(repr(eval(line, names)), flush=True)  # noqa: T201
+            except RaftError as error:
+                print(repr(type(error).__name__), flush=True)  # noqa: T201
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

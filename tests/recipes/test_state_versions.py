@@ -1,0 +1,79 @@
+"""States of earlier versions are read, and version 3 begins alike on all nodes: recipes/state.py."""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from decimal import Decimal
+
+import msgspec
+import pytest
+
+from tests.core.builder import at
+from tests.recipes.golden.make_shops import made, path_of
+from tests.recipes.golden.shop import Fatal, Order, Shop, Unreadable
+from tests.recipes.nodes import Node
+
+
+def golden(cls, version):
+    machine = cls()
+    machine.restore([path_of(cls, version).read_bytes()], at(1, 9))
+    return machine
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_the_golden_state_of_a_class_is_read(version):
+    shop = golden(Shop, version)
+    assert made(Shop, version).raft_state.values() == shop.raft_state.values()
+    assert {2: ["apples", "pears"], 3: ["pears", "apples"]}[version] == [*shop.waiting]
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_a_state_that_does_not_fit_its_annotations_is_read(version):
+    state = golden(Unreadable, version)
+    assert (None, None, {"a": 2.5}, {"shop": "1.4"}) == (state.last_audit, state.owner, state.halves, state.versions)
+    assert (Counter, OrderedDict, {"a": [1]}) == (type(state.counts), type(state.ordered), state.lists)
+    assert (Order("a", Decimal("1.50")), version) == (state.ordered["a"], state.raft_versions[-1])
+
+
+@pytest.mark.parametrize("cls", [Shop, Unreadable])
+def test_version_3_is_written_unchanged(cls):
+    assert path_of(cls, 3).read_bytes() == b"".join(made(cls, 3).snapshot()) == b"".join(golden(cls, 3).snapshot())
+
+
+def test_until_all_members_know_version_3_digests_and_snapshots_are_those_of_version_2():
+    shop, written = made(Shop, 2), path_of(Shop, 2).read_bytes()
+    assert written == b"".join(shop.raft_content())
+    both = msgspec.msgpack.decode(b"".join(shop.snapshot()))
+    assert both.pop("-exact")
+    assert msgspec.msgpack.decode(written) == both
+
+
+@pytest.mark.parametrize(("has_restored", "oldest"), [(True, "apples"), (False, "pears")])
+def test_dicts_are_sorted_once_if_some_member_has_restored_version_2(has_restored, oldest):
+    nodes = [Node(Shop, is_exact=False) for _ in range(3)]
+    for node in nodes:
+        node.machine, node.index = made(Shop, 2), 9
+    nodes[1].restart()
+    if has_restored:
+        nodes[2].machine = golden(Shop, 2)
+    for node in nodes:
+        if has_restored:
+            node.call("", node=0, version=2)
+        for member in (1, 2, 3):
+            assert not node.machine.raft_state.is_exact
+            node.call("", node=-member, version=3, members=[1, 2, 3])
+    assert [oldest] * 3 == [node.call("serve_oldest") for node in nodes]
+    assert 1 == len({b"".join(node.machine.raft_content()) for node in nodes})
+
+
+def test_empty_names_stay_until_all_members_know_version_3():
+    node = Node(Shop, is_exact=False)
+    node.call("set_add", name="seen", item=1)
+    node.call("set_discard", name="seen", item=1)
+    assert {"seen": set()} == node.machine.sets
+
+
+def test_a_state_that_version_2_cannot_hold_has_snapshots_before_version_3():
+    node = Node(Fatal, is_exact=False)
+    node.call("refuse")
+    assert [2**64] == [*node.restart().recent]
