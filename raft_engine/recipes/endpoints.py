@@ -48,6 +48,7 @@ REPLY_S: Final = 0.5
 """The time for a member's reply after its own time limit."""
 KEEP_ALIVE_S: Final = 50.0
 """Less than the members and the usual proxies keep an idle connection."""
+CLOSE_AFTER_S: Final = 5.0
 _ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "rejected": Rejected,
     "too_large": Rejected,
@@ -150,7 +151,7 @@ class _Pools:
         self._guard = threading.Lock()
         self._by_loop: dict[asyncio.AbstractEventLoop, tuple[httpx.AsyncClient, object]] = {}
         self.blocking = httpx.Client(**self._options)
-        weakref.finalize(self, _close, self.blocking, _HERE.get())
+        weakref.finalize(self, _close, self.blocking, self._by_loop, _HERE.get())
 
     async def awaited(self) -> httpx.AsyncClient:
         """Return the pool of the running event loop, which closes it when it ends."""
@@ -161,7 +162,8 @@ class _Pools:
             client = httpx.AsyncClient(**self._options)
             closing = _close_with_loop(client)
             with self._guard:
-                self._by_loop = {known: pool for known, pool in self._by_loop.items() if not known.is_closed()}
+                for ended in [known for known in self._by_loop if known.is_closed()]:
+                    del self._by_loop[ended]
                 self._by_loop[loop] = client, closing
             await anext(closing)
         return self._by_loop[loop][0]
@@ -170,9 +172,16 @@ class _Pools:
 _HERE: Final = PerProcess(object)
 
 
-def _close(client: httpx.Client, process: object) -> None:
-    if process is _HERE.get():  # in a forked child, a thread that is gone may hold the pool's lock
-        client.close()
+def _close(client: httpx.Client, by_loop: Mapping[asyncio.AbstractEventLoop, object], process: object) -> None:
+    """Close the pools of a client that is no longer used."""
+    if process is not _HERE.get():  # in a forked child, a thread that is gone may hold a pool's lock
+        return
+    client.close()
+    for loop, pool in by_loop.items():
+        # Not at once: a client is often dropped just before its loop ends, which would cancel the
+        # closing. The loop's own shutdown does it then.
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, [pool].clear)
 
 
 async def _close_with_loop(client: httpx.AsyncClient) -> AsyncGenerator[None, None]:

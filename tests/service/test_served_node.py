@@ -1,0 +1,44 @@
+"""What `serve --state-machine` refuses: raft_engine/service/served_node.py."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from raft_engine import ConfigError
+from raft_engine.errors import WrongDirectory
+from raft_engine.kv.disk_store import DiskStore
+from raft_engine.recipes import Shared
+from raft_engine.service.served_node import check_same_kind, load_class
+
+
+@pytest.fixture(autouse=True)
+def own_path(monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])
+
+
+def test_shared_needs_no_module():
+    assert Shared is load_class("Shared") is load_class("raft_engine.recipes:Shared")
+
+
+@pytest.mark.parametrize(
+    ("name", "words"),
+    [
+        ("shop.Shop", "neither MODULE:CLASS"),
+        ("no_such_module:Shop", "PYTHONPATH"),
+        ("json:Shop", "has no attribute 'Shop'"),
+        ("json:JSONDecoder", "not a class derived from Replicated"),
+    ],
+)
+def test_what_is_no_state_machine_is_refused(name, words):
+    with pytest.raises(ConfigError, match=words):
+        load_class(name)
+
+
+def test_the_directory_of_a_store_is_not_given_to_a_class(tmp_path):
+    check_same_kind(tmp_path, "Shared")
+    DiskStore(tmp_path / "sm").close()
+    check_same_kind(tmp_path, None)
+    with pytest.raises(WrongDirectory, match="without --state-machine"):
+        check_same_kind(tmp_path, "Shared")
