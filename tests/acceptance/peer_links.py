@@ -14,6 +14,7 @@ import socket
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 from tests.acceptance.cluster import DEADLINE_S, Cluster
 from tests.acceptance.conftest import ClusterMaker
@@ -82,13 +83,18 @@ class PeerLinks:
 
     def _serve(self, node: int, dialer: socket.socket) -> None:
         with dialer, suppress(OSError, EOFError):
-            greeting = read_frame(dialer)
-            way = (sender_of(greeting), node)
+            greeting, sender = self._greeting(dialer)
+            way = (sender, node)
             with socket.create_connection(("127.0.0.1", self._raft_ports[node])) as there, self._known(way, dialer, there):
                 back = threading.Thread(target=self._pump, args=(way[::-1], there, dialer), daemon=True)
                 back.start()
                 self._pump(way, dialer, there, greeting)
                 back.join()
+
+    def _greeting(self, dialer: socket.socket) -> tuple[bytes, int]:
+        """Return what was read to learn which node dials, and that node."""
+        greeting = read_frame(dialer)
+        return greeting, sender_of(greeting)
 
     @contextmanager
     def _known(self, way: Way, *sides: socket.socket) -> Iterator[None]:
@@ -130,6 +136,25 @@ class PeerLinks:
     def _feel(self) -> None:
         self._is_felt = True
         self._changed.notify_all()
+
+
+class EncryptedLinks(PeerLinks):
+    """Links with TLS, whose greeting cannot be read: the dialer is the owner of the socket."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        super().__init__({node.node_id: node.raft_port for node in cluster})
+
+    def _greeting(self, dialer: socket.socket) -> tuple[bytes, int]:
+        ends = [f"0100007F:{port:04X}" for _, port in (dialer.getpeername(), dialer.getsockname())]
+        rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
+        names = {f"socket:[{row[9]}]" for row in rows if row[1:3] == ends}
+        for node in self._cluster:
+            for descriptor in Path(f"/proc/{node.process.pid}/fd").glob("*") if node.alive else ():
+                with suppress(OSError):
+                    if str(descriptor.readlink()) in names:
+                        return b"", node.node_id
+        raise EOFError
 
 
 def read_frame(source: socket.socket) -> bytes:

@@ -1,5 +1,5 @@
 """The examples of services run as they say: examples/fastapi_service.py, flask_counter.py,
-scheduler.py.
+scheduler.py, workers.py.
 """
 
 from __future__ import annotations
@@ -94,6 +94,24 @@ def test_any_flask_server_counts_on(start, tmp_path):
         start(words, NODE=str(node), PORTS=raft_ports, DATA=str(tmp_path))
     assert ["1\n", "2\n", "3\n"] == [answer("POST", f"http://127.0.0.1:{port}/").text for port in http_ports]
     assert "3\n" == answer("GET", f"http://127.0.0.1:{http_ports[0]}/").text
+
+
+@pytest.mark.exhaustive
+def test_workers_a_consumer_and_a_cron_job_use_a_served_class(start, tmp_path):
+    raft, management, web = (f"127.0.0.1:{port}" for port in free_ports(3))
+    (tmp_path / "node.toml").write_text(
+        f'cluster = "shop"\nnode_id = 1\ndata_dir = "data"\n[listen]\nraft = "{raft}"\nmanagement = "{management}"\n'
+    )
+    settings = {"SHOP_ENDPOINTS": f"http://{management}"}
+    start(["-m", "raft_engine", "serve", "--config", str(tmp_path / "node.toml"), "--state-machine", "shop:Shop"])
+    start(["-m", "gunicorn", "-w", "2", "-b", web, "workers:app"], HOME=str(tmp_path), **settings)
+    consumer = start(["workers.py", "ship"], **settings)
+    answer("GET", f"http://{management}/livez")
+    members = {"1": {"raft": raft, "management": f"http://{management}"}}
+    httpx.post(f"http://{management}/v1/init", json={"members": members}, timeout=60).raise_for_status()
+    assert "1\n" == answer("POST", f"http://{web}/orders/apples").text
+    assert "shipping apples\n" == consumer.stdout.readline()
+    assert "{'apples': 1}\n" == start(["workers.py", "report"], **settings).stdout.readline()
 
 
 async def test_the_scheduler_runs_a_job_on_one_node(tmp_path, monkeypatch):

@@ -1,0 +1,45 @@
+"""Web workers, consumers and a cron job, in any number, on the cluster that runs shop.py.
+
+export SHOP_ENDPOINTS=http://127.0.0.1:9101,http://127.0.0.1:9102,http://127.0.0.1:9103
+gunicorn -w 4 workers:app &
+python workers.py ship &
+curl -X POST localhost:8000/orders/apples
+python workers.py report
+"""
+
+import os
+import sys
+
+from flask import Flask
+from shop import Shop
+
+from raft_engine.recipes import LockBusy
+from raft_engine.sync import connect
+
+shop = connect(Shop, os.environ["SHOP_ENDPOINTS"])  # no I/O yet, so it is safe before a fork
+app = Flask(__name__)
+
+
+@app.post("/orders/<name>")
+def order(name):
+    return f"{shop.order(name)}\n"
+
+
+def ship():
+    shipments = shop.queue("shipments")
+    while True:
+        claim = shipments.claim(ttl_s=30, wait_s=None)
+        print("shipping", claim.item, flush=True)
+        shipments.ack(claim.token)  # without this, another consumer gets the item after 30 s
+
+
+def report():
+    try:
+        with shop.lock("report", wait_s=0):
+            print(shop.sales())
+    except LockBusy:
+        print("another machine is writing the report")
+
+
+if __name__ == "__main__":
+    {"ship": ship, "report": report}[sys.argv[1]]()
