@@ -104,7 +104,7 @@ def _refuse_greenlets() -> None:
     if (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread")):
         raise ConfigError(
             "the engine needs a real thread, and gevent or eventlet has replaced threads in this process; "
-            "run the node with raft-engine serve --state-machine, and use raft_engine.sync.connect here"
+            "run the node with raft-engine serve --config FILE --state-machine Shared, and use raft_engine.sync.connect here"
         )
 
 

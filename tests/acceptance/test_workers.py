@@ -2,6 +2,8 @@
 with TLS and tokens, while members fail.
 """
 
+# ruff: noqa: T201 (for the report of the test)
+
 from __future__ import annotations
 
 import itertools

@@ -75,7 +75,7 @@ def _application(call: Call) -> Application:
     call.context.check_expectation(call.body.expect)
     application = call.context.node.application
     if application is None:
-        hint = "start it with raft-engine serve --state-machine MODULE:CLASS, or with Shared for the ready one"
+        hint = "a cluster for connect runs raft-engine serve --config FILE --state-machine Shared"
         raise ProblemError("not_supported", "this node's state machine is not a Replicated class", hint=hint)
     return application
 
