@@ -42,7 +42,9 @@ from raft_engine.lifecycle.new_cluster import (
     opened,
 )
 from raft_engine.server.certificate_watch import load_or_refuse
+from raft_engine.service.served_node import check_same_kind, state_kind_named
 from raft_engine.storage.backup_format import BackupDescription
+from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.transport.credentials import NodeTls
 
 if TYPE_CHECKING:
@@ -61,6 +63,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
     what.add_argument("--from", dest="backup", type=file_or_pipe, metavar="FILE", help="start from this backup; -: stdin")
     what.add_argument("--plan", type=written_path, metavar="FILE", help="carry out this plan from raftctl recover plan")
     what.add_argument("--join", metavar="CLUSTER_ID", help="put old data aside, and wait to be added to this cluster")
+    command.add_argument("--state-machine", metavar="MODULE:CLASS", help="as for serve, if the node runs with this option")
     command.add_argument(
         "--replace",
         action="store_true",
@@ -87,6 +90,9 @@ def run(options: argparse.Namespace) -> int:
     config: NodeConfig = load(options.config)
     site = Site(config.data_dir, config.cluster, config.node_id, config.advertise)
     plan = None if options.plan is None else load_plan(options.plan)
+    if plan is not None:
+        check_same_kind(site.directory, options.state_machine)
+    kind = KEY_VALUE_STATE if options.state_machine is None else state_kind_named(options.state_machine)
     with locked(site, joins=options.join or "") as found:
         identity = found.identity
         if identity is not None and _is_done(options, plan, identity, was_interrupted=found.was_interrupted):
@@ -106,12 +112,12 @@ def run(options: argparse.Namespace) -> int:
         if identity is not None and identity.has_promised and not said_yes(options, site.cluster, what):
             return not_confirmed(options)
         if plan is not None:
-            retired = _follow(site, plan, identity)
+            retired = _follow(site, kind, plan, identity)
         elif options.join is not None:
             retired = _join(site, options.join, members)
         else:
             tls = NodeTls(load_or_refuse(config.tls, config.node_id))
-            retired = _restore(site, options.backup, identity, tls, replaces=options.replace)
+            retired = _restore(site, kind, options.backup, identity, tls, replaces=options.replace)
         _audit(options, site, retired)
     _name_old_data(options, site, retired)
     return DONE
@@ -151,7 +157,7 @@ def _name_old_data(options: argparse.Namespace, site: Site, retired: str) -> Non
         )
 
 
-def _restore(site: Site, backup: str, identity: Identity | None, tls: NodeTls, *, replaces: bool) -> str:
+def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None, tls: NodeTls, *, replaces: bool) -> str:
     def check(found: BackupDescription) -> None:
         running = cluster_counting_on(site, identity, found.membership.membership, tls)
         if running is not None:
@@ -165,7 +171,7 @@ def _restore(site: Site, backup: str, identity: Identity | None, tls: NodeTls, *
             )
 
     with _reading(backup) as read:
-        begun = begin_with_backup(site, KEY_VALUE_STATE, read, backup, identity, replaces=replaces, check=check)
+        begun = begin_with_backup(site, kind, read, backup, identity, replaces=replaces, check=check)
     found = begun.description
     _say(f"node {site.node_id} holds what {found.cluster!r} held at {found.last_log_id} ({found.taken_at})")
     _say(f"start it; it leads cluster {begun.cluster_id} alone")
@@ -182,8 +188,8 @@ def _reading(backup: str) -> Iterator[Callable[[int], bytes]]:
             yield read
 
 
-def _follow(site: Site, plan: RecoveryPlan, identity: Identity | None) -> str:
-    retired = follow_plan(site, KEY_VALUE_STATE, plan, identity)
+def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None) -> str:
+    retired = follow_plan(site, kind, plan, identity)
     if site.node_id == plan.chosen:
         survivor = plan.survivor(site.node_id)
         _say(f"node {site.node_id} holds all that its log held, up to {survivor.last if survivor is not None else '-'}")

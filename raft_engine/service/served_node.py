@@ -9,13 +9,15 @@ import pkgutil
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from raft_engine.errors import ConfigError, WrongDirectory
 from raft_engine.server.node import Node
 from raft_engine.service.application_node import ApplicationNode
+from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.state_machine import MachineSource, ServiceMachine
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
+from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.files import Files
 
 SHARED: Final = "raft_engine.recipes:Shared"
@@ -44,6 +46,15 @@ def load_class(name: str) -> MachineSource:
     return found
 
 
+def state_kind_named(name: str) -> StateKind:
+    """Describe the class `name` for a new cluster. Raises: ConfigError."""
+    create: Any = load_class(name)
+    try:
+        return state_kind_of(create())
+    except TypeError as error:
+        raise ConfigError(f"--state-machine {name} cannot be used: {error}") from error
+
+
 def check_same_kind(data_dir: Path, name: str | None) -> None:
     """Refuse to serve an application's log as a key-value store, or the reverse.
 
@@ -58,10 +69,10 @@ def check_same_kind(data_dir: Path, name: str | None) -> None:
     except OSError:
         served = None
     if name is None and served is not None:
-        hint = f"start the node with --state-machine {served}"
+        hint = f"add --state-machine {served}"
         raise WrongDirectory("this directory has the data of an application's class", path=str(data_dir), hint=hint)
     if name is not None and served is None and any(directory.glob("state-*.db")):
-        hint = "start the node without --state-machine; a cluster for the class needs directories of its own"
+        hint = "leave out --state-machine; a cluster for the class needs directories of its own"
         raise WrongDirectory("this directory has the data of the key-value store", path=str(data_dir), hint=hint)
 
 

@@ -23,6 +23,9 @@ from pathlib import Path
 import httpx
 import pytest
 
+from raft_engine import AccessDenied, TransportError
+from raft_engine.recipes import Shared
+from raft_engine.sync import connect
 from tests.acceptance.cluster import CALM, DEADLINE_S, NO_AUTHORITIES, ROOT, Cluster, wait_until
 from tests.acceptance.peer_links import EncryptedLinks, Linked
 from tests.ports import free_ports
@@ -206,10 +209,6 @@ def test_workers_share_a_counter_a_queue_and_a_lock_while_members_fail(linked):
 
 
 def test_raftctl_operates_a_served_class(linked):
-    from raft_engine import AccessDenied, TransportError
-    from raft_engine.recipes import Shared
-    from raft_engine.sync import connect
-
     cluster, settings = linked.cluster, Workers(linked.cluster).settings
     shared = connect(Shared, **settings)
     assert 5 == shared.counter("hits").add(5)
@@ -228,7 +227,14 @@ def test_raftctl_operates_a_served_class(linked):
     assert 0 == node.terminate()
     node.launch()
     assert 4 == node.process.wait(DEADLINE_S)
-    assert "start the node with --state-machine Shared" in node.last_words()
+    assert "add --state-machine Shared" in node.last_words()
     node.start(*SERVED, "--stopped")
     node.post("/v1/node/start-raft").raise_for_status()
     assert 6 == connect(Shared, **settings | {"endpoints": node.url}).counter("hits").value()
+
+    for member in cluster:
+        member.kill()
+    words = ["new-cluster", "--config", node.config, "--from", "shared.raftbackup", "--confirm", cluster.name, *SERVED]
+    subprocess.run([sys.executable, "-m", "raft_engine", *words], cwd=cluster.directory, check=True)
+    node.start(*SERVED)
+    assert 6 == connect(Shared, **settings | {"endpoints": node.url}).counter("hits").add()

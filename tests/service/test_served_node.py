@@ -40,5 +40,5 @@ def test_the_directory_of_a_store_is_not_given_to_a_class(tmp_path):
     check_same_kind(tmp_path, "Shared")
     DiskStore(tmp_path / "sm").close()
     check_same_kind(tmp_path, None)
-    with pytest.raises(WrongDirectory, match="without --state-machine"):
+    with pytest.raises(WrongDirectory, match="leave out --state-machine"):
         check_same_kind(tmp_path, "Shared")
