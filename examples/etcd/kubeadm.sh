@@ -10,11 +10,41 @@
 set -eu
 MANIFEST=${MANIFEST:-/etc/kubernetes/manifests/etcd.yaml}
 ASIDE=${ASIDE:-/etc/kubernetes/etcd.yaml.stopped}
-DATA_DIR=${DATA_DIR:-/var/lib/etcd}
+
+# Prints the directory of this machine that a manifest mounts for etcd's --data-dir.
+data_dir_in() {
+  awk '
+    { gsub(/["\047\r]/, ""); sub(/ +#.*/, "") }
+    /^ *- --data-dir=/ { data = $0; sub(/^[^=]*=/, "", data) }
+    /^ *- --wal-dir=/ { has_wal = 1 }
+    /^ *- / { item++; sub(/- /, "") }
+    { value = $0; sub(/^[^:]*: */, "", value) }
+    $1 == "name:" && !(item in name) { name[item] = value }
+    $1 == "mountPath:" { sub(/\/$/, "", value); mount[item] = value }
+    $1 == "subPath:" { below[item] = "/" value }
+    $1 == "hostPath:" { is_host[item] = 1 }
+    $1 == "path:" && (item in is_host) { host[item] = value }
+    END {
+      for (i in mount)
+        if (index(data "/", mount[i] "/") == 1 && (!best || length(mount[i]) > length(mount[best]))) best = i
+      for (i in host)
+        if (best && !has_wal && name[i] == name[best]) print host[i] below[best] substr(data, length(mount[best]) + 1)
+    }' "$1"
+}
+
+# Sets DATA_DIR from a manifest, unless it is given.
+find_data_dir() {
+  DATA_DIR=${DATA_DIR:-$(data_dir_in "$1")}
+  if [ -z "$DATA_DIR" ]; then
+    echo "$1 has a --wal-dir, or no hostPath for its --data-dir: set DATA_DIR, or adapt $0" >&2
+    exit 1
+  fi
+}
 
 case ${1:-} in
 stop)
   if [ -e "$MANIFEST" ]; then
+    find_data_dir "$MANIFEST" # fails while nothing is changed
     mv "$MANIFEST" "$ASIDE"
   elif [ ! -e "$ASIDE" ]; then
     echo "there is no $MANIFEST" >&2
@@ -27,6 +57,7 @@ stop)
   done
   ;;
 wipe)
+  find_data_dir "$ASIDE"
   retired=$DATA_DIR/retired-$(date -u +%Y%m%dT%H%M%SZ)
   if [ -e "$DATA_DIR/member" ]; then
     mv "$DATA_DIR/member" "$retired"

@@ -82,6 +82,9 @@ def compare(session: Session, at: int | None) -> Comparison:
     """
     observed = session.observe(full_timeout_for=ALL_NODES)
     members = sorted({*observed.membership.voters, *observed.membership.learners})
+    if observed.is_etcd and observed.membership.learners:
+        members = sorted(observed.membership.voters)
+        session.output.note(f"{node_list(observed.membership.learners, 'is', 'are')} left out: etcd hashes no learner")
     down: Answers = {node: CtlError("unreachable", f"node {node} {_why(observed, node)}") for node in observed.down}
     asked = [node for node in members if node not in down]
     if at is not None:

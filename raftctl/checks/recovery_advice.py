@@ -18,6 +18,12 @@ from raftctl.text import node_list
 
 _NO_QUORUM: Final = "re-adding it empty needs a quorum of the other voters, which is not up; if a majority is destroyed: raftctl recover plan"
 
+TO_RESTORE_ETCD = (
+    "save a survivor's data with raftctl snapshot save FILE, stop all members and Kubernetes API servers, and on every member run "
+    "etcdutl snapshot restore FILE --bump-revision 1000000000 --mark-compacted with the options in docs/etcd.md (Restore)"
+)
+"""Without the two options the revision goes back, and clients keep caches of what is gone."""
+
 
 def is_older_copy(observed: Observation, status: NodeStatus) -> bool:
     """Whether a node lost entries that it acknowledged, and so perhaps votes. A node wiped by
@@ -155,10 +161,7 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> s
     ]
     silent = [node for node in down if observed.status(node) is None]
     if observed.is_etcd:
-        return (
-            f"start {node_list(silent)} with the old data directory; if a majority is destroyed, restore every member from one "
-            "snapshot: etcdctl snapshot restore"
-        )
+        return f"start {node_list(silent)} with the old data directory; if a majority is destroyed: {TO_RESTORE_ETCD}"
     lost = [node for node in down if _is_lost(observed, node)]
     ill = [node for node in down if node not in silent and node not in lost]
     had = "its old data directory" if len(silent) == 1 else "their old data directories"

@@ -53,7 +53,8 @@ PAGES: Final[Mapping[str, Page]] = {
     ),
     "snapshot": Page("Save a snapshot to a file."),
     "snapshot save": Page(
-        "Save a snapshot to a file and verify it.\n\nTo restore a cluster from it: etcdctl snapshot restore.",
+        "Save a snapshot to a file and verify it.\n\nIt needs no quorum. To restore a cluster from it: "
+        "etcdutl snapshot restore with --bump-revision and --mark-compacted; see docs/etcd.md.",
         options={"node": "Member that makes it; default: the follower that is least behind."},
     ),
     "compact": Page("Delete the history of keys before a revision.", options={"upto": "Oldest revision to keep."}),

@@ -17,7 +17,7 @@ from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
 from raftctl.session import Session
-from raftctl.text import human_bytes, printable
+from raftctl.text import human_bytes, node_list, printable
 
 _REWRITTEN_WITHIN_S: Final = 3600.0
 _SAVED_WITHIN_S: Final = 3600.0
@@ -55,7 +55,10 @@ def defragment(
     A member serves no requests while it is defragmented.
     """
     client = client_of(session, "raft_engine needs no defragmentation")
-    perform(session, etcd_space.defragment(client, session.observe_with_leader(full_timeout_for=ALL_NODES), node))
+    observed = session.observe_with_leader(full_timeout_for=ALL_NODES)
+    if node is None and observed.membership.learners:
+        session.output.note(f"{node_list(observed.membership.learners, 'is', 'are')} left out: etcd defragments no learner")
+    perform(session, etcd_space.defragment(client, observed, node))
 
 
 def clear_alarms(session: Session) -> None:

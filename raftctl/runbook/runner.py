@@ -16,6 +16,7 @@ import msgspec
 from raftctl import __version__, signals
 from raftctl.actions.perform import warn_of
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal, with_overrides
+from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import STARTED_WITHIN_S, Deadline, poll
 from raftctl.errors import CtlError
@@ -152,6 +153,7 @@ def _began(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Fi
         "cluster": plan.cluster,
         "context": session.settings.context_name,
         "endpoints": list(session.settings.endpoints),
+        "members": _member_urls(session.seen),
         "node": plan.node,
         "reason": session.flags.reason,
         "overrides": list(session.flags.override),
@@ -159,6 +161,10 @@ def _began(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Fi
         "version": __version__,
         "rules": [msgspec.to_builtins(item) for item in findings],
     }
+
+
+def _member_urls(observed: Observation | None) -> list[str]:
+    return [node.management for node in observed.nodes if node.status is not None] if observed is not None else []
 
 
 def _cluster_id(observed: Observation) -> str:
@@ -277,6 +283,8 @@ def _check_receipt(file: RunFile) -> None:
 
 def _check_cluster(session: Session, file: RunFile) -> None:
     """Raises: CtlError: this is not the cluster of the run, or not the one named by `--confirm`."""
+    if isinstance(session.client, EtcdClient):  # the run may have stopped the only endpoint
+        session.client.resume(file.began.get("cluster_id", ""), file.began.get("members", []))
     observed = session.observe()
     session.check_name(observed.cluster)
     wanted = str(file.began.get("cluster"))

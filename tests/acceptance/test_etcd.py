@@ -136,6 +136,10 @@ def test_a_member_is_added_promoted_and_removed(tmp_path: Path):
         assert "never started" in cluster.done("status")
         assert "member remove 4" in cluster.raftctl("doctor").stdout
         cluster.start(4, initial=added["effective"]["initial_cluster"], state="existing")
+        cluster.wait_for_health()
+        for words in (["defragment", "--yes"], ["verify", "digest"]):
+            result = cluster.raftctl(*words)
+            assert (result.returncode, "node 4 is left out" in result.stdout + result.stderr) == (0, True)
         wait_until(lambda: cluster.raftctl("member", "promote", "4", "--yes").returncode == 0, "node 4 is a voter")
         assert cluster.data("status")["voters"] == 4
         leader = leader_of(cluster)
@@ -156,6 +160,8 @@ def test_a_full_database_takes_writes_again(tmp_path: Path):
         assert (refused.returncode, "space-free" in refused.stderr) == (5, True)
         assert f"compact --upto {revision}, " in refused.stderr
         cluster.done("compact", "--upto", str(revision), "--yes")
+        assert "deleted already" in cluster.done("compact", "--upto", str(revision), "--yes")
+        cluster.done("rolling-restart", "--dry-run", "--override", "writes-go-on")
         cluster.done("defragment", "--yes")
         assert "writes are accepted" in cluster.done("alarm", "clear", "--yes")
         assert cluster.fill(1)

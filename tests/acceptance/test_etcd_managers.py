@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 from pathlib import Path
 
 import pytest
 
+from tests.acceptance.cluster import ROOT
 from tests.acceptance.etcd_cluster import needs_etcd
 from tests.acceptance.etcd_managers import COMMANDS, ManagedCluster
 
@@ -28,3 +31,46 @@ def test_a_member_is_rebuilt_by_the_script_of_its_service_manager(tmp_path: Path
         assert receipt["new_id"] != receipt["old_id"]
         assert len([*(tmp_path / "m2").glob("retired-*/snap/db")]) == 1
         assert cluster.data("verify", "digest")["equal"] is True
+
+
+_MANIFEST = """\
+spec:
+  containers:
+  - command:
+    - etcd
+    - --data-dir=/var/lib/etcd
+    name: etcd
+    volumeMounts:
+    - mountPath: {mount}
+      name: etcd-data
+    - mountPath: /etc/kubernetes/pki/etcd
+      name: etcd-certs
+  volumes:
+  - hostPath:
+      path: /etc/kubernetes/pki/etcd
+    name: etcd-certs
+  - name: etcd-data
+    hostPath:
+      path: "{host}"
+"""
+
+
+def kubeadm(folder: Path, verb: str) -> int:
+    (folder / "crictl").write_text("#!/bin/sh\n", "utf-8")
+    (folder / "crictl").chmod(0o755)
+    env = {"PATH": f"{folder}:{os.environ['PATH']}", "MANIFEST": f"{folder}/etcd.yaml", "ASIDE": f"{folder}/stopped"}
+    return subprocess.run(["sh", ROOT / "examples/etcd/kubeadm.sh", verb], env=env, check=False, timeout=60).returncode
+
+
+@pytest.mark.parametrize(("mount", "data"), [("/var/lib/etcd", "restored"), ("/var/lib/", "restored/etcd")])
+def test_kubeadm_wipes_the_directory_that_the_manifest_mounts(tmp_path: Path, mount: str, data: str):
+    (tmp_path / data / "member").mkdir(parents=True)
+    (tmp_path / "etcd.yaml").write_text(_MANIFEST.format(mount=mount, host=tmp_path / "restored"), "utf-8")
+    assert [kubeadm(tmp_path, verb) for verb in ("stop", "wipe", "wipe")] == [0, 0, 0]
+    assert [path.name[:8] for path in (tmp_path / data).iterdir()] == ["retired-"]
+
+
+def test_kubeadm_stops_no_member_whose_directory_is_unknown(tmp_path: Path):
+    (tmp_path / "etcd.yaml").write_text(_MANIFEST.format(mount="/other", host=tmp_path), "utf-8")
+    assert kubeadm(tmp_path, "stop") == 1
+    assert (tmp_path / "etcd.yaml").exists()

@@ -219,3 +219,18 @@ def test_the_loss_that_the_rules_prevent(tmp_path: Path):
             lambda: (got := cluster.etcdctl("get", "acknowledged", "-w", "json")).returncode == 0 and got.stdout, "a quorum"
         )
         assert "kvs" not in json.loads(read)
+
+
+@pytest.mark.exhaustive
+def test_the_only_endpoint_is_rebuilt_by_a_run_that_is_resumed(tmp_path: Path):
+    with EtcdCluster(tmp_path) as cluster:
+        cluster.start()
+        cluster.done("context", "add", "cp", "--engine", "etcd", "-e", cluster.clients[2])
+        cluster.wait_for_health()
+        cluster.add_driver()
+        process, journal = begun(cluster, "wipe", "rejoin-node", "2")
+        process.kill()
+        process.wait()
+        (tmp_path / "state" / "known-clusters.json").unlink()  # the journal is sufficient
+        cluster.done("runs", "resume", journal.stem)
+        assert cluster.data("status")["failure_tolerance"] == 1

@@ -6,6 +6,7 @@ import msgspec
 
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
+from raftctl.checks.recovery_advice import to_restore_quorum
 from raftctl.cluster.models import Address, Alarm, EtcdStatus, Membership, NodeStatus
 from raftctl.cluster.observation import NodeError, NodeReport, Observation
 
@@ -35,3 +36,9 @@ def test_the_old_address_of_a_member_of_etcd_is_no_problem_of_the_cluster():
     endpoints = ("http://127.0.0.1:9101", silent.management)
     found = examine(DoctorInput(before=after, now=after, context="cp", endpoints=endpoints)).found
     assert {"endpoints": "raftctl context refresh -c cp"} == {one.rule: one.fix for one in found}
+
+
+def test_the_advice_for_a_lost_quorum_saves_the_survivor_and_bumps_the_revision():
+    advice = to_restore_quorum(healthy())
+    assert advice.index("raftctl snapshot save") < advice.index("etcdutl snapshot restore")
+    assert "--bump-revision 1000000000 --mark-compacted" in advice

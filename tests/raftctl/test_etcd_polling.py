@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from raftctl.checks.etcd.rebuild import data_agrees
+from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.polling import Poller
-from raftctl.client.etcd.protobuf import encode
+from raftctl.client.etcd.protobuf import decode, encode, number
 from raftctl.errors import CtlError
 
 MEMBERS = encode({2: [encode({1: 10 + n, 2: f"m{n}", 4: f"http://m{n}:2379", 5: int(n == 3)}) for n in (1, 2, 3)]})
@@ -18,21 +21,39 @@ class Replies:
     def __init__(self, applied: dict[str, int], alarms: str = "") -> None:
         self.applied = applied
         self.alarms = alarms
+        self.cluster = 7
+        self.members = MEMBERS
+        self.hash_of = None
 
-    def read(self, url: str, method: str, *, within_s: float) -> bytes:
+    def read(self, url: str, method: str, request: bytes = b"", *, within_s: float) -> bytes:
         name = url.removeprefix("http://").removesuffix(":2379")
         if name not in self.applied:
             raise CtlError("unreachable", f"{url}: Connection refused")
         if method == "Cluster/MemberList":
             assert name != "m3", "a learner does not answer that"
-            return MEMBERS
-        own = encode({1: encode({1: 7, 2: 10 + int(name[1]), 3: 40, 4: 2}), 2: "3.6.4", 4: 11, 5: 90, 6: 2})
+            return self.members
+        if method == "Maintenance/HashKV":
+            value, compacted = self.hash_of(name, number(decode(request), 1))
+            return encode({1: encode({3: 40}), 2: value, 3: compacted})
+        own = encode({1: encode({1: self.cluster, 2: 10 + int(name[1]), 3: 40, 4: 2}), 2: "3.6.4", 4: 11, 5: 90, 6: 2})
         return own + encode({7: self.applied[name], 8: self.alarms, 10: int(name == "m3"), 12: 8192})
 
 
-def observe(replies: Replies, *endpoints: str):
+def poller(replies: Replies, *endpoints: str, context: str | None = None):
     urls = [f"http://{name}:2379" for name in endpoints]
-    return Poller(replies, urls, Numbering({}, lambda _new: None), "cp", None).observe(1.0)
+    return Poller(replies, urls, Numbering({}, lambda _new: None), "cp", Identity(context))
+
+
+def observe(replies: Replies, *endpoints: str, context: str | None = None):
+    return poller(replies, *endpoints, context=context).observe(1.0)
+
+
+def digests(hash_of):
+    replies = Replies({"m1": 90, "m2": 90})
+    replies.hash_of = hash_of
+    client = EtcdClient(replies, poller(replies, "m1"), request_timeout_s=1.0, poll_timeout_s=1.0)
+    client.observe()
+    return client.digests([1, 2], None, wait_s=1.0)
 
 
 def test_a_learner_that_is_ahead_does_not_hide_the_members():
@@ -52,3 +73,47 @@ def test_the_alarm_of_a_silent_member_is_shown_once():
     seen = observe(Replies({"m1": 90, "m3": 90}, "memberID:12 alarm:NOSPACE "), "m1")
     assert [(status.node_id, alarm.node) for status in seen.statuses for alarm in status.alarms] == [(1, 2)]
     assert seen.report(2).error.detail.endswith("Connection refused")
+
+
+def test_members_are_found_after_the_only_endpoint_has_stopped():
+    replies = Replies({"m1": 90, "m2": 90, "m3": 90})
+    polling = poller(replies, "m2")
+    polling.observe(1.0)
+    del replies.applied["m2"]
+    seen = polling.observe(1.0)
+    assert (seen.leader.node_id, list(seen.down), len(seen.nodes)) == (1, [2], 3)
+
+
+def test_a_context_remembers_its_cluster_and_its_members(tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path))
+    replies = Replies({"m1": 90, "m2": 90})
+    observe(replies, "m2", context="cp")
+    assert observe(Replies({"m1": 90}), "m2", context="cp").leader.node_id == 1
+    replies.cluster = 8
+    (row,) = observe(replies, "m2", context="cp").nodes
+    assert row.error.code == "other_cluster"
+    assert row.error.hint.endswith("raftctl context use cp")
+
+
+def test_every_client_url_of_a_member_is_tried():
+    replies = Replies({"m1": 90, "m2": 90})
+    urls = {1: ["http://away:2379", "http://m1:2379"], 2: ["http://m2:2379"]}
+    replies.members = encode({2: [encode({1: 10 + n, 2: f"m{n}", 4: urls[n]}) for n in urls]})
+    seen = observe(replies, "m2")
+    assert (seen.leader.node_id, len(seen.nodes)) == (1, 2)
+    assert seen.membership.nodes[1].management == "http://m1:2379"
+
+
+def test_a_hash_that_was_cached_before_a_compaction_is_no_difference():
+    found = digests(lambda name, revision: (5, 0) if name == "m1" and revision else (6, 40))
+    assert data_agrees(found, "").verdict == "ok"
+
+
+def test_hashes_after_different_compactions_are_unknown():
+    found = digests(lambda name, _revision: (5, 30) if name == "m1" else (6, 40))
+    assert "cannot be compared" in found[2].message
+    assert data_agrees(found, "").verdict == "unknown"
+
+
+def test_different_hashes_after_the_same_compaction_differ():
+    assert data_agrees(digests(lambda name, _revision: (int(name[1]), 40)), "").verdict == "fail"

@@ -7,10 +7,11 @@ from __future__ import annotations
 from typing import Final
 
 from raftctl.actions.action import Action
-from raftctl.checks.findings import finding
+from raftctl.checks.etcd.rebuild import data_agrees
+from raftctl.checks.findings import Finding, finding
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
-from raftctl.cluster.models import ActionReply, DigestReply, EtcdStatus, NodeStatus
+from raftctl.cluster.models import ActionReply, EtcdStatus, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
@@ -46,9 +47,14 @@ def compact(client: EtcdClient, observed: Observation, upto: int) -> Action:
 
 
 def defragment(client: EtcdClient, observed: Observation, node: int | None) -> list[Action]:
-    """One action for each member, the leader last."""
+    """One action for each voter, the leader last. etcd does not defragment learners."""
+    learners = observed.membership.learners
+    if node in learners:
+        message = f"node {node} is a learner, which etcd does not defragment"
+        raise CtlError("refused", message, hint=f"promote it first: raftctl member promote {node}")
     leader = observed.leader.node_id if observed.leader is not None else None
-    chosen = sorted((status for status in observed.of_members if node in {None, status.node_id}), key=lambda one: one.leads)
+    voters = [status for status in observed.of_members if status.node_id not in learners]
+    chosen = sorted((status for status in voters if node in {None, status.node_id}), key=lambda one: one.leads)
     if not chosen:
         raise CtlError("node_not_found", f"no member {node} answers", hint="see: raftctl nodes")
     lags = {other: target.lag for status in observed.statuses for other, target in (status.replication or {}).items()}
@@ -61,9 +67,7 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None) -> l
 
     def action(status: NodeStatus) -> Action:
         size = human_bytes(_etcd(status).size_bytes)
-        first = (
-            f"node {leader} hands over leadership; then " if status.node_id == leader and len(observed.statuses) > 1 else ""
-        )
+        first = f"node {leader} hands over leadership; then " if status.node_id == leader and len(voters) > 1 else ""
         return Action(
             name="defragment",
             what=f"defragmenting node {status.node_id} of cluster {observed.cluster}",
@@ -87,8 +91,6 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
         for status in observed.statuses
         if (etcd := _etcd(status)).quota_bytes and etcd.in_use_bytes > QUOTA_SHARE_MAX * etcd.quota_bytes
     ]
-    corrupt = ["unknown" if node is None else node for node, code in alarms if code == "corrupt"]
-    agrees = not corrupt or _has_equal_data(client, observed)
     revision = _etcd(observed.leader).revision if observed.leader is not None else "REVISION"
     text = listed([code if node is None else f"{code} of node {node}" for node, code in alarms]) or "none"
 
@@ -114,24 +116,19 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
                 hint=f"raftctl compact --upto {revision}, then raftctl defragment; if that frees too little, "
                 "delete keys and repeat both, or start the members with a larger --quota-backend-bytes",
             ),
-            finding(
-                "data-agrees",
-                agrees,
-                f"corrupt: {listed(corrupt) or 'none'}" + ("; now all are equal" if corrupt and agrees else ""),
-                "no member has other data than the rest",
-                hint="rebuild the member first; see: raftctl verify digest",
-                overridable=True,
-            ),
+            _has_equal_data(client, observed, is_doubted=any(code == "corrupt" for _node, code in alarms)),
         ],
         steps=[f"alarms: {text}"],
     )
 
 
-def _has_equal_data(client: EtcdClient, observed: Observation) -> bool:
-    nodes = [status.node_id for status in observed.of_members]
-    found = client.digests(nodes, None, wait_s=_HASH_WAIT_S)
-    hashes = {reply.digest if isinstance(reply, DigestReply) else None for reply in found.values()}
-    return not observed.down and len(hashes) == 1 and None not in hashes
+def _has_equal_data(client: EtcdClient, observed: Observation, *, is_doubted: bool) -> Finding:
+    threshold = "no member has other data than the rest"
+    if not is_doubted:
+        return finding("data-agrees", True, "corrupt: none", threshold, overridable=True)
+    voters = [status.node_id for status in observed.of_members if status.node_id in observed.membership.voters]
+    silent = {node: CtlError("unreachable", "it does not answer") for node in observed.down}
+    return data_agrees({**client.digests(voters, None, wait_s=_HASH_WAIT_S), **silent}, threshold, overridable=True)
 
 
 def _etcd(status: NodeStatus) -> EtcdStatus:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from raftctl.checks.findings import Finding, LockHolder, finding
+from raftctl.checks.findings import Finding, LockHolder, finding, unknown
 from raftctl.checks.limits import LAG_MAX
 from raftctl.checks.member_rules import no_lock
+from raftctl.checks.recovery_advice import TO_RESTORE_ETCD
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import Observation
@@ -35,11 +36,6 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
         for alarm in status.alarms
         if alarm.node != target and alarm.code != "corrupt"  # etcd may blame the wrong one; data-agrees does not
     ]
-    hashes = {reply.digest for reply in digests.values() if isinstance(reply, DigestReply)}
-    silent = [f"{node} ({reply.message})" for node, reply in digests.items() if isinstance(reply, CtlError)]
-    restore = (
-        "start the other members first; if they are lost, restore every member from one snapshot: etcdctl snapshot restore"
-    )
     return [
         has_leader(observed),
         finding(
@@ -47,7 +43,7 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
             len(up) >= needed,
             f"{len(up)} other voters are up",
             f"at least {needed}: etcd removes a member only with a quorum",
-            hint=restore,
+            hint=f"start the other members first; if they are lost: {TO_RESTORE_ETCD}",
         ),
         finding(
             "members-settled",
@@ -63,12 +59,18 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
             f"the others are at most {LAG_MAX} entries behind and have no alarm",
             hint="raftctl doctor",
         ),
-        finding(
-            "data-agrees",
-            len(hashes) == 1 and not silent,
-            f"{len(hashes)} different hashes; without one: {listed(silent) or 'none'}",
-            "the others have the same data: otherwise it is unknown which is right",
-            hint="raftctl verify digest",
-        ),
+        data_agrees(digests, "the others have the same data: otherwise it is unknown which is right"),
         no_lock(observed, target, lock_holder),
     ]
+
+
+def data_agrees(digests: Digests, threshold: str, *, overridable: bool = False) -> Finding:
+    """Return the rule that members have equal hashes. It is unknown while one is missing."""
+    hashes = {reply.digest for reply in digests.values() if isinstance(reply, DigestReply)}
+    missing = [f"node {node} ({reply.message})" for node, reply in digests.items() if isinstance(reply, CtlError)]
+    hint = "raftctl verify digest"
+    if len(hashes) > 1 or (hashes and not missing):
+        measured = "equal hashes" if len(hashes) == 1 else f"{len(hashes)} different hashes"
+        return finding("data-agrees", len(hashes) == 1, measured, threshold, hint=hint, overridable=overridable)
+    why = f"no hash of {listed(missing) or 'any member'}"
+    return unknown("data-agrees", why, threshold, hint=hint, overridable=overridable)

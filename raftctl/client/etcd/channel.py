@@ -32,6 +32,7 @@ _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNOREC
 _PROBE_TIMEOUT_S: Final = 2.0
 _LOG_IN_S: Final = 3.0
 _LOGIN: Final = "see --user with --password-file, and --cert with --key"
+_NO_LOGIN: Final = "start the members that are down; a client certificate needs no login: --cert FILE --key FILE"
 _BY_TEXT: Final = (
     ("timed out", "outcome_unknown", "it may have been carried out; see: raftctl status"),
     ("server stopped", "outcome_unknown", "it may have been carried out; see: raftctl status"),
@@ -64,6 +65,8 @@ class Login:
         self.token = ""
         self.not_before = 0.0
         """When it is worth trying to log in again."""
+        self.lacks_leader = False
+        """Whether the last login got no answer, as happens without a leader."""
 
 
 class Channels:
@@ -120,6 +123,9 @@ class Channels:
                 return call(request, timeout=limit_s, metadata=self._metadata(url))
             except self._grpc.RpcError as error:
                 failed = self._error(error, url, limit_s, is_change=is_change)
+                if self._login is not None and self._login.lacks_leader and "user name is empty" in failed.message:
+                    message = f"{url} runs, but the login timed out: it needs a leader, so the quorum may be lost"
+                    raise CtlError("no_leader", message, hint=_NO_LOGIN) from None
                 if failed.code != "unauthorized" or self._login is None or not used or is_last:
                     raise failed from None
                 with self._lock:  # a token ends after some idle minutes
@@ -159,7 +165,9 @@ class Channels:
                 if failed.code in {"unauthorized", "forbidden"} and "not enabled" not in failed.message:
                     raise failed from None
                 login.not_before = time.monotonic() + _LOG_IN_S
+                login.lacks_leader = failed.code in {"unreachable", "no_leader"}
             else:
+                login.lacks_leader = False
                 login.token = "".join(texts(decode(reply), 2)[-1:])
             return
 

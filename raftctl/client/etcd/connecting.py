@@ -12,6 +12,7 @@ import msgspec
 
 from raftctl.client.etcd.channel import PORT, Channels, Login
 from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.http import Http
@@ -50,7 +51,9 @@ def connect(
         known = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
         numbering = Numbering(known, functools.partial(_keep, name))
     quota_of = _quota_from_metrics(settings, tls, deadline, changes) if needs_quota else None
-    poller = Poller(channels, [_with_port(url) for url in endpoints], numbering, name or "", entry.cluster_id, quota_of)
+    is_of_context = settings.endpoints_are_of_context and tuple(endpoints) == settings.endpoints
+    identity = Identity(name if is_of_context else None, entry.cluster_id)
+    poller = Poller(channels, [_with_port(url) for url in endpoints], numbering, name or "", identity, quota_of)
     client = EtcdClient(
         channels, poller, request_timeout_s=settings.request_timeout_s, poll_timeout_s=settings.poll_timeout_s
     )

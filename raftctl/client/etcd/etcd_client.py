@@ -27,7 +27,7 @@ from raftctl.text import counted, human_bytes
 
 _POLL_S: Final = 1.0
 """Between two polls of `listen`."""
-_TRIES_MAX: Final = 3
+_TRIES_MAX: Final = 4
 """A compaction between two replies makes their hashes incomparable."""
 _CALL_S: Final = 5.0
 _REWRITE_S: Final = 600.0
@@ -75,6 +75,10 @@ class EtcdClient:
         within_s = self._poll_timeout_s if full_timeout_for == () else self._request_timeout_s
         self._seen = self._poller.observe(within_s)
         return self._seen
+
+    def resume(self, cluster_id: str, urls: Sequence[str]) -> None:
+        """Also look for a cluster where the journal of a run has seen its members."""
+        self._poller.identity.resume(cluster_id, urls)
 
     def node_named(self, typed: str) -> int:
         """Return the number of the member that a person means, among those last listed. Raises:
@@ -126,8 +130,10 @@ class EtcdClient:
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
         """Return etcd's own hash (CRC-32C) of each member at one revision, with the revision of its
-        last compaction. Only hashes after the same compaction are comparable. A compaction may
-        reach up to the latest revision: then only the present one, 0, has a hash.
+        last compaction. A member whose hash cannot be compared with the others has an error.
+
+        For the revision of a compaction etcd has no hash, or one that it cached before compacting
+        and forgets at a restart. So every other try asks for the present revision, 0.
         """
         urls = {node: self._poller.urls[node] for node in nodes}
         within_s = max(wait_s, self._request_timeout_s)
@@ -140,10 +146,9 @@ class EtcdClient:
             return status_of(reply).header.revision
 
         found: dict[int, DigestReply | CtlError] = {}
-        is_lost = False
-        for _ in range(_TRIES_MAX):
+        for attempt in range(_TRIES_MAX):
             known = [at] if at is not None else []
-            if at is None and not is_lost:
+            if at is None and attempt % 2 == 0:
                 known = [one for one in call_all(revision, list(urls.values())) if isinstance(one, int)]
             revision_now = min(known, default=0)
 
@@ -156,12 +161,8 @@ class EtcdClient:
                 own = hash_of(reply)
                 return DigestReply(revision or header_of(reply).revision, f"{own.hash:08x}-{own.compacted}", "crc32c")
 
-            found = dict(zip(nodes, call_all(ask, nodes), strict=True))
-            places = {
-                (reply.index, reply.digest.partition("-")[2]) for reply in found.values() if isinstance(reply, DigestReply)
-            }
-            is_lost = any(isinstance(reply, CtlError) and reply.code == "digest_not_available" for reply in found.values())
-            if len(places) <= 1 and not is_lost:
+            found = _comparable(dict(zip(nodes, call_all(ask, nodes), strict=True)))
+            if not any(isinstance(reply, CtlError) and reply.code == "digest_not_available" for reply in found.values()):
                 break
         return found
 
@@ -254,7 +255,7 @@ class EtcdClient:
             "old_id": f"{member.id:x}",
             "peer_url": member.peer_urls[0],
             "peer_urls": member.peer_urls,
-            "client_url": self._poller.urls.get(node) or member.client_urls[0],
+            "client_url": self._poller.urls.get(node) or self._poller.urls_of(member)[0],
         }
 
     def remove_id(self, member_id: int) -> None:
@@ -367,8 +368,11 @@ class EtcdClient:
             try:
                 self._channels.change(self._url(leader), "KV/Compact", request, within_s=_REWRITE_S)
             except CtlError as error:
-                if is_again and error.code == "digest_not_available":
-                    break
+                if "has been compacted" in error.message:
+                    if is_again:
+                        break
+                    reply = _done("compact", leader, f"the history before revision {upto} is deleted already")
+                    return msgspec.structs.replace(reply, changed=False)
                 if is_again and error.outcome_unknown:
                     raise CtlError("not_observed", error.message, hint="run the command again: it is safe") from error
                 if not error.outcome_unknown:
@@ -443,6 +447,21 @@ class EtcdClient:
 
     def _url(self, status: NodeStatus) -> str:
         return self._poller.urls[status.node_id]
+
+
+def _comparable(found: Mapping[int, DigestReply | CtlError]) -> dict[int, DigestReply | CtlError]:
+    """Keep the hashes of the most frequent revision and compaction; the others become errors."""
+    places = {node: (one.index, one.digest.partition("-")[2]) for node, one in found.items() if isinstance(one, DigestReply)}
+    common = max(places.values(), key=list(places.values()).count, default=None)
+    return dict(found) | {
+        node: CtlError(
+            "digest_not_available",
+            f"its hash of revision {place[0]}, compacted at {place[1]}, cannot be compared with the others",
+            hint="run the command again",
+        )
+        for node, place in places.items()
+        if place != common
+    }
 
 
 def _done(

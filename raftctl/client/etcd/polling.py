@@ -6,7 +6,7 @@ less what the follower itself has applied.
 
 from __future__ import annotations
 
-from collections import Counter
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -14,6 +14,7 @@ import msgspec
 
 from raftctl.client.etcd.alarms import alarms_of
 from raftctl.client.etcd.channel import Channels
+from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.messages import Member, Status, members_of, status_of
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.parallel import call_all
@@ -27,6 +28,10 @@ _REPORTED: Final = (
     *("committed", "applied", "membership", "alarms", "replication", "etcd"),
 )
 """Fields of a status that have a meaning here."""
+_LOOPBACK: Final = re.compile(r"://(?:127\.|localhost\b|\[::1\])")
+_RESTORED_APART: Final = (
+    "members that were restored one by one are clusters of their own: restore all of them from one snapshot"
+)
 
 
 class Reply(msgspec.Struct, frozen=True):
@@ -36,10 +41,13 @@ class Reply(msgspec.Struct, frozen=True):
     status: Status
     members: tuple[Member, ...]
 
+    @property
+    def cluster_id(self) -> str:
+        return f"{self.status.header.cluster:x}"
+
 
 class Poller:
-    """Remembers where each member answered. `cluster`: the name to show, empty: the id.
-    `cluster_id`: of the cluster that is meant, if it is known."""
+    """Remembers where each member answered. `cluster`: the name to show, empty: the id."""
 
     def __init__(
         self,
@@ -47,7 +55,7 @@ class Poller:
         endpoints: Sequence[str],
         numbering: Numbering,
         cluster: str,
-        cluster_id: str | None,
+        identity: Identity,
         quota_of: Callable[[str], int] | None = None,
     ) -> None:
         """
@@ -59,7 +67,7 @@ class Poller:
         self._endpoints = tuple(dict.fromkeys(endpoints))
         self._numbering = numbering
         self._cluster = cluster
-        self._cluster_id = cluster_id
+        self.identity = identity
         self.urls: dict[int, str] = {}
         """By number of the member."""
         self.ids: dict[int, int] = {}
@@ -68,38 +76,61 @@ class Poller:
         """By number, as last listed."""
 
     def observe(self, within_s: float) -> Observation:
-        """Poll all endpoints, then the members that none of them is."""
+        """Poll all endpoints, then the members that none of them is, at each of their URLs in turn.
+
+        If no endpoint lists the members, those last seen are asked: a runbook may have stopped the
+        only endpoint. An endpoint of another cluster is not passed over at the first contact.
+        """
         replies, failed = self._ask(self._endpoints, within_s)
-        meant = self._cluster_id or _most_common([f"{reply.status.header.cluster:x}" for reply in replies])
-        own = [reply for reply in replies if f"{reply.status.header.cluster:x}" == meant]
-        telling = [reply for reply in own if reply.members]  # a learner does not
-        members = max(telling, key=lambda reply: (reply.status.term, reply.status.applied)).members if telling else ()
-        answered = {reply.status.header.member for reply in own}
-        places = {host_and_port(url): url for url in failed}
-        others = {
-            member.id: url
-            for member in members
-            if member.id not in answered and (url := next(iter(member.client_urls), "")) and host_and_port(url) not in places
-        }
-        more, more_failed = self._ask(tuple(others.values()), within_s)
-        own += [reply for reply in more if f"{reply.status.header.cluster:x}" == meant]
-        failed |= more_failed
+        meant = self.identity.meant_among([reply.cluster_id for reply in replies])
+
+        def ask_also(urls: Sequence[str]) -> None:
+            more, more_failed = self._ask(tuple(dict.fromkeys(urls)), within_s)
+            replies.extend(more)
+            failed.update(more_failed)
+
+        def not_asked(urls: Sequence[str]) -> list[str]:
+            asked = {host_and_port(url) for url in (*failed, *(reply.url for reply in replies))}
+            return [url for url in urls if host_and_port(url) not in asked]
+
+        may_look_further = self.identity.is_in_use or all(reply.cluster_id == meant for reply in replies)
+        if may_look_further and not _listed(replies, meant):
+            ask_also(not_asked(self.identity.urls))
+        members = _listed(replies, meant)
+        while True:
+            own = [reply for reply in replies if reply.cluster_id == meant]
+            answered = {reply.status.header.member for reply in own}
+            urls = [url for member in members if member.id not in answered for url in not_asked(self.urls_of(member))[:1]]
+            if not urls:
+                break
+            ask_also(urls)
         numbers = self._numbering.of(members)
         self.ids = {number: member for member, number in numbers.items()}
         self.members = {numbers[member.id]: member for member in members}
         at = {reply.status.header.member: reply for reply in reversed(own)}
         self.urls |= {numbers[member]: reply.url for member, reply in at.items() if member in numbers}
+        members = tuple(msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in members)
+        if members:
+            self.identity.learn({url: numbers[member.id] for member in members for url in member.client_urls})
         view = _view(own, members, numbers)
         rows = [self._row(member, at.get(member.id), failed, view) for member in members]
-        rows += [_foreign(reply, meant) for reply in [*replies, *more] if reply not in own]
+        absent = {url for member in members if member.id not in at for url in member.client_urls}
+        hint = _RESTORED_APART if own else self.identity.hint
+        foreign = [reply for reply in replies if reply.cluster_id != meant]
+        rows += [_foreign(reply, meant, hint) for reply in foreign if reply.url in {*self._endpoints, *absent}]
         rows += [_unlisted(reply) for member, reply in at.items() if member not in numbers]
         known = {host_and_port(url) for member in members for url in member.client_urls}
         rows += [
             NodeReport(node_id=None, management=url, error=error)
             for url, error in failed.items()
-            if host_and_port(url) not in known
+            if url in self._endpoints and host_and_port(url) not in known
         ]
         return Observation(nodes=tuple(sorted(rows, key=lambda row: row.node_id or 1 << 32)), is_etcd=True)
+
+    def urls_of(self, member: Member) -> tuple[str, ...]:
+        """Return the client URLs of a member: first where it has answered, last those of loopback."""
+        answered = self.urls.get(next((number for number, one in self.ids.items() if one == member.id), 0))
+        return tuple(sorted(member.client_urls, key=lambda url: (url != answered, _LOOPBACK.search(url) is not None)))
 
     def _ask(self, urls: Sequence[str], within_s: float) -> tuple[list[Reply], dict[str, NodeError]]:
         def ask(url: str) -> Reply | CtlError:
@@ -215,10 +246,8 @@ def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int
     return _View(numbers, membership, replication, answering, alarm_source)
 
 
-def _foreign(reply: Reply, meant: str) -> NodeReport:
-    theirs = f"{reply.status.header.cluster:x}"
-    message = f"answers as a member of the cluster {theirs}; the expected cluster has the id {meant}"
-    hint = "members that were restored one by one are clusters of their own: restore all of them from one snapshot"
+def _foreign(reply: Reply, meant: str, hint: str) -> NodeReport:
+    message = f"answers as a member of the cluster {reply.cluster_id}; the expected cluster has the id {meant}"
     return NodeReport(node_id=None, management=reply.url, error=NodeError("other_cluster", message, hint))
 
 
@@ -230,6 +259,7 @@ def _unlisted(reply: Reply) -> NodeReport:
     return NodeReport(node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {message}", hint))
 
 
-def _most_common(ids: Sequence[str]) -> str:
-    """Return the most frequent one; of several, the first."""
-    return Counter(ids).most_common(1)[0][0] if ids else ""
+def _listed(replies: Sequence[Reply], cluster_id: str) -> tuple[Member, ...]:
+    """Return the newest list of the members of a cluster. A learner has none."""
+    telling = [reply for reply in replies if reply.cluster_id == cluster_id and reply.members]
+    return max(telling, key=lambda reply: (reply.status.term, reply.status.applied)).members if telling else ()

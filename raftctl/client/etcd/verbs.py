@@ -42,7 +42,7 @@ _INSTEAD: Final[Mapping[str, str]] = {
 }
 _BY_MODULE: Final[Mapping[str, str]] = {
     "kv": "etcdctl get, put and del",
-    "backup": "etcdctl snapshot status FILE, etcdctl snapshot restore FILE",
+    "backup": "etcdutl snapshot status FILE; to restore: etcdutl snapshot restore, with the options in docs/etcd.md",
 }
 
 

@@ -12,7 +12,7 @@ import msgspec
 
 from raftctl.config.durations import parse_duration
 from raftctl.errors import CtlError, usage
-from raftctl.runbook.drivers.command import SEEN_S, TIME_LIMIT_S, check_templates, run_words, warn_of_templates, words_of
+from raftctl.runbook.drivers.command import TIME_LIMIT_S, check_templates, run_words, warn_of_templates, words_of
 from raftctl.runbook.drivers.selection import check_commands_are_ours
 from raftctl.runbook.etcd.local_driver import LocalMember, MemberProcess, process_of
 from raftctl.runbook.framework import Run
@@ -77,7 +77,7 @@ def driver_facts(session: Session, node: int, driver: str, member: Mapping[str, 
 class MemberDriver:
     """Args:
     client_url: of the member.
-    limit_s: how long to wait for a person.
+    limit_s: how long to wait until a stop or a start is observed.
     wipes: as for `member_driver`.
     as_before: start it with the command line with which it ran.
     """
@@ -122,8 +122,7 @@ class MemberDriver:
             words = words_of(getattr(entry, verb) or "", {"node": self._node, **values}, where)
             limit_s = parse_duration(entry.time_limit, "time-limit") if entry.time_limit else TIME_LIMIT_S
             run_words(words, where, limit_s, run.poll, lambda line: run.output.note(f"      | {line}"))
-        limit_s = self._limit_s if self._asks else SEEN_S
-        again, count = run.poll(limit_s), 0
+        again, count = run.poll(self._limit_s), 0
         while seen is not None:
             count = count + 1 if seen() else 0
             if count >= polls:
@@ -131,7 +130,7 @@ class MemberDriver:
             if self._local is not None:
                 self._local.check_runs()
             if not again():
-                raise CtlError("not_observed", f"not observed within {human_seconds(limit_s)}: {request}")
+                raise CtlError("not_observed", f"not observed within {human_seconds(self._limit_s)}: {request}")
 
     def _act_here(self, member: LocalMember, verb: str, initial_cluster: str) -> None:
         match verb:

@@ -162,6 +162,7 @@ def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder 
         alarm.code if alarm.node is None else f"{alarm.code} of node {alarm.node}"
         for status in observed.statuses
         for alarm in status.alarms
+        if alarm.code != "nospace"  # a larger quota needs a restart
     ]
     voters = observed.membership.voters
     findings = [
@@ -173,7 +174,7 @@ def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder 
             f"every member answers, at most {LAG_MAX} entries behind",
             hint="raftctl doctor",
         ),
-        finding("no-alarm", not alarms, listed(alarms) or "none", "no member has an alarm", hint="raftctl doctor"),
+        finding("no-alarm", not alarms, listed(alarms) or "none", "no alarm other than nospace", hint="raftctl doctor"),
         no_lock(observed, NO_NODE, lock_holder),
     ]
     if len(voters) < 3 and {*order} & {*voters}:
