@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import signal
 import sys
 
@@ -9,6 +10,7 @@ import sys
 def main() -> None:
     """Run the command line. Ctrl-C is deferred while the program loads (see `raftctl.signals`)."""
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    gc.set_threshold(20_000)  # what the start allocates stays, so collecting earlier frees nothing
     from raftctl.cli import program  # noqa: PLC0415 (only once Ctrl-C is deferred)
 
     program.main(sys.argv[1:])

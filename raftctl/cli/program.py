@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import sys
@@ -41,6 +42,7 @@ def main(arguments: Sequence[str]) -> NoReturn:
     code = _run_line(arguments)
     if code == ExitCode.INTERRUPTED:
         signals.end_by_interrupt()
+    gc.freeze()  # or the interpreter searches all objects for garbage as it exits
     sys.exit(code)
 
 
