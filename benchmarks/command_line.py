@@ -9,6 +9,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
 
+import httpx
 from rows import Group, Options, Row, turns, wait_for_all
 from systems import BIN, CLUSTER, ROOT, TLS_EVERYWHERE, BenchError, Ours, importing, installed_build, tree_of
 
@@ -46,9 +47,12 @@ def over_tls(options: Options) -> Iterator[Row]:
     trees = {"ours": installed_build()} | ({options.beside: tree_of(options.beside)} if options.beside else {})
     with Ours(tree=trees["ours"], tls=TLS_EVERYWHERE) as system:
         leader = system.leader()
-        for first in range(0, KEYS, BATCH):
-            keys = [base64.b64encode(b"key/%09d" % number).decode() for number in range(first, first + BATCH)]
-            system.call(leader, "/v1/kv", {"ops": [{"op": "put", "key_base64": key, "value_base64": key} for key in keys]})
+        with httpx.Client(base_url=system.urls[leader], verify=system.context, trust_env=False, timeout=60) as client:
+            for first in range(0, KEYS, BATCH):
+                keys = [base64.b64encode(b"key/%09d" % number).decode() for number in range(first, first + BATCH)]
+                puts = [{"op": "put", "key_base64": key, "value_base64": key} for key in keys]
+                if (reply := client.post("/v1/kv", json={"ops": puts})).is_error:
+                    raise BenchError(f"the keys cannot be written: {reply.text}")
         wait_for_all(system)
         follower = (leader + 1) % len(system.urls) + 1
         for tree in trees.values():

@@ -378,7 +378,7 @@ def snapshot_stall(options: Options) -> Iterator[Row]:
     yield stall
 
 
-GROUPS: dict[str, Group] = {
+ENGINE_GROUPS: dict[str, Group] = {
     "puts": puts,
     "batch-cost": batch_cost,
     "batches": batches,

@@ -30,11 +30,12 @@ from types import FrameType
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from command_line import COMMAND_GROUPS
-from rows import GROUPS, Group, Options, Row
+from rows import ENGINE_GROUPS, Group, Options, Row
 from surroundings import ROOT, about, at_least_one, end_on_sigterm, stem_for
 from systems import NO_TLS, TLS_MODES, BenchError
 from tls_rows import TLS_GROUPS
 
+GROUPS = ENGINE_GROUPS | COMMAND_GROUPS
 ROUNDS_MIN = 3
 WORSE_MAX = 0.05
 QUICK_TLS_S = 4.0
@@ -74,7 +75,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--list", action="store_true", help="name the groups and what they measure")
     parser.add_argument("--name", default=None, help="of the files in benchmarks/results (default: date and commit)")
     options = parser.parse_args(arguments)
-    groups = GROUPS | COMMAND_GROUPS if options.tls == NO_TLS else TLS_GROUPS
+    groups = GROUPS if options.tls == NO_TLS else TLS_GROUPS
     unknown = [name for name in options.groups if name not in groups]
     if unknown:
         with_tls = "" if options.tls == NO_TLS else " with TLS"

@@ -15,8 +15,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-import raftctl as package
 from raft_engine.common.certificates import read_certificates, utc
+from raftctl.commands import doctor
 from raftctl.runbook import runner
 from tests.raftctl.fake_cluster import Json, log_id
 from tests.raftctl.rejoin_cluster import RejoinCluster
@@ -115,6 +115,7 @@ class World(RejoinCluster):
 def world_of(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
     """A world that raftctl finds wherever it looks."""
     monkeypatch.setattr(runner, "TRANSIENT_S", 0.0)
+    monkeypatch.setattr(doctor, "__version__", doctor.__version__)  # the operator may take another raftctl
     with World().serving() as world:
         yield world
 
@@ -196,11 +197,11 @@ class Operator:
         return True
 
     def take_other_raftctl(self, _node: int, _found: re.Match[str]) -> bool:
-        package.__version__ = self.world.nodes[1]["version"]
+        doctor.__version__ = self.world.nodes[1]["version"]
         return True
 
     def install(self, _node: int, _found: re.Match[str]) -> bool:
-        self.world.new_version = package.__version__
+        self.world.new_version = doctor.__version__
         return False
 
     def name_members(self, _node: int, _found: re.Match[str]) -> bool:

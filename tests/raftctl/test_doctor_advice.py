@@ -10,7 +10,6 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
-import raftctl as package
 from raftctl import deadline
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_tls_rules
 from raftctl.client import event_watch
@@ -30,7 +29,6 @@ from tests.raftctl.literal_operator import FAR, REFUSED, Operator, World, certif
 def cluster(monkeypatch, raftctl):
     monkeypatch.setattr(command, "_POLL_AGAIN_S", 0.0)
     monkeypatch.setattr(event_watch, "RETRY_S", 0.01)
-    monkeypatch.setattr(package, "__version__", package.__version__)
     clock = Clock()
     for module in (deadline, lock, digest_proof):
         monkeypatch.setattr(module, "time", clock)
