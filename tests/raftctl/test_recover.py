@@ -352,6 +352,7 @@ def test_finishing_again_keeps_the_voters_that_were_added_before(raftctl, report
     got = raftctl(f"recover finish {reported}/plan.json --add 3=127.0.0.1:9203,{url(3)} --yes")
     assert cluster.voters == [1, 2, 3]
     assert "has 3 voters" in got.out
+    assert "equal on 3 nodes" in got.err
     assert "pinned" not in raftctl("kv put key value").err
 
 

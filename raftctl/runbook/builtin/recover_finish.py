@@ -221,8 +221,10 @@ class FinishRecovery(Runbook):
         return {"proofs": proofs, "summary": f"equal on {len(proofs) + 1} nodes"}
 
     def _others_than_leader(self, run: Run) -> list[int]:
-        leader = run.client.observe().leader
-        return [node for node in sorted(self.params.members) if leader is None or node != leader.node_id]
+        """Return the named nodes and the other voters that are up."""
+        observed = run.client.observe()
+        nodes = {*self.params.members, *filter(observed.is_up, observed.membership.voters)}
+        return [node for node in sorted(nodes) if observed.leader is None or node != observed.leader.node_id]
 
     def _expectation(self, observed: Observation) -> Expect:
         leader = observed.leader
