@@ -1,0 +1,274 @@
+"""docs/backup.md and docs/disaster.md, followed literally on the lived-in cluster.
+
+A writer runs meanwhile, and every write that it saw acknowledged is looked for afterwards. Each
+test begins with the cluster that the one before has left.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+
+import httpx
+
+from tests.acceptance.cluster import Load, missing, read_all
+from tests.acceptance.lived_in import KEYS, VOTERS, LivedIn
+from tests.acceptance.pages import Reader, commands, reading, sections
+
+MAJORITY, LOST_DISK, EVERYTHING = "A majority is gone", "A lost disk turns up", "Everything is gone"
+EXAMPLE = "orders-20261218T140007Z-18204.raftbackup"
+AWS = """#!/bin/sh
+# aws s3 cp FROM TO, with a file as the bucket
+if [ "$3" = - ]; then cat >bucket; else cat bucket; fi
+"""
+
+
+def save(cluster: LivedIn, name: str) -> None:
+    (cluster.directory / name).unlink(missing_ok=True)
+    cluster.raftctl("backup", "save", name)
+
+
+def on(cluster: LivedIn, node_id: int) -> dict[str, object]:
+    """Return what the page's paths are on the machine of a node."""
+    node = cluster.machines[node_id]
+    return {"/var/lib/raft/n1": node.data, "n1.json": f"n{node_id}.json", "node.toml": node.config}
+
+
+def plan_and_continue(cluster: LivedIn, page: Reader, survivors=(1,), more: str = "") -> dict:
+    """Follow steps 1 to 3, and return the plan. `more`: further reports and lost nodes."""
+    (cluster.directory / "plan.json").unlink(missing_ok=True)
+    for node_id in survivors:
+        cluster[node_id].kill()
+        (page.next if node_id == survivors[0] else page.again)(on(cluster, node_id))
+    shown = page.next({"--to": f"{more} --to"}).stdout
+    first = int(re.search(r"^ *(\d+) .*continue with this log", shown, re.MULTILINE)[1])
+    page.next(on(cluster, first))
+    for node_id in set(survivors) - {first}:
+        page.again(on(cluster, node_id))
+    for node_id in survivors:
+        cluster[node_id].start()
+    cluster.put("recovered", b"yes")
+    committed = int(re.search(rf"^ *{first} +\S+ +\S+\.(\d+)", shown, re.MULTILINE)[1])
+    return json.loads((cluster.directory / "plan.json").read_text())["plan"] | {"surely_committed": committed}
+
+
+def end_of(plan: dict) -> int:
+    return max(survivor["last"]["index"] for survivor in plan["survivors"])
+
+
+def assert_sound(cluster: LivedIn, load: Load, upto: float = float("inf")) -> None:
+    """Every node has the acknowledged writes up to a revision, and the keys of the past."""
+    cluster.settled()
+    cluster.raftctl("health")
+    cluster.raftctl("verify", "digest")
+    for node in cluster:
+        assert [key for key in missing(load, node) if load.revisions[key] <= upto] == []
+        assert {key: node.read(key) for key in KEYS} == KEYS
+
+
+def test_every_section_with_commands_is_followed():
+    assert [heading for heading, text in sections("backup.md").items() if commands(text)] == ["Backups"]
+    followed = ["Restore keys", MAJORITY, LOST_DISK, "Two clusters", EVERYTHING]
+    assert [heading for heading, text in sections("disaster.md").items() if commands(text)] == followed
+
+
+def test_backups(lived_in: LivedIn):
+    folder, aws = lived_in.directory / "backups", lived_in.directory / "bin" / "aws"
+    folder.mkdir()
+    aws.parent.mkdir()
+    aws.write_text(AWS)
+    aws.chmod(0o755)
+    with Load(lived_in, "saved/") as load, reading(lived_in, "backup.md", "Backups") as page:
+        page.words["/backup/orders"] = folder
+        load.more(50)
+        before = set(load.acknowledged)
+        page.next()
+        (file,) = folder.glob("*.raftbackup")
+        assert before <= set(lived_in.raftctl("backup", "list", str(file), "saved/", "-o", "name").stdout.split())
+        page.type(re.search(r"^ExecStart=(.*)", sections("backup.md")["Backups"], re.MULTILINE)[1])
+        assert len(list(folder.glob("*.raftbackup"))) == 2
+        page.inline("^raftctl backup status")
+        page.next()
+        page.next()
+    recorded = json.loads(lived_in[1].read("raftctl/backup"))
+    assert lived_in.raftctl("backup", "verify", "bucket", "-o", "json").data["sha256"] in json.dumps(recorded)
+
+
+def test_restore_keys(lived_in: LivedIn):
+    save(lived_in, EXAMPLE)
+    node = lived_in.leader()
+    for name in "abc":
+        node.client.delete(f"/v1/kv/config/{name}").raise_for_status()
+    for name in "def":
+        lived_in.put(f"config/{name}", b"newer")
+    with Load(lived_in, "beside/") as load, reading(lived_in, "disaster.md", "Restore keys") as page:
+        assert "config/a" in page.next().stdout
+        page.next()
+        assert (node.read("config/a"), node.read("config/d")) == (KEYS["config/a"], b"newer")
+        page.next()
+        assert node.read("config/d") == b"newer"
+        page.next()
+        assert page.inline("backup get", {"FILE": EXAMPLE, "KEY": "config/e"}).stdout.strip() == "value of e"
+    assert node.read("config/f") == b"newer"
+    assert_sound(lived_in, load)
+
+
+def test_two_of_three_are_lost_and_a_disk_with_later_writes_turns_up(lived_in: LivedIn):
+    with Load(lived_in, "two/") as load:
+        load.more(50)
+        lived_in[1].kill()
+        load.more(50)
+        ahead = lived_in.leader().node_id
+        disks = dict(zip((2, 3), lived_in.lose(2, 3), strict=True))
+    with reading(lived_in, "disaster.md", MAJORITY) as page:
+        plan = plan_and_continue(lived_in, page)
+        lived_in.start_empty(2, 3)
+        page.next()
+        page.again()
+    assert_sound(lived_in, load, end_of(plan))
+    lacking = missing(load, lived_in[1])
+    assert len(lacking) >= 40
+
+    lived_in.put(lacking[0], b"written by the new cluster")
+    with reading(lived_in, "disaster.md", LOST_DISK) as page:
+        page.words |= {"/mnt/old/n2": disks[ahead], "18204": plan["surely_committed"]}
+        page.next()
+        assert lacking[0] in page.next().stdout
+        page.next(code=None)
+        assert len(missing(load, lived_in[1])) == len(lacking)
+        page.next(code=10)
+        page.next(code=10)
+    assert missing(load, lived_in[1]) == lacking[:1]
+    assert lived_in[1].read(lacking[0]) == b"written by the new cluster"
+
+
+def test_the_disk_of_a_deposed_leader_changes_nothing(lived_in: LivedIn):
+    lived_in.raftctl("transfer-leader", "--to", "2", "--yes")
+    with Load(lived_in, "deposed/") as load:
+        load.more(20)
+    lived_in.settled()
+    acknowledged = lived_in[2].status()["last_log"]["index"]
+    for node_id in (1, 3):
+        lived_in[node_id].kill()
+    for number in range(30):
+        with suppress(httpx.HTTPError):
+            assert not lived_in[2].put(f"fork/{number}", b"never committed", timeout="1ms").is_success
+    assert lived_in[2].status()["last_log"]["index"] > acknowledged
+    (disk,) = lived_in.lose(2)
+    for node_id in (1, 3):
+        lived_in[node_id].start()
+    for key in ("fork/0", "later/a", "later/b"):
+        lived_in.put(key, b"acknowledged")
+    lived_in.settled()
+    lived_in.lose(3)
+    with reading(lived_in, "disaster.md", MAJORITY) as page:
+        plan_and_continue(lived_in, page)
+        lived_in.start_empty(2, 3)
+        page.next()
+
+    before = read_all(lived_in[1], "")
+    with reading(lived_in, "disaster.md", LOST_DISK) as page:
+        page.words |= {"/mnt/old/n2": disk, "18204": acknowledged, "n2.raftbackup": "deposed.raftbackup"}
+        page.next()
+        while page.left:
+            assert page.next(code=None).code in {0, 5, 10}
+        assert page.again({"--unconfirmed": "--deletions"}, code=None).code in {0, 5, 10}
+    assert read_all(lived_in[1], "") == before
+    assert lived_in[1].read("fork/0") == b"acknowledged"
+    assert_sound(lived_in, load)
+
+
+def test_three_of_five_are_lost(lived_in: LivedIn):
+    lived_in.add_voters(5, 6)
+    lived_in.purge()
+    with Load(lived_in, "five/") as load:
+        load.more(50)
+        lived_in.lose(2, 3, 6)
+    with reading(lived_in, "disaster.md", MAJORITY) as page:
+        plan = plan_and_continue(lived_in, page, (1, 5), 'n5.json --lost 6="flooded"')
+        lived_in.start_empty(2, 3, 6)
+        page.next({"plan.json": f"plan.json --add {lived_in.address(6)}"})
+    assert lived_in.leader().status()["membership"]["configs"] == [[1, 2, 3, 5, 6]]
+    assert_sound(lived_in, load, end_of(plan))
+    lived_in.shrink()
+
+
+def test_the_old_data_is_brought_back(lived_in: LivedIn):
+    with Load(lived_in, "back/") as load:
+        load.more(20)
+    old_id = lived_in[1].status()["cluster_id"]
+    lived_in[1].kill()
+    disks = lived_in.lose(2, 3)
+    (lived_in.directory / "plan.json").unlink(missing_ok=True)
+    page = Reader(lived_in, sections("disaster.md")[MAJORITY])
+    page.words = on(lived_in, 1)
+    page.next()
+    page.next()
+    retired = re.search(r"retired-[\w-]+", page.next().stdout)[0]
+    page.inline("^raft-engine restore", {"NAME": retired})
+    for node_id, disk in zip((2, 3), disks, strict=True):
+        disk.rename(lived_in[node_id].data)
+    lived_in.start()
+    assert_sound(lived_in, load)
+    assert lived_in[1].status()["cluster_id"] == old_id
+
+
+def test_two_survivors_were_recovered_separately(lived_in: LivedIn):
+    with Load(lived_in, "split/") as load:
+        load.more(20)
+    lived_in.settled()
+    for node in lived_in:
+        node.kill()
+    lived_in.lose(3)
+    for survivor, other in ((2, 1), (1, 2)):
+        page = Reader(lived_in, sections("disaster.md")[MAJORITY])
+        page.words = {"--lost 2": f"--lost {other}", **on(lived_in, survivor)}
+        plan_and_continue(lived_in, page, (survivor,))
+        lived_in.put(f"only/{survivor}", b"acknowledged")
+        lived_in[other if survivor == 1 else survivor].kill()
+
+    with reading(lived_in, "disaster.md", "Two clusters") as two:
+        two.next({"/var/lib/raft/n2": lived_in[2].data})
+        assert "only/2" in two.next().stdout
+        two.next({"order/71": "only/2"})
+        two.next(on(lived_in, 2) | {"CLUSTER_ID": lived_in[1].status()["cluster_id"]})
+    lived_in[2].start()
+    lived_in.start_empty(3)
+    page.next()
+    assert [lived_in[3].read("only/1"), lived_in[3].read("only/2")] == [b"acknowledged"] * 2
+    assert_sound(lived_in, load)
+
+
+def test_everything_is_gone(lived_in: LivedIn):
+    with Load(lived_in, "all/") as load:
+        load.more(50)
+        saved = max(dict(load.revisions).values())
+        save(lived_in, "orders.raftbackup")
+        lived_in.lose(*VOTERS)
+    lived_in.start_empty(*VOTERS)
+    with reading(lived_in, "disaster.md", EVERYTHING) as page:
+        page.next()
+    assert lived_in.raftctl("kv", "get", "config/a").stdout.strip() == "value of a"
+    assert_sound(lived_in, load, saved)
+
+
+def test_a_backup_is_restored_on_machines_with_old_data(lived_in: LivedIn):
+    with Load(lived_in, "offline/") as load:
+        load.more(20)
+    save(lived_in, "orders.raftbackup")
+    lived_in.put("config/a", b"spoiled")
+    for node in lived_in:
+        node.kill()
+    page = Reader(lived_in, sections("disaster.md")[EVERYTHING])
+    page.inline("new-cluster .*--from", on(lived_in, 1))
+    lived_in[1].start()
+    for node_id in (2, 3):
+        said = page.inline(
+            "new-cluster .*--join", on(lived_in, node_id) | {"CLUSTER_ID": lived_in[1].status()["cluster_id"]}
+        )
+        lived_in[node_id].start()
+        for advice in re.findall(r"raftctl member (?:add|promote) \S*\d", said.stdout + said.stderr):
+            page.type(advice)
+    assert lived_in.leader().status()["membership"]["configs"] == [[1, 2, 3]]
+    assert_sound(lived_in, load)
