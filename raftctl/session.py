@@ -194,7 +194,8 @@ class Session:
         if not tls.always:
             return
         for what, path, ends_at in ending(tls):
-            self.output.warn(f"{what} {expiry(ends_at)}; renew it: {how_to_renew(path)}")
+            how = how_to_renew(path, is_of_etcd=self.settings.engine is Engine.ETCD)
+            self.output.warn(f"{what} {expiry(ends_at)}; renew it: {how}")
 
     def _has_acted(self) -> None:
         self.output.acted = True

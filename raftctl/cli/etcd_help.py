@@ -109,6 +109,11 @@ PAGES: Final[Mapping[str, Page]] = {
         options={"node": _NODE, "undo": None},
     ),
     "backup": Page("Save a snapshot to a file, as snapshot save does."),
+    "backup verify": Page(
+        "Check the hash of a snapshot. Needs no cluster.\n\nExit code: 0 intact, 14 damaged.",
+        "backup verify /backups/cp.db",
+        options={"record": None},
+    ),
     "backup save": Page(
         "Save a snapshot to a file and verify it, as snapshot save does.",
         "backup save /backups/cp.db",

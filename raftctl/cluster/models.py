@@ -163,7 +163,7 @@ class Tls(msgspec.Struct, frozen=True):
 
 class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
     """What only a member of etcd reports. `revision`: the last change of its data. `quota_bytes`
-    None: not reported.
+    None: not reported. `downgrade_to`: the target version of a downgrade in progress.
     """
 
     name: str = ""
@@ -171,6 +171,7 @@ class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int = 0
     in_use_bytes: int = 0
     quota_bytes: int | None = None
+    downgrade_to: str | None = None
 
 
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_state": "birth"}):

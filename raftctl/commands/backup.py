@@ -20,10 +20,11 @@ from raftctl.actions.backup_retention import Retention
 from raftctl.actions.backup_save import Recording, SavePlan, Saver, now, read_record
 from raftctl.actions.backup_target import Target
 from raftctl.actions.digest_comparison import compare, view_of
+from raftctl.actions.etcd.snapshot import is_snapshot
 from raftctl.actions.perform import approve
 from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
-from raftctl.commands.etcd import save_snapshot
+from raftctl.commands.etcd import save_snapshot, verify_snapshot
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine, OutputFormat
@@ -163,6 +164,9 @@ def verify(
     Exit code: 0 intact, 14 damaged, 10 intact but not recorded.
     """
     with opened(file) as (stream, name):
+        if is_snapshot(stream):
+            verify_snapshot(session, stream, name, record=record)
+            return
         summary = BackupFile(stream, name).read_to_the_end()
     recording = Recording(is_recorded=False)
     if record and not session.flags.dry_run:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, cast
+from typing import Annotated, BinaryIO, Final, cast
 
 import typer
 
 from raftctl.actions.etcd import space as etcd_space
-from raftctl.actions.etcd.snapshot import save, snapshot_path
+from raftctl.actions.etcd.snapshot import save, snapshot_path, verify
 from raftctl.actions.perform import perform
 from raftctl.actions.triggers import reachable_status
 from raftctl.client.etcd.etcd_client import EtcdClient
@@ -96,3 +96,13 @@ def save_snapshot(
     text = f"saved by node {chosen}: {printable(str(path))} ({human_bytes(size)}, sha256 {sha256})"
     data = {"node": chosen, "path": str(path), "size_bytes": size, "sha256": sha256}
     session.output.show("snapshot", data, [text], names=[path])
+
+
+def verify_snapshot(session: Session, stream: BinaryIO, name: str, *, record: bool) -> None:
+    """Do `backup verify` for a snapshot of etcd."""
+    if record:
+        raise CtlError("not_supported", "etcd keeps no record of its backups", hint="leave out --record")
+    size, sha256 = verify(stream, name)
+    text = f"{printable(name)}: a snapshot of etcd, {human_bytes(size)}, verified, sha256 {sha256}"
+    data = {"engine": "etcd", "size_bytes": size, "sha256": sha256, "recorded": False}
+    session.output.show("backup", data, [text], names=[sha256])

@@ -46,6 +46,11 @@ def variable(name: str) -> str | None:
     return unquoted(os.environ.get(f"RAFTCTL_{name}", "")) or None
 
 
+def etcdctl_variable(name: str) -> str | None:
+    """Return the value of ETCDCTL_`name`, as `variable` does."""
+    return unquoted(os.environ.get(f"ETCDCTL_{name}", "")) or None
+
+
 def unquoted(text: str) -> str:
     """Return `text` without white space and quotes around it, which Docker's env files and `jq`
     leave there.

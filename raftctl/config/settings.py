@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from raftctl.config.durations import parse_duration
 from raftctl.config.endpoint_url import endpoint_url
-from raftctl.config.environment import is_on, unquoted, variable
+from raftctl.config.environment import etcdctl_variable, is_on, unquoted, variable
 from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry, no_such_context, read_config
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import read_text
@@ -230,7 +230,8 @@ class Settings:
         if from_env and (named := _parts(from_env)):
             return named, "RAFTCTL_ENDPOINT"
         if self.context is None:
-            return (), ""
+            written = self._of_etcdctl("endpoints")
+            return (_parts(written.text), written.where) if written is not None else ((), "")
         return _parts(" ".join(self.context.endpoints)), f"{config_path()}: contexts.{self.context_name}.endpoints"
 
     def _written(self, name: str) -> Written | None:
@@ -241,8 +242,17 @@ class Settings:
         from_env = variable(name.upper())
         if from_env is not None:
             return Written(from_env, f"RAFTCTL_{name.upper()}")
+        if name in _TLS_FILES and (written := self._of_etcdctl(name)) is not None:
+            return written
         entry: str | None = getattr(self.context, name, None) if self.context else None
         return None if entry is None else Written(entry, self._key(name))
+
+    def _of_etcdctl(self, name: str) -> Written | None:
+        """Return a setting from the variable of etcdctl. They count for etcd without a context."""
+        text = etcdctl_variable(name.upper())
+        if text is None or self.context is not None or self.engine is not Engine.ETCD:
+            return None
+        return Written(text, f"ETCDCTL_{name.upper()}")
 
     def _key(self, name: str) -> str:
         return f"{config_path()}: contexts.{self.context_name}.{name.replace('_', '-')}"

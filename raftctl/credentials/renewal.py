@@ -30,11 +30,11 @@ def folder_of(authority: Path | None) -> Path:
     return authority.parent if authority is not None and (authority.parent / "ca.key").exists() else Path(FOLDER)
 
 
-def how_to_renew(path: Path) -> str:
+def how_to_renew(path: Path, *, is_of_etcd: bool = False) -> str:
     """Return how to renew a certificate that is in use: only where the authority's key is, a
-    command can.
+    command can. Those of etcd are not ours, even if they have the same names.
     """
-    if _MADE_HERE.fullmatch(path.stem) is None:
+    if is_of_etcd or _MADE_HERE.fullmatch(path.stem) is None:
         return f"renew {path} where it was made"
     if (path.parent / "ca.key").exists():
         return renewing(path.stem, path.parent)

@@ -117,6 +117,21 @@ def test_a_snapshot_is_saved_with_its_hash(cluster: EtcdCluster, tmp_path: Path)
         assert content[-32:] == hashlib.sha256(content[:-32]).digest()
         assert saved["sha256"] == hashlib.sha256(content).hexdigest()
     assert [path.name for path in tmp_path.iterdir()] == ["cp.db"]
+    assert cluster.data("backup", "verify", str(tmp_path / "cp.db"))["sha256"] == saved["sha256"]
+    (tmp_path / "cp.db").write_bytes(content[:-512])
+    assert cluster.raftctl("backup", "verify", str(tmp_path / "cp.db")).returncode == 14
+
+
+def test_the_variables_of_etcdctl_count_without_a_context(cluster: EtcdCluster, tmp_path: Path):
+    variables = {"ETCDCTL_ENDPOINTS": cluster.clients[2], "RAFTCTL_CONFIG": str(tmp_path / "none.toml")}
+    assert "3 of 3 voters up" in cluster.done("--engine", "etcd", "status", **variables)
+    assert cluster.raftctl("status", **variables).returncode == 3
+    cluster.done("status", ETCDCTL_CACERT=str(tmp_path / "missing.crt"))
+    variables |= {
+        "ETCDCTL_ENDPOINTS": cluster.clients[2].partition("://")[2],
+        "ETCDCTL_CACERT": str(tmp_path / "missing.crt"),
+    }
+    assert "missing.crt" in cluster.raftctl("--engine", "etcd", "status", **variables).stderr
 
 
 def test_a_drained_member_no_longer_leads(cluster: EtcdCluster):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
@@ -42,3 +43,30 @@ def test_the_advice_for_a_lost_quorum_saves_the_survivor_and_bumps_the_revision(
     advice = to_restore_quorum(healthy())
     assert advice.index("raftctl snapshot save") < advice.index("etcdutl snapshot restore")
     assert "--bump-revision 1000000000 --mark-compacted" in advice
+
+
+def diagnoses(**changes):
+    node = healthy().nodes[0]
+    status = msgspec.structs.replace(node.status, **changes)
+    observed = Observation(nodes=(msgspec.structs.replace(node, status=status),), is_etcd=True)
+    return examine(DoctorInput(before=observed, now=observed)).found
+
+
+@pytest.mark.parametrize(
+    ("version", "count"),
+    [("3.4.16", 2), ("3.4.38", 0), ("3.5.5", 3), ("3.5.25", 1), ("3.5.26", 0), ("3.6.4", 1), ("3.6.5", 0)],
+)
+def test_versions_with_known_faults(version, count):
+    assert [one.rule for one in diagnoses(version=version)] == ["versions"] * count
+
+
+def test_a_downgrade_in_progress():
+    (found,) = diagnoses(version="3.6.14", etcd=EtcdStatus(downgrade_to="3.5.0"))
+    assert "downgrade to 3.5.0" in found.evidence
+
+
+def test_an_expired_authority_of_etcd_is_not_renewed_by_raftctl(tmp_path):
+    (tmp_path / "ca.key").touch()
+    ending = [("ca.crt", tmp_path / "ca.crt", 0.0)]
+    (found,) = examine(DoctorInput(before=healthy(), now=healthy(), ending_certificates=ending)).found
+    assert (found.rule, found.fix) == ("own-certificates", f"renew {tmp_path / 'ca.crt'} where it was made")

@@ -82,3 +82,7 @@ def test_only_a_whole_snapshot_replaces_a_file(tmp_path: Path, size: int):
             save(damaged, path)
     assert path.read_bytes() == whole
     assert list(tmp_path.iterdir()) == [path]
+
+
+def test_a_downgrade_counts_only_while_it_is_enabled():
+    assert [status_of(encode({13: encode({1: on, 2: "3.5.0"})})).downgrade_to for on in (0, 1)] == ["", "3.5.0"]

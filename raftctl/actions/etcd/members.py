@@ -59,6 +59,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
                 f"learners: {listed(membership.learners) or 'none'}",
                 "no other learner",
                 hint="promote or remove it first: raftctl member promote N",
+                overridable=True,  # etcd 3.6 has --max-learners
             ),
             finding("all-answer", not observed.down, f"silent: {listed(observed.down) or 'none'}", "every member answers"),
         ],

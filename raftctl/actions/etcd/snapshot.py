@@ -1,4 +1,4 @@
-"""Saves a snapshot of etcd to a file, as etcd's own restore takes it.
+"""Saves a snapshot of etcd to a file, as etcd's own restore takes it, and verifies one.
 
 Source: etcdutl's snapshot code: the database, whose size is a multiple of 512, followed by its
 SHA-256.
@@ -7,10 +7,11 @@ SHA-256.
 from __future__ import annotations
 
 import hashlib
+import io
 import os
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from raft_engine.common.durable import sync_directory
 from raftctl.actions.backup_target import refuse_pipe
@@ -20,6 +21,9 @@ from raftctl.text import printable
 
 _HASH_BYTES: Final = 32
 _BLOCK_BYTES: Final = 512
+_MAGIC: Final = bytes.fromhex("edda0ced")
+"""Of a bbolt database, after the 16 bytes of its first page's header."""
+_PIECE_BYTES: Final = 1 << 20
 
 
 def snapshot_path(file: str) -> Path:
@@ -44,7 +48,7 @@ def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
     try:
         try:
             with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-                size, sha256 = _write(pieces, file.write)
+                size, sha256 = _checked(pieces, file.write, "the snapshot", "nothing was saved; try again")
                 file.flush()
                 os.fsync(file.fileno())
             part.replace(path)
@@ -57,7 +61,24 @@ def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
     return size, sha256
 
 
-def _write(pieces: Iterable[bytes], write: Callable[[bytes], object]) -> tuple[int, str]:
+def is_snapshot(stream: BinaryIO) -> bool:
+    """Return whether a stream begins like a snapshot of etcd. Nothing is consumed."""
+    return isinstance(stream, io.BufferedReader) and stream.peek(20)[16:20] == _MAGIC
+
+
+def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
+    """Check the hash at the end of a snapshot; return its size and SHA-256.
+
+    Raises: CtlError: damaged.
+    """
+    hint = "use another snapshot; a database copied from a data directory has no hash to check"
+    try:
+        return _checked(iter(lambda: stream.read(_PIECE_BYTES), b""), len, name, hint)
+    except OSError as error:
+        raise CtlError("damaged", f"{name} cannot be read: {error.strerror}", hint="use another snapshot") from error
+
+
+def _checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str, hint: str) -> tuple[int, str]:
     """The last bytes are the hash of the others, so they are held back from the hash."""
     whole, digest, tail, size = hashlib.sha256(), hashlib.sha256(), b"", 0
     for piece in pieces:
@@ -68,7 +89,5 @@ def _write(pieces: Iterable[bytes], write: Callable[[bytes], object]) -> tuple[i
         digest.update(tail[:-_HASH_BYTES])
         tail = tail[-_HASH_BYTES:]
     if size % _BLOCK_BYTES != _HASH_BYTES or digest.digest() != tail:
-        raise CtlError(
-            "damaged", f"the snapshot is cut short or damaged ({size} bytes); nothing was saved", hint="try again"
-        )
+        raise CtlError("damaged", f"{name} is cut short or damaged ({size} bytes)", hint=hint)
     return size, whole.hexdigest()

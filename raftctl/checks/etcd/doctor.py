@@ -1,11 +1,12 @@
 """Rules of `raftctl doctor` for etcd clusters; some are shared with raft_engine.
 
-Source: etcd's CHANGELOG-3.5 (versions that corrupt data, learners promoted before 3.5.20).
+Source: etcd's change logs of 3.4 to 3.6, and its guide to the upgrade to 3.6.
 """
 
 from __future__ import annotations
 
 import re
+import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -14,7 +15,8 @@ from raftctl.checks import doctor_cluster_rules, doctor_node_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.recovery_advice import is_retired, no_leader, to_restore_quorum
 from raftctl.cluster.models import NodeStatus, index_of
-from raftctl.text import human_bytes, listed, node_list
+from raftctl.credentials.renewal import how_to_renew
+from raftctl.text import expiry, human_bytes, listed, node_list, printable
 
 QUOTA_SHARE_MAX: Final = 0.8
 FRAGMENTED_BYTES_MIN: Final = 100 * 1024 * 1024
@@ -24,6 +26,29 @@ _DIVERGED_REVISIONS: Final = 1000
 revisions off.
 """
 _TO_REBUILD: Final = "raftctl rejoin-node N"
+_UPDATE: Final = "update to the latest patch release"
+_KNOWN_FAULTS: Final = (
+    (
+        [((3, 5, 0), (3, 5, 6))],
+        Severity.BAD,
+        "from 3.5.0 to 3.5.5, which can corrupt data",
+        f"{_UPDATE}; then: raftctl verify digest",
+    ),
+    ([((3, 4, 0), (3, 4, 22))], Severity.WARN, "before 3.4.22, which etcd does not recommend for production", _UPDATE),
+    (
+        [((3, 4, 0), (3, 4, 38)), ((3, 5, 0), (3, 5, 23)), ((3, 6, 0), (3, 6, 5))],
+        Severity.INFO,
+        "in which defragmenting a member that is catching up can corrupt data",
+        f"{_UPDATE}; until then use raftctl defragment, which checks that none is",
+    ),
+    (
+        [((3, 5, 0), (3, 5, 26))],
+        Severity.INFO,
+        "from which the upgrade to 3.6 can fail",
+        "update to 3.5.26 or later before 3.6",
+    ),
+)
+"""Ranges of versions (the first with the fault, the first without), severity, fault and remedy."""
 
 
 def _to_free_space(facts: DoctorInput) -> str:
@@ -113,16 +138,12 @@ def _revisions_apart(one: NodeStatus | None, other: NodeStatus | None) -> int:
 
 def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
     found = {status.node_id: _version(status) for status in facts.now.statuses}
-    corrupting = [node for node, version in found.items() if (3, 5, 0) <= version <= (3, 5, 5)]
-    if corrupting:
-        evidence = f"{node_list(corrupting, 'runs', 'run')} a version from 3.5.0 to 3.5.5, which can corrupt data"
-        yield Diagnosis(
-            severity=Severity.BAD, evidence=evidence, fix="update to the latest 3.5; then: raftctl verify digest"
-        )
-    stuck = [node for node, version in found.items() if (3, 5, 1) <= version <= (3, 5, 19)]
-    if stuck:
-        evidence = f"{node_list(stuck, 'runs', 'run')} a version whose promoted learners block the upgrade to 3.6"
-        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix="update to 3.5.26 or later before 3.6")
+    for ranges, severity, what, fix in _KNOWN_FAULTS:
+        if nodes := [node for node, version in found.items() if any(low <= version < high for low, high in ranges)]:
+            yield Diagnosis(severity=severity, evidence=f"{node_list(nodes, 'runs', 'run')} a version {what}", fix=fix)
+    for target in sorted({one.etcd.downgrade_to for one in facts.now.statuses if one.etcd and one.etcd.downgrade_to}):
+        fix = "restart each member with that version, or: etcdctl downgrade cancel"
+        yield Diagnosis(severity=Severity.WARN, evidence=f"a downgrade to {printable(target)} is in progress", fix=fix)
     if len(set(found.values())) > 1:
         versions = sorted({status.version for status in facts.now.statuses})
         evidence = f"the members run different versions: {listed(versions)}"
@@ -131,6 +152,13 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _version(status: NodeStatus) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", status.version.partition("-")[0])[:3]))
+
+
+def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
+    for what, path, ends_at in facts.ending_certificates:
+        severity = Severity.BAD if ends_at < time.time() else Severity.WARN
+        evidence = f"the certificate {what} of this machine {expiry(ends_at)}"
+        yield Diagnosis(severity=severity, evidence=evidence, fix=how_to_renew(path, is_of_etcd=True))
 
 
 def _members(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -155,6 +183,7 @@ RULES: Final[Mapping[str, Rule]] = {
     "space": _space,
     "versions": _versions,
     "members": _members,
+    "own-certificates": _own_certificates,
     **{
         name: doctor_cluster_rules.RULES[name]
         for name in ("stale-leader", "one-cluster", "term-churn", "unfinished-runs", "endpoints", "plaintext")

@@ -51,6 +51,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     in_use_bytes: int = 0
     is_learner: bool = False
     quota_bytes: int = 0
+    downgrade_to: str = ""
 
 
 class Hash(msgspec.Struct, frozen=True):
@@ -69,6 +70,7 @@ def header_of(reply: bytes) -> Header:
 def status_of(reply: bytes) -> Status:
     fields = decode(reply)
     errors = " ".join(texts(fields, 8))
+    downgrade = decode(b"".join(blobs(fields, 13)))
     return Status(
         header=header_of(reply),
         version="".join(texts(fields, 2)[-1:]),
@@ -81,6 +83,7 @@ def status_of(reply: bytes) -> Status:
         in_use_bytes=number(fields, 9),
         is_learner=bool(number(fields, 10)),
         quota_bytes=number(fields, 12),
+        downgrade_to="".join(texts(downgrade, 2)[-1:]) if number(downgrade, 1) else "",
     )
 
 

@@ -202,6 +202,7 @@ class Poller:
                 size_bytes=reported.size_bytes,
                 in_use_bytes=reported.in_use_bytes,
                 quota_bytes=reported.quota_bytes or None,
+                downgrade_to=reported.downgrade_to or None,
             ),
         )
 

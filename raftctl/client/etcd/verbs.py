@@ -13,6 +13,7 @@ SUPPORTED: Final = frozenset(
         *("trigger.transfer_leader", "trigger.heartbeat", "explain.transfer_leader", "explain.heartbeat"),
         *("member.add", "member.promote", "member.remove", "explain.add", "explain.promote", "explain.remove"),
         *("etcd.compact", "etcd.defragment", "etcd.clear_alarms", "etcd.save_snapshot", "backup.save"),
+        "backup.verify",
         *("rejoin.rejoin_node", "explain.rejoin_node", "runs.resume", "runs.abort"),
         *(
             "maintenance.drain",
@@ -42,7 +43,7 @@ _INSTEAD: Final[Mapping[str, str]] = {
 }
 _BY_MODULE: Final[Mapping[str, str]] = {
     "kv": "etcdctl get, put and del",
-    "backup": "etcdutl snapshot status FILE; to restore: etcdutl snapshot restore, with the options in docs/etcd.md",
+    "backup": "raftctl backup verify FILE checks a snapshot; to restore: etcdutl snapshot restore, with the options in docs/etcd.md",
 }
 
 
