@@ -38,7 +38,14 @@ stop) systemctl stop "$UNIT" ;;
 wipe)
   now=$(date -u +%Y%m%dT%H%M%SZ)
   data=${DATA_DIR:-$(variable ETCD_DATA_DIR)}
-  data=${data:-/var/lib/etcd}
+  if [ -z "$data" ]; then
+    data=/var/lib/etcd
+    set -- "$data"/retired-*
+    if [ ! -e "$data/member" ] && [ ! -e "$1" ]; then
+      echo "$UNIT has no ETCD_DATA_DIR, and there is no $data/member: set DATA_DIR" >&2
+      exit 1
+    fi
+  fi
   wal=${WAL_DIR:-$(variable ETCD_WAL_DIR)}
   if [ -n "$wal" ]; then
     retire "$wal" "$wal.retired-$now"

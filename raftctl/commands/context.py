@@ -13,6 +13,7 @@ from raftctl.commands.options import ContextArgument
 from raftctl.config.editing import add_context, remove_context, use_context
 from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, NodeEntry, no_such_context, parse, read_config, text_of
+from raftctl.config.kubeadm import MANIFEST, with_kubeadm
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
 from raftctl.errors import usage, without_passwords
@@ -89,8 +90,20 @@ def add(
             "--driver", metavar="NODE=http|local|manual", help="How runbooks stop and start this node; repeatable."
         ),
     ] = None,
+    from_kubeadm: Annotated[
+        bool, typer.Option("--from-kubeadm", help="Take endpoints and certificates from kubeadm's static pod of etcd.")
+    ] = False,
+    manifest: Annotated[
+        Path | None, typer.Argument(metavar="[MANIFEST]", help=f"For --from-kubeadm; default: {MANIFEST}.")
+    ] = None,
 ) -> None:
     """Add a context for the endpoints given with --endpoint."""
+    if from_kubeadm:
+        path = MANIFEST if manifest is None else path_of(str(manifest), "MANIFEST", code="usage")
+        session.override_flags(**with_kubeadm(session.flags, path)._asdict())
+    elif manifest is not None:
+        message = f"unexpected argument {printable(without_passwords(str(manifest)))}"
+        raise usage(message, "write --endpoint before each URL, or --from-kubeadm before a manifest")
     flags = session.flags
     if not flags.endpoint:
         raise usage("a context needs endpoints", "raftctl context add NAME --endpoint URL --endpoint URL")

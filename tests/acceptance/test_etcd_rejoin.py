@@ -234,3 +234,13 @@ def test_the_only_endpoint_is_rebuilt_by_a_run_that_is_resumed(tmp_path: Path):
         (tmp_path / "state" / "known-clusters.json").unlink()  # the journal is sufficient
         cluster.done("runs", "resume", journal.stem)
         assert cluster.data("status")["failure_tolerance"] == 1
+
+
+@pytest.mark.exhaustive
+def test_the_timeout_limits_the_start_of_a_member(tmp_path: Path):
+    with EtcdCluster(tmp_path) as cluster:
+        cluster.form()
+        node = cluster.data("status")["leader"] % 3 + 1
+        cluster.add_commands({"stop": f"kill -9 {cluster.running[node].pid}", "start": "true"})
+        result = cluster.raftctl("rolling-restart", "--only", str(node), "--timeout", "5s", "--yes")
+        assert "not observed within 5" in result.stdout + result.stderr

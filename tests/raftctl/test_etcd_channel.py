@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -39,3 +40,30 @@ def test_a_member_that_is_away_is_tried_again_soon():
                     channels.read(url, "Maintenance/Status", within_s=_LIMIT_S)
                 assert failed.value.code == "unreachable"
         channels.close()
+
+
+@pytest.mark.parametrize(("answer", "code"), [("request timed out", "no_leader"), ("authentication failed", "unauthorized")])
+def test_a_login_without_a_leader_is_no_wrong_password(answer, code):
+    import grpc
+
+    from raftctl.client.etcd.channel import Channels, Login
+
+    class Member(grpc.GenericRpcHandler):
+        def service(self, details):
+            text = answer if details.method.endswith("Authenticate") else "user name is empty"
+            return grpc.unary_unary_rpc_method_handler(
+                lambda _, call: call.abort(grpc.StatusCode.UNKNOWN, f"etcdserver: {text}")
+            )
+
+    with ThreadPoolExecutor(1) as pool:
+        server = grpc.server(pool, [Member()])
+        url = f"http://127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+        server.start()
+        channels = Channels(tls=Tls(), login=Login("root", "plum"), deadline=Deadline(0.0), changes=UnconfirmedChanges())
+        try:
+            with pytest.raises(CtlError) as failed:
+                channels.read(url, "Maintenance/Status", within_s=_LIMIT_S)
+        finally:
+            channels.close()
+            server.stop(None).wait()
+    assert failed.value.code == code

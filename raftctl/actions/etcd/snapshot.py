@@ -48,7 +48,7 @@ def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
     try:
         try:
             with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-                size, sha256 = _checked(pieces, file.write, "the snapshot", "nothing was saved; try again")
+                size, sha256 = _checked(pieces, file.write, "nothing was saved: the snapshot", "try again")
                 file.flush()
                 os.fsync(file.fileno())
             part.replace(path)
