@@ -252,12 +252,13 @@ class _Row:
         call = Call(app.context, app.events, None, query, scope["path_params"], fields, wait_s)
         if not endpoint.has_tag:
             check_untagged(fields, scope["method"])
+        scope["is_read"] = is_read = not endpoint.mutates or endpoint.role is Role.READ
         if endpoint.mutates:
             reply = await self._mutate(scope, await read_body(receive, fields, endpoint.body_bytes_max), call, caller)
         else:
             reply = await endpoint.handle(call)
-            if (problem := app.context.why_revoked(scope)) is not None:
-                raise problem
+        if is_read and (problem := app.context.why_revoked(scope)) is not None:
+            raise problem
         if reply.stream is not None and scope["method"] != "HEAD":
             await app.stream(scope, receive, send, reply)
             return
@@ -272,6 +273,10 @@ class _Row:
             decoded = msgspec.structs.replace(decoded, expect=expect)
         call = msgspec.structs.replace(call, body=decoded)
         key = idempotency_key(call.fields)
+        if self.endpoint.is_call:
+            if key is not None:
+                raise malformed("this path takes no Idempotency-Key", "number the command in a session, as connect does")
+            return await self.endpoint.handle(call)
         if key is None:
             return await self._change(scope, call, caller)
         replays = call.context.replays

@@ -58,6 +58,9 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
     replies: dict[int, type[msgspec.Struct] | str]
     codes: tuple[str, ...] = ()
     has_tag: bool = False
+    is_call: bool = False
+    """Whether it is a call of the application's class. Those are data: they are not in the audit
+    log, and sessions take the place of Idempotency-Key."""
     is_logged: Callable[[Any], bool] = lambda _body: True
 
     @property

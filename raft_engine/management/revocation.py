@@ -67,4 +67,5 @@ class OpenRequests:
 def _changes_nothing(scope: Scope) -> bool:
     """Return whether the request is a read, only sends its stream, or still waits for its body."""
     arriving = scope["arriving"]
-    return scope["method"] in {"GET", "HEAD"} or "stream" in scope or (arriving.has_begun and not arriving.is_complete)
+    is_read = scope["method"] in {"GET", "HEAD"} or scope.get("is_read", False)
+    return is_read or "stream" in scope or (arriving.has_begun and not arriving.is_complete)

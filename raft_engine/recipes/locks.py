@@ -22,7 +22,7 @@ import msgspec
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
 from raft_engine.common.forks import PerProcess
-from raft_engine.errors import RaftError, Refused
+from raft_engine.errors import OutcomeUnknown, RaftError, Refused
 from raft_engine.recipes.replicated import Client, MemberClient
 from raft_engine.recipes.waiting import RETRY_S, Place, Watch, deadline_after, ttl_in_ms
 
@@ -105,7 +105,7 @@ class Holder:
         self.token = 0
         self.held_until = 0.0
         self.is_over = False
-        """Whether the lock was released or found to be lost."""
+        """Whether the lock was refused, released or found to be lost."""
         self._shared = shared
         self._style = shared.raft_client.style
         self._name = name
@@ -129,6 +129,8 @@ class Holder:
         except GeneratorExit:  # its event loop has ended
             raise
         except BaseException as error:
+            if self.is_over:
+                raise
             if self._style is BLOCKING and not isinstance(error, Refused):
                 await self.leave()  # the program may be about to end
             else:
@@ -144,8 +146,9 @@ class Holder:
             asked_at = time.monotonic()
             try:
                 state: LockState = await self._style.result(self._ask(expired))
-            except Refused:
-                if not has_asked or time.monotonic() >= deadline:
+            except RaftError as error:
+                self.is_over = not (has_asked or isinstance(error, OutcomeUnknown))  # there is no queue to leave
+                if not (has_asked and isinstance(error, Refused)) or time.monotonic() >= deadline:
                     raise
                 await self._style.sleep(RETRY_S)
                 continue

@@ -18,7 +18,7 @@ from raft_engine.management.routes.table import ENDPOINTS
 from tests.management.test_access import TOKENS, secured
 
 WIPE = {"confirm_node": 1, "confirm_cluster": "demo", "recover_until": {"term": 7, "node_id": 1, "index": 13}}
-CHANGES = [row for row in ENDPOINTS if row.mutates and row.path != "/v1/new-cluster"]
+CHANGES = [row for row in ENDPOINTS if row.mutates and not row.is_call and row.path != "/v1/new-cluster"]
 
 
 def as_admin(**more: str) -> dict[str, str]:

@@ -71,7 +71,7 @@ def test_every_code_a_row_names_is_in_the_table_of_problems():
 
 
 def test_every_mutation_takes_an_idempotency_key_and_may_redirect():
-    for _, method, operation in operations():
+    for path, method, operation in operations():
         headers = [parameter["name"] for parameter in operation["parameters"] if parameter["in"] == "header"]
-        assert ("Idempotency-Key" in headers) is (method != "get")
+        assert ("Idempotency-Key" in headers) is (method != "get" and path not in {"/v1/commands", "/v1/queries"})
         assert ("307" in operation["responses"]) is (method != "get")

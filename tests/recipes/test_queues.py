@@ -97,6 +97,7 @@ class Older(Shared):
         await raft.client_write(self.encode("", {"node": -raft.node_id, "version": 2}, now_ms=0), forward=True)
 
 
+@pytest.mark.exhaustive
 async def test_claims_wait_until_every_member_knows_them(tmp_path, monkeypatch):
     monkeypatch.setattr(queues, "REPORTS_S", 0)
     services = Services(tmp_path, 2)

@@ -99,6 +99,13 @@ async def test_routes_refuse_what_is_no_call(start, path):
             await connect(Shop, url).raft_client._process.get().endpoints.post(path, {"data": data}, 30)
 
 
+async def test_calls_take_no_idempotency_key(start):
+    _, (url,) = await start()
+    async with httpx.AsyncClient(verify=False, trust_env=False) as client:
+        reply = await client.post(f"{url}/v1/queries", json={"data": ""}, headers={"idempotency-key": "k"})
+    assert (400, "this path takes no Idempotency-Key") == (reply.status_code, reply.json()["detail"])
+
+
 async def test_a_command_whose_reply_is_lost_is_done_once_by_another_member(start, monkeypatch):
     services, urls = await start(3)
     shop, send, used = connect(Shop, urls, timeout_s=60), Endpoints._reply, []
@@ -115,6 +122,7 @@ async def test_a_command_whose_reply_is_lost_is_done_once_by_another_member(star
     assert 3 == await shop.add("apples", 1)
 
 
+@pytest.mark.exhaustive
 async def test_a_refusal_after_a_lost_reply_leaves_the_outcome_unknown(start, monkeypatch):
     _, urls = await start()
     shop, send = connect(Shop, urls), Endpoints._reply
@@ -133,6 +141,7 @@ async def test_an_evicted_session_is_replaced(start, monkeypatch):
     assert [2, 3] == [await second.add("apples", 1), await first.add("apples", 1)]
 
 
+@pytest.mark.exhaustive
 async def test_a_session_is_not_used_in_another_cluster(start):
     (one, (first,)), (_, (second,)) = await start(), await start()
     shop = connect(Shop, [first, second], timeout_s=2)
@@ -153,7 +162,7 @@ async def test_without_a_member_nothing_is_done():
 
 async def test_a_node_without_a_replicated_class_says_so(start):
     _, urls = await start(machine=Counter)
-    with pytest.raises(ConfigError, match="serve --state-machine"):
+    with pytest.raises(ConfigError, match="--state-machine Shared"):
         await connect(Shop, urls).names()
 
 
@@ -198,6 +207,7 @@ def test_both_kinds_of_connect_have_the_same_parameters():
     assert inspect.signature(connect) == inspect.signature(sync.connect)
 
 
+@pytest.mark.exhaustive
 async def test_one_client_serves_threads_and_one_serves_event_loops(start):
     _, urls = await start()
     blocking, awaited = sync.connect(Shop, urls), connect(Shop, urls)

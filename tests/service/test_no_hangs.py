@@ -136,6 +136,7 @@ def test_an_empty_directory_beside_the_nodes_data_is_refused_with_the_cause(tmp_
         raft.write(b"1", timeout_s=60)
 
 
+@pytest.mark.exhaustive
 def test_gevent_is_refused_in_words(tmp_path):
     pytest.importorskip("gevent")
     program = """

@@ -96,7 +96,7 @@ CALL_ENDPOINTS: Final = (
         query=("wait",),
         replies={200: CallReply},
         codes=(*_ANY_CALL, "not_yet_supported", "session_expired", "outcome_unknown", "timed_out"),
-        is_logged=lambda _body: False,
+        is_call=True,
     ),
     Endpoint(
         method="POST",
@@ -109,6 +109,6 @@ CALL_ENDPOINTS: Final = (
         query=("wait",),
         replies={200: CallReply},
         codes=(*_ANY_CALL, "timed_out"),
-        is_logged=lambda _body: False,
+        is_call=True,
     ),
 )

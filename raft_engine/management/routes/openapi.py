@@ -136,9 +136,13 @@ def _parameters(row: Endpoint | KeyValueEndpoint) -> list[dict[str, Any]]:
     found += [{"name": name, "in": "query", "description": _PARAMETERS[name], "schema": text} for name in row.parameters]
     headers = list(row.headers) if isinstance(row, KeyValueEndpoint) else []
     headers += ["X-Raft-Cluster", "X-Raft-Node"]
-    if row.mutates:
+    if _takes_key(row):
         headers.append("Idempotency-Key")
     return found + [{"name": name, "in": "header", "schema": text} for name in headers]
+
+
+def _takes_key(row: Endpoint | KeyValueEndpoint) -> bool:
+    return row.mutates and not (isinstance(row, Endpoint) and row.is_call)
 
 
 def _success(kind: type | str, reference_of: dict[type, dict[str, Any]]) -> dict[str, Any]:
@@ -159,7 +163,7 @@ def _problems(row: Endpoint | KeyValueEndpoint, reference: dict[str, Any]) -> di
         *row.codes,
         *_ANY_REQUEST,
         *(_ANY_BODY if row.request else ()),
-        *(_ANY_MUTATION if row.mutates else ()),
+        *(_ANY_MUTATION if _takes_key(row) else ()),
     )
     by_status: dict[int, list[str]] = {}
     for code in codes:
