@@ -181,6 +181,7 @@ class Session:
         return connect(settings, endpoints, tls, deadline=self.deadline, changes=self.changes, needs_quota=needs_quota)
 
     def _warn_of_credentials(self, tls: Tls) -> None:
+        self.warns_of_credentials = False  # once, however many clients there are
         for path in self.settings.secret_files:
             try:
                 found = path.stat()

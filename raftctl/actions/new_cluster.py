@@ -20,7 +20,7 @@ from raftctl.client.http import NoTimeLeftError
 from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.signs_of_life import SignsOfLife
-from raftctl.config.endpoint_url import ENDPOINT_HINT
+from raftctl.config.endpoint_url import ENDPOINT_HINT, endpoint_url, host_and_port
 from raftctl.deadline import STARTED_WITHIN_S, Deadline
 from raftctl.errors import IS_IT_THERE, CtlError, ExitCode, usage
 from raftctl.output.prompt import Tier
@@ -65,7 +65,6 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         summary = BackupFile(stream, name).read_to_the_end()
         stream.seek(-_CHECKSUM_BYTES, 2)
         checksum = stream.read()
-    _choose_context(session, members)
     statuses = _statuses(session, members)
     ids = {node: cluster_id_of(checksum, status.incarnation) for node, status in statuses.items()}
     begun = [node for node, status in statuses.items() if status.cluster_id == ids[node]]
@@ -96,7 +95,7 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
     )
 
 
-def _choose_context(session: Session, members: Mapping[int, Address]) -> None:
+def choose_context(session: Session, urls: Sequence[str]) -> None:
     """Use the current context only if a node is one of its endpoints, so that its token does not go
     to the machines of a rehearsal.
     """
@@ -104,11 +103,11 @@ def _choose_context(session: Session, members: Mapping[int, Address]) -> None:
     if session.flags.context is not None:
         return
     if settings.context_or_none is not None:
-        if _overlap([Address(management=url) for url in settings.endpoints_or_none], members):
+        if {host_and_port(endpoint_url(url)) for url in urls} & set(map(host_and_port, settings.endpoints_or_none)):
             return
         name = for_shell(settings.context_name or "")
         session.output.note(f"context {name} is not used, as it has none of these nodes; -c {name} uses its credentials")
-    session.override_flags(endpoint=session.flags.endpoint or tuple(address.management for address in members.values()))
+    session.override_flags(endpoint=session.flags.endpoint or tuple(urls))
 
 
 def _overlap(addresses: Sequence[Address], members: Mapping[int, Address]) -> bool:
@@ -133,7 +132,7 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
         for error in errors:
             if error.exit_code is ExitCode.AUTH:
                 raise CtlError(error.code, f"{error.message}; nothing was changed", hint=CREDENTIALS_HINT)
-            if error.code != "unreachable" or not (isinstance(error, NoTimeLeftError) or error.hint in _MAY_START):
+            if not may_be_starting(error):
                 raise error
         silent = sorted(members.keys() - statuses.keys())
         where = listed(members[node].management for node in silent)
@@ -143,6 +142,11 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
         if not is_noted:
             session.output.note(f"waiting up to {STARTED_WITHIN_S:g} s for {where}")
             is_noted = True
+
+
+def may_be_starting(error: CtlError) -> bool:
+    """Return whether a node that is starting causes this error."""
+    return error.code == "unreachable" and (isinstance(error, NoTimeLeftError) or error.hint in _MAY_START)
 
 
 def _neighbours(session: Session, summary: Summary, members: Mapping[int, Address]) -> SignsOfLife:

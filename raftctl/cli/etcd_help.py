@@ -32,7 +32,7 @@ class Page(NamedTuple):
 
 _NODE: Final = "Name, number or id of the member."
 _DRIVER: Final = "How to stop and start a member: manual, command or local. Default: from the context, else manual."
-_MEMBER: Final = {"ID=RAFT,URL": "NAME=PEER-URL"}
+_MEMBER: Final = {"URL": "NAME=PEER-URL"}
 PAGES: Final[Mapping[str, Page]] = {
     "nodes": Page("List the members with their addresses; with -o wide also their ids.", "nodes -o wide"),
     "watch": Page(

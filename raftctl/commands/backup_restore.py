@@ -8,11 +8,10 @@ from typing import Annotated, Final
 import typer
 
 from raftctl.actions.backup_file import require_file
-from raftctl.actions.new_cluster import BackupUpload, plan_restore
+from raftctl.actions.new_cluster import BackupUpload, choose_context, plan_restore
 from raftctl.actions.perform import approve
-from raftctl.commands.cluster_setup import parse_member
+from raftctl.commands.member_addresses import ask_members, urls_of
 from raftctl.deadline import timeout_means
-from raftctl.errors import usage
 from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
 from raftctl.runbook.runner import start
 from raftctl.session import Session
@@ -27,7 +26,9 @@ def restore(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="Backup.")],
     member: Annotated[
         list[str],
-        typer.Option("--member", metavar="ID=RAFT,URL", help="An empty node; repeatable. The first one gets the backup."),
+        typer.Option(
+            "--member", metavar="URL", help="An empty node, also as ID=RAFT,URL; repeatable. The first gets the backup."
+        ),
     ],
 ) -> None:
     """Create a new cluster from a backup, on empty nodes.
@@ -36,10 +37,8 @@ def restore(
     compared. Run it again to resume after an interruption; that restores nothing a second time.
     """
     require_file(file, "restore")
-    named = [parse_member(text) for text in member]
-    members = dict(named)
-    if len(members) != len(named):
-        raise usage("--member names a node twice", "every node needs an id of its own")
+    choose_context(session, urls_of(member))
+    members = ask_members(session, member)
     plan = plan_restore(session, file, members)
     if not approve(session, plan):
         return

@@ -13,8 +13,8 @@ from raftctl.actions.triggers import leader_of, reachable_status
 from raftctl.cluster.models import ActionReply, Address
 from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
 from raftctl.commands.completers import complete_nodes
+from raftctl.commands.member_addresses import ask_members
 from raftctl.commands.options import NodeOption
-from raftctl.config.endpoint_url import endpoint_url
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -30,8 +30,8 @@ def init(
         list[str] | None,
         typer.Option(
             "--member",
-            metavar="ID=RAFT,URL",
-            help="Id, raft address and management URL of a member; repeatable. Default: the nodes at the endpoints.",
+            metavar="URL",
+            help="Management URL of a member, or ID=RAFT,URL; repeatable. Default: the nodes at the endpoints.",
         ),
     ] = None,
     abort: Annotated[bool, typer.Option("--abort", help="Cancel an init that never completed.")] = False,
@@ -84,11 +84,7 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
     Raises: CtlError: two of them have the same id, or are set up for different clusters.
     """
     if given:
-        named = [parse_member(text) for text in given]
-        twice = sorted({node_id for node_id, _ in named if [other for other, _ in named].count(node_id) > 1})
-        if twice:
-            raise usage(f"--member names node {twice[0]} twice", "every node needs an id of its own")
-        return dict(named)
+        return ask_members(session, given)
     observed = session.client.observe(full_timeout_for=ALL_NODES)
     wrong = next((node for node in observed.nodes if node.is_misplaced), None)
     if wrong is not None and wrong.error is not None:
@@ -116,19 +112,6 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
     if not all(address.raft and address.management for address in advertised.values()):
         raise usage("the nodes do not report their addresses", "name them: --member ID=RAFT,URL")
     return advertised
-
-
-def parse_member(text: str) -> tuple[int, Address]:
-    """Return id and addresses of `ID=RAFT,URL`. Raises: CtlError: usage."""
-    node_id, _equals, addresses = (part.strip() for part in text.partition("="))
-    raft, _comma, management = (part.strip() for part in addresses.partition(","))
-    host, _colon, port = raft.rpartition(":")
-    try:
-        if node_id.isdecimal() and int(node_id) > 0 and host and port.isdecimal():
-            return int(node_id), Address(raft=raft, management=endpoint_url(management))
-    except CtlError:
-        pass
-    raise usage(f"{text!r} is not a member", "write ID=RAFT,URL, as in 1=127.0.0.1:9201,http://127.0.0.1:9101")
 
 
 def runtime_config_get(

@@ -8,8 +8,8 @@ import typer
 
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.perform import perform
-from raftctl.commands.cluster_setup import parse_member
 from raftctl.commands.completers import complete_nodes
+from raftctl.commands.member_addresses import ask_member
 from raftctl.commands.options import NodeArgument
 from raftctl.config.settings import Engine
 from raftctl.deadline import TIMEOUT_S, timeout_means
@@ -93,9 +93,7 @@ def _node_id(text: str) -> int:
 def replace_node(
     session: Session,
     old: NodeArgument,
-    new: Annotated[
-        str, typer.Option("--with", metavar="ID=RAFT,URL", help="Id, raft address and management URL of the new node.")
-    ],
+    new: Annotated[str, typer.Option("--with", metavar="URL", help="Management URL of the new node, or ID=RAFT,URL.")],
 ) -> None:
     """Replace a voter, dead or alive, with a new node.
 
@@ -104,6 +102,6 @@ def replace_node(
     if session.settings.engine is Engine.ETCD:
         start(session, EtcdReplace(EtcdReplaceParams(old=old, new=new, timeout_s=session.timeout_s)))
         return
-    node, address = parse_member(new)
+    node, address = ask_member(session, new)
     timeout_s = session.timeout_s
     start(session, ReplaceNode(ReplaceParams(old=old, new=node, address=address, timeout_s=timeout_s)))

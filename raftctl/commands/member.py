@@ -10,8 +10,8 @@ from raftctl.actions import membership
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.perform import perform
 from raftctl.cluster.observation import ALL_NODES
-from raftctl.commands.cluster_setup import parse_member
 from raftctl.commands.etcd import client_of
+from raftctl.commands.member_addresses import ask_member
 from raftctl.commands.options import NodeArgument
 from raftctl.config.settings import Engine
 from raftctl.session import Session
@@ -19,7 +19,7 @@ from raftctl.session import Session
 
 def add(
     session: Session,
-    member: Annotated[str, typer.Argument(metavar="ID=RAFT,URL", help="Id, raft address and management URL of the node.")],
+    member: Annotated[str, typer.Argument(metavar="URL", help="Management URL of the node, or ID=RAFT,URL.")],
 ) -> None:
     """Add a node as a learner, and wait until it has caught up.
 
@@ -29,20 +29,20 @@ def add(
     if session.settings.engine is Engine.ETCD:
         perform(session, [etcd_members.add(client_of(session, ""), session.observe_with_leader(), member)])
         return
-    node, address = parse_member(member)
+    node, address = ask_member(session, member)
     perform(session, [membership.add(session, session.observe_with_leader(), node, address)])
 
 
 def set_address(
     session: Session,
-    member: Annotated[str, typer.Argument(metavar="ID=RAFT,URL", help="Id, new raft address and new management URL.")],
+    member: Annotated[str, typer.Argument(metavar="URL", help="Its new URL; before it has moved: ID=RAFT,URL.")],
 ) -> None:
     """Change the addresses of a member that has moved.
 
     Restart the node on its new addresses before or after; the others reconnect. Without a leader,
     see raft-engine set-address.
     """
-    node, address = parse_member(member)
+    node, address = ask_member(session, member)
     perform(session, [membership.set_address(session, session.observe_with_leader(), node, address)])
 
 

@@ -9,7 +9,7 @@ import typer
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, UnreadablePlanError, decode_plan
 from raftctl.actions.recovery_plan import plan_recovery
 from raftctl.cluster.models import Address, NodeStatus
-from raftctl.commands.cluster_setup import parse_member
+from raftctl.commands.member_addresses import ask_members
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.paths import path_of
 from raftctl.deadline import TIMEOUT_S, timeout_means
@@ -59,7 +59,7 @@ def finish(
     plan_file: Annotated[str, typer.Argument(metavar="PLAN", help="Plan file from `raftctl recover plan`.")],
     add: Annotated[
         list[str] | None,
-        typer.Option("--add", metavar="ID=RAFT,URL", help="An empty node in place of a lost one; repeatable."),
+        typer.Option("--add", metavar="URL", help="An empty node in place of a lost one, also as ID=RAFT,URL; repeatable."),
     ] = None,
 ) -> None:
     """Add the remaining voters to a recovered cluster.
@@ -73,11 +73,11 @@ def finish(
         for member in recovery.members
         if recovery.survivor(member.node_id) is not None
     }
-    members |= dict(map(parse_member, add or []))
+    members |= ask_members(session, add or [])
     if members.keys() <= {recovery.chosen}:
         raise usage(
             f"cluster {recovery.cluster} has the one voter that is left, node {recovery.chosen}, and no other is named",
-            "start empty nodes in place of the lost ones, and name them: --add ID=RAFT,URL",
+            "start empty nodes in place of the lost ones, and name them: --add URL",
         )
     params = GrowParams(
         cluster_id=recovery.new_cluster_id, first=recovery.chosen, members=members, timeout_s=session.timeout_s
