@@ -1,4 +1,4 @@
-# Three nodes with TLS, one volume each. docs/services.md has the commands that make the secret `raft`.
+# Three nodes with TLS, one volume each. docs/kubernetes.md makes the secret `raft`, and operates them.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: raft}
@@ -13,17 +13,18 @@ data:
     [advertise]
     management = "https://raft-@ORDINAL@.raft:9101"
     raft = "raft-@ORDINAL@.raft:9201"
-    # Remove this section once the cluster runs, or nodes that all lost their volumes form an empty one.
-    [bootstrap.members]
-    1 = { management = "https://raft-0.raft:9101", raft = "raft-0.raft:9201" }
-    2 = { management = "https://raft-1.raft:9101", raft = "raft-1.raft:9201" }
-    3 = { management = "https://raft-2.raft:9101", raft = "raft-2.raft:9201" }
     [tls]
     cert = "/etc/raft/secret/node-@ID@.crt"
     key = "/etc/raft/secret/node-@ID@.key"
     ca = "/etc/raft/secret/ca.crt"
     [security]
     tokens = "/etc/raft/secret/tokens"
+  # Remove this once the cluster is formed: with it, pods that have all lost their volumes form an empty cluster.
+  bootstrap.toml: |
+    [bootstrap.members]
+    1 = { management = "https://raft-0.raft:9101", raft = "raft-0.raft:9201" }
+    2 = { management = "https://raft-1.raft:9101", raft = "raft-1.raft:9201" }
+    3 = { management = "https://raft-2.raft:9101", raft = "raft-2.raft:9201" }
 ---
 # Names for the nodes, which find each other before they are ready.
 apiVersion: v1
@@ -78,7 +79,10 @@ spec:
             - |
               ordinal="${HOSTNAME##*-}"
               sed "s/@ID@/$((ordinal + 1))/; s/@ORDINAL@/$ordinal/" /etc/raft/template/node.toml > /run/raft/node.toml
+              if [ -e /etc/raft/template/bootstrap.toml ]; then cat /etc/raft/template/bootstrap.toml >> /run/raft/node.toml; fi
               exec raft-engine serve --exit-on-failure --log-format json --config /run/raft/node.toml
+          env:
+            - {name: RAFTCTL_STATE, value: /tmp/raftctl}  # for raftctl in this pod, whose root is read-only
           ports:
             - {name: management, containerPort: 9101}
             - {name: raft, containerPort: 9201}

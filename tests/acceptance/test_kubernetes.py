@@ -1,106 +1,199 @@
-"""The pods of deploy/kubernetes start as they would there: their script and files, an unprivileged
-user, a read-only root.
+"""The procedures of docs/kubernetes.md work on pods that start as they would there: their script,
+variables and mounts, an unprivileged user, a read-only root. The test stands in for kubectl.
 """
 
 from __future__ import annotations
 
+import itertools
 import json
+import os
+import shlex
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+import httpx
 import pytest
-import yaml
 
 from tests.acceptance.cluster import ROOT, wait_until
+from tests.acceptance.kubernetes_page import commands_of, manifest
 
 USER = "10001"
 PODS = (0, 1, 2)
 
 
+def address(pod: int) -> str:
+    """Each pod has its own on the loopback interface, so that all of them can use the same ports."""
+    return f"127.9.{pod + 1}.1"
+
+
 class Pods:
-    """`address`: of a pod's own on the loopback interface, so that all of them can use the same
-    ports.
-    """
-
     def __init__(self, directory: Path) -> None:
-        text = (ROOT / "deploy/kubernetes/raft.yaml").read_text()
-        documents = {each["kind"]: each for each in yaml.safe_load_all(text)}
-        [self.container] = documents["StatefulSet"]["spec"]["template"]["spec"]["containers"]
         self.directory = directory
-        self.secret = directory / "certs"
-        self.hosts = directory / "hosts"
-        self.hosts.write_text("".join(f"{self.address(pod)} raft-{pod}.raft\n" for pod in PODS))
-        for pod in PODS:
-            (directory / f"data-{pod}").mkdir()
-            template = directory / f"template-{pod}" / "node.toml"
-            template.parent.mkdir()
-            template.write_text(documents["ConfigMap"]["data"]["node.toml"].replace("0.0.0.0", self.address(pod)))
-        self.raftctl("cert", "ca", "--domain", "orders")
-        self.raftctl("cert", "node", *(f"{pod + 1}=raft-{pod}.raft" for pod in PODS))
-        (self.secret / "tokens").write_text(self.raftctl("token", "admin", "ann"))
-        (self.secret / "tokens").chmod(0o600)
+        self.node, self.operator = (manifest(kind)["spec"]["template"]["spec"] for kind in ("StatefulSet", "Deployment"))
+        self.settings = manifest("ConfigMap")["data"]
+        self.running: dict[int, subprocess.Popen[bytes]] = {}
+        self._files = ""
+        self._versions = itertools.count()
+        (directory / "hosts").write_text("".join(f"{address(pod)} raft-{pod}.raft\n" for pod in PODS))
 
-    @staticmethod
-    def address(pod: int) -> str:
-        return f"127.9.{pod + 1}.1"
+    def follow(self, heading: str) -> None:
+        for line in commands_of(heading):
+            self.type(line)
 
-    def raftctl(self, *arguments: str) -> str:
-        """Run raftctl in the directory; it must succeed."""
-        command = [sys.executable, "-m", "raftctl", *arguments]
-        done = subprocess.run(command, cwd=self.directory, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stderr
+    def type(self, line: str) -> None:
+        words = line.split()
+        match words:
+            case ["raftctl", *_]:
+                self.shell(line)
+            case ["ctl", *_]:
+                self.shell(f"{self.in_operator_pod()} raft{line}")
+            case ["kubectl", "exec", *_]:
+                self.shell(f"{self.in_operator_pod()} {line.partition(' -- ')[2]}")
+            case ["kubectl", "create", "secret", "generic", name, *_]:
+                self.write_secret(name, self.shell(f"{self._files}; echo {line.partition('|')[0]}").split())
+            case ["kubectl", "apply", *_] | ["kubectl", "scale", *_, "--replicas=3"]:
+                self.start(*PODS)
+            case ["kubectl", "scale", *_, "--replicas=0"]:
+                self.stop(*PODS)
+            case ["kubectl", "rollout", "status", _]:
+                wait_until(lambda: all(self.answers(pod, "/readyz") for pod in PODS), "the pods are ready")
+            case ["kubectl", "patch", "configmap", *_]:
+                removed = json.loads(shlex.split(line)[-1])["data"]
+                self.settings = {name: text for name, text in self.settings.items() if name not in removed}
+            case ["kubectl", "delete", "pvc", *claims]:
+                for claim in (claim for claim in claims if not claim.startswith("-")):
+                    (self.directory / claim).rename(self.directory / f"deleted-{next(self._versions)}")
+            case ["kubectl", "delete", "pod", name]:
+                self.stop(int(name[-1]))
+                self.start(int(name[-1]))
+            case _ if line.startswith("files="):
+                self._files = line
+            case _:
+                assert words[0] == "ctl()", line
+
+    def shell(self, line: str) -> str:
+        environment = {"PATH": f"{sys.prefix}/bin:{os.defpath}", "HOME": str(self.directory)}
+        done = subprocess.run(
+            ["bash", "-c", line],
+            cwd=self.directory,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, f"{line[-200:]}\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    def inside(self, pod: int) -> list[str]:
+    def ctl(self, arguments: str) -> str:
+        return self.shell(f"{self.in_operator_pod()} raftctl {arguments}")
+
+    def write_secret(self, name: str, words: list[str]) -> None:
+        """As the kubelet does: the files are links through `..data`, which is turned."""
+        volume = self.directory / f"secret-{name}"
+        version = volume / f"..{next(self._versions)}"
+        version.mkdir(parents=True)
+        for source in (word.removeprefix("--from-file=") for word in words if word.startswith("--from-file=")):
+            key, _, file = source.rpartition("=")
+            key = key or Path(file).name
+            shutil.copyfile(self.directory / file, version / key)
+            (version / key).chmod(0o400)
+            if not (volume / key).is_symlink():
+                (volume / key).symlink_to(f"..data/{key}")
+        (volume / "..new").symlink_to(version.name)
+        (volume / "..new").replace(volume / "..data")
+
+    def inside(self, spec: dict, name: str) -> list[str]:
         """Return the command before which a program runs as it does in a pod."""
-        paths = ("/usr", sys.base_prefix, sys.prefix, ROOT)
-        read_only = [each for path in paths for each in ("--ro-bind", str(path), str(path))]
-        links = [each for name in ("bin", "lib", "lib64") for each in ("--symlink", f"usr/{name}", f"/{name}")]
-        mounts = {
-            f"template-{pod}": "/etc/raft/template",
-            "certs": "/etc/raft/secret",
-            "hosts": "/etc/hosts",
-        }
-        bound = [each for name, path in mounts.items() for each in ("--ro-bind", str(self.directory / name), path)]
-        writable = [
-            "--bind",
-            str(self.directory / f"data-{pod}"),
-            "/var/lib/raft",
-            "--tmpfs",
-            "/run/raft",
-        ]
-        own = ["--dev", "/dev", "--proc", "/proc", "--remount-ro", "/", "--unshare-user", "--uid", USER, "--gid", USER]
-        environment = ["--setenv", "HOSTNAME", f"raft-{pod}", "--setenv", "PATH", f"{sys.prefix}/bin:/usr/bin"]
-        return ["bwrap", "--tmpfs", "/tmp", *read_only, *links, *bound, *writable, *own, "--die-with-parent", *environment]
+        (container,) = spec["containers"]
+        volumes = {volume["name"]: volume for volume in spec["volumes"]}
+        words = ["bwrap"]
+        for mount in container["volumeMounts"]:
+            secret = volumes.get(mount["name"], {}).get("secret")
+            source = self.directory / (f"secret-{secret['secretName']}" if secret else f"{mount['name']}-{name}")
+            source.mkdir(exist_ok=True)
+            words += ["--ro-bind" if mount.get("readOnly") else "--bind", str(source), mount["mountPath"]]
+        words += [each for path in ("/usr", sys.base_prefix, sys.prefix, str(ROOT)) for each in ("--ro-bind", path, path)]
+        words += [each for link in ("bin", "lib", "lib64") for each in ("--symlink", f"usr/{link}", f"/{link}")]
+        words += ["--ro-bind", str(self.directory / "hosts"), "/etc/hosts", "--dev", "/dev", "--proc", "/proc"]
+        words += ["--remount-ro", "/", "--unshare-user", "--uid", USER, "--gid", USER, "--die-with-parent", "--clearenv"]
+        variables = {"HOSTNAME": name, "HOME": "/home/raft", "PATH": f"{sys.prefix}/bin:/usr/bin"}
+        variables |= {variable["name"]: variable["value"] for variable in container.get("env", [])}
+        words += [each for variable in variables.items() for each in ("--setenv", *variable)]
+        return [*words, "--chdir", container.get("workingDir", "/")]
 
-    def start(self, pod: int) -> subprocess.Popen[bytes]:
-        command = [*self.inside(pod), *self.container["command"], *self.container["args"]]
-        with (self.directory / f"log-{pod}").open("wb") as log:
-            return subprocess.Popen(command, stdout=log, stderr=log)
+    def in_operator_pod(self) -> str:
+        return shlex.join(self.inside(self.operator, "raftctl"))
 
-    def condition(self) -> str:
-        """Return what `raftctl health` says from inside the first pod."""
-        options = ["-e", "https://raft-0.raft:9101", "--cacert", "/etc/raft/secret/ca.crt", "-o", "json"]
-        token = (self.directory / "ann.token").read_text().strip()
-        command = [*self.inside(0), "--setenv", "RAFTCTL_TOKEN", token, "raftctl", "health", *options]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        return json.loads(done.stdout)["data"]["condition"] if done.stdout else done.stderr
+    def start(self, *pods: int) -> None:
+        (container,) = self.node["containers"]
+        for pod in pods:
+            template = self.directory / f"template-raft-{pod}"
+            shutil.rmtree(template, ignore_errors=True)
+            template.mkdir()
+            for name, text in self.settings.items():
+                (template / name).write_text(text.replace("0.0.0.0", address(pod)))
+            command = [*self.inside(self.node, f"raft-{pod}"), *container["command"], *container["args"]]
+            with (self.directory / f"log-{pod}").open("ab") as log:
+                self.running[pod] = subprocess.Popen(command, stdout=log, stderr=log)
+        wait_until(lambda: all(self.answers(pod, "/livez") for pod in pods), "the pods run")
+
+    def stop(self, *pods: int) -> None:
+        for pod in pods:
+            process = self.running.pop(pod)
+            process.terminate()
+            process.wait(60)
+            wait_until(lambda pod=pod: self.get(pod, "/livez") is None, "the pod has ended")
+
+    def get(self, pod: int, path: str, token: str = "") -> httpx.Response | None:
+        """As a probe of the kubelet, which names the address of the pod and checks no certificate."""
+        headers = {"Authorization": f"Bearer {(self.directory / token).read_text().strip()}"} if token else {}
+        try:
+            return httpx.get(f"https://{address(pod)}:9101{path}", headers=headers, verify=False, trust_env=False)
+        except httpx.TransportError:
+            return None
+
+    def answers(self, pod: int, path: str, token: str = "") -> bool:
+        return (reply := self.get(pod, path, token)) is not None and reply.status_code == 200
+
+    def statuses(self) -> list[dict]:
+        return [self.get(pod, "/v1/status", "ann.token").json() for pod in PODS]
+
+
+@pytest.fixture
+def pods(tmp_path: Path):
+    if shutil.which("bwrap") is None:
+        pytest.skip("needs bubblewrap")
+    made = Pods(tmp_path)
+    yield made
+    made.stop(*made.running)
+    for log in tmp_path.glob("log-*"):
+        sys.stdout.write(log.read_text()[-2000:])  # shown if the test fails
 
 
 @pytest.mark.exhaustive
-def test_three_pods_form_a_cluster_with_tls(tmp_path: Path):
-    if shutil.which("bwrap") is None:
-        pytest.skip("needs bubblewrap")
-    pods = Pods(tmp_path)
-    running = [pods.start(pod) for pod in PODS]
-    try:
-        wait_until(lambda: pods.condition() == "ok", "the cluster is healthy")
-    except AssertionError as error:
-        logs = [(tmp_path / f"log-{pod}").read_text()[-2000:] for pod in PODS]
-        raise AssertionError("\n".join([str(error), pods.condition(), *logs])) from error
-    finally:
-        for each in running:
-            each.terminate()
-            each.wait(60)
+def test_the_pods_are_operated_as_the_page_says(pods: Pods):
+    pods.follow("Set up")
+    pods.follow("Run raftctl")
+    pods.ctl("kv put greeting hello")
+    first = pods.statuses()
+
+    pods.follow("Change certificates, tokens and settings")
+    old = {status["tls"]["certificate"]["fingerprint"] for status in first}
+    wait_until(lambda: not old & {status["tls"]["certificate"]["fingerprint"] for status in pods.statuses()}, "renewed")
+    wait_until(
+        lambda: all(pods.answers(pod, "/v1/kv/greeting?consistency=stale", "shop.token") for pod in PODS), "the token"
+    )
+
+    pods.follow("Rebuild a node")
+    assert pods.statuses()[2]["incarnation"] != first[2]["incarnation"]
+    pods.ctl("health --wait")
+
+    pods.follow("Back up")
+    pods.settings = manifest("ConfigMap")["data"]  # as after another kubectl apply
+    pods.follow("Restore a backup")
+    assert pods.statuses()[0]["cluster_id"] != first[0]["cluster_id"]
+    assert pods.ctl("kv get greeting").strip() == "hello"
+    pods.ctl("health --wait")

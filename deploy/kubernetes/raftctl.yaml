@@ -1,0 +1,44 @@
+# A pod in which raftctl reaches the nodes of raft.yaml. docs/kubernetes.md makes its secret `raftctl`.
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: raftctl, labels: {app: raftctl}}
+spec:
+  replicas: 1
+  selector: {matchLabels: {app: raftctl}}
+  template:
+    metadata: {labels: {app: raftctl}}
+    spec:
+      terminationGracePeriodSeconds: 1  # sleep ignores SIGTERM as process 1
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: raftctl
+          image: raft-engine  # as in raft.yaml
+          imagePullPolicy: IfNotPresent
+          command: [sleep, infinity]
+          workingDir: /work
+          env:
+            - {name: RAFTCTL_ENDPOINT, value: "https://raft-0.raft:9101,https://raft-1.raft:9101,https://raft-2.raft:9101"}
+            - {name: RAFTCTL_CACERT, value: /etc/raftctl/ca.crt}
+            - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
+            - {name: RAFTCTL_STATE, value: /work/state}
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: secret, mountPath: /etc/raftctl, readOnly: true}
+            - {name: work, mountPath: /work}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: secret, secret: {secretName: raftctl, defaultMode: 0440}}
+        - {name: work, emptyDir: {}}
+        - {name: tmp, emptyDir: {}}

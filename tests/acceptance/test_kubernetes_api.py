@@ -1,0 +1,133 @@
+"""A real kube-apiserver and its controllers take the manifests, and the kubectl commands of
+docs/kubernetes.md. There is no kubelet, so the pods stay pending.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import secrets
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.acceptance.cluster import ROOT, wait_until
+from tests.acceptance.kubernetes_page import commands_of
+from tests.certificates import Authority
+from tests.ports import free_ports
+
+PROGRAMS = ("etcd", "kube-apiserver", "kube-controller-manager", "kubectl")
+CONTROLLERS = "statefulset,deployment,replicaset,serviceaccount,pvc-protection"
+NEED_A_KUBELET = ("ctl", "kubectl exec", "kubectl rollout status", "raftctl backup")
+
+
+class Kubernetes:
+    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
+        self.directory, self._stack = directory, stack
+        self._files = ":"
+        self._servers: list[subprocess.Popen[bytes]] = []
+        self._environment = {
+            "PATH": f"{sys.prefix}/bin:{os.environ['PATH']}",
+            "HOME": str(directory),
+            "KUBECONFIG": str(directory / "kubeconfig"),
+        }
+        (directory / "deploy").symlink_to(ROOT / "deploy")
+
+    def start(self) -> None:
+        clients, peers, api = (f"127.0.0.1:{port}" for port in free_ports(3))
+        authority, token = Authority(self.directory / "pki"), secrets.token_hex()
+        cert, key = authority.issue("api", "127.0.0.1")
+        (self.directory / "users.csv").write_text(f"{token},admin,1,system:masters\n")
+        config = {
+            "current-context": "test",
+            "clusters": [
+                {"name": "test", "cluster": {"server": f"https://{api}", "certificate-authority": str(authority.file)}}
+            ],
+            "users": [{"name": "test", "user": {"token": token}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test", "namespace": "data"}}],
+        }
+        (self.directory / "kubeconfig").write_text(json.dumps(config))
+        self._launch(
+            f"etcd --listen-client-urls=http://{clients} --advertise-client-urls=http://{clients} "
+            f"--listen-peer-urls=http://{peers}"
+        )
+        self._launch(
+            f"kube-apiserver --etcd-servers=http://{clients} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 "
+            f"--secure-port={api.partition(':')[2]} --endpoint-reconciler-type=none --token-auth-file=users.csv "
+            f"--tls-cert-file={cert} --tls-private-key-file={key} --service-cluster-ip-range=10.96.0.0/24 "
+            f"--service-account-issuer=https://{api} --service-account-key-file={cert} --service-account-signing-key-file={key}"
+        )
+        wait_until(lambda: self.run("kubectl get --raw /readyz || sleep 0.5").stdout == "ok", "the API server is ready")
+        self._launch(
+            f"kube-controller-manager --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false --controllers={CONTROLLERS}"
+        )
+        self.must("kubectl create namespace data")
+        self.must("kubectl label namespace data pod-security.kubernetes.io/{enforce,warn}=restricted")
+
+    def _launch(self, line: str) -> None:
+        words = line.split()
+        with (self.directory / f"{words[0]}.log").open("wb") as log:
+            process = subprocess.Popen(words, cwd=self.directory, env=self._environment, stdout=log, stderr=log)
+        self._servers.append(process)
+        self._stack.callback(process.wait)
+        self._stack.callback(process.kill)
+
+    def run(self, line: str) -> subprocess.CompletedProcess[str]:
+        for server in self._servers:
+            assert server.poll() is None, (self.directory / f"{server.args[0]}.log").read_text()[-2000:]
+        command = ["bash", "-o", "pipefail", "-c", f"{self._files}; {line}"]
+        return subprocess.run(
+            command, cwd=self.directory, env=self._environment, capture_output=True, text=True, timeout=120, check=False
+        )
+
+    def must(self, line: str) -> str:
+        done = self.run(line)
+        assert (done.returncode, "Warning" in done.stderr) == (0, False), f"{line}\n{done.stderr}"
+        return done.stdout
+
+    def follow(self, heading: str) -> None:
+        for line in commands_of(heading):
+            if line.startswith("files="):
+                self._files = line
+            elif not line.startswith(NEED_A_KUBELET):
+                self.must(line)
+
+    def data_of(self, what: str) -> dict[str, str]:
+        return json.loads(self.must(f"kubectl get {what} -o json"))["data"]
+
+    def until_all_exist(self, *, none_of: frozenset[str] = frozenset()) -> dict[str, str]:
+        """Return the ids of the pods and claims by name, once there are four and three."""
+
+        def found() -> dict[str, str] | None:
+            items = json.loads(self.must("sleep 0.2; kubectl get pods,pvc -o json"))["items"]
+            ids = {item["metadata"]["name"]: item["metadata"]["uid"] for item in items}
+            return ids if len(ids) == 7 and none_of.isdisjoint(ids.values()) else None
+
+        return wait_until(found, "the pods and their claims exist")
+
+
+@pytest.mark.exhaustive
+def test_kubernetes_takes_the_manifests_and_the_commands_of_the_page(tmp_path: Path):
+    if missing := [program for program in PROGRAMS if shutil.which(program) is None]:
+        pytest.skip(f"needs {', '.join(missing)} (conda-forge: kubernetes-server, kubernetes-client)")
+    with contextlib.ExitStack() as stack:
+        kubernetes = Kubernetes(tmp_path, stack)
+        kubernetes.start()
+        kubernetes.follow("Set up")
+        first, secret = kubernetes.until_all_exist(), kubernetes.data_of("secret raft")
+        assert {"ca.crt", "tokens", *(f"node-{node}.{end}" for node in "123" for end in ("crt", "key"))} == secret.keys()
+        assert {"node.toml"} == kubernetes.data_of("configmap raft").keys()
+
+        kubernetes.follow("Change certificates, tokens and settings")
+        assert ["ca.crt"] == [name for name, data in kubernetes.data_of("secret raft").items() if data == secret[name]]
+
+        kubernetes.follow("Rebuild a node")
+        second = kubernetes.until_all_exist(none_of=frozenset({first["raft-2"], first["data-raft-2"]}))
+        assert {"raft-2", "data-raft-2"} == {name for name in first if first[name] != second[name]}
+
+        kubernetes.follow("Restore a backup")
+        kubernetes.until_all_exist(none_of=frozenset(uid for name, uid in second.items() if name.startswith("data-")))
