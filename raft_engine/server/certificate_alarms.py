@@ -82,4 +82,5 @@ def _renewal(loaded: LoadedTls, path: CertificatePath, one: Certificate, node_id
     """Return how to renew a certificate. An authority of `raftctl cert` names the domain."""
     if one in path.intermediates or path.authority is None or path.authority.names != (loaded.settings.domain,):
         return "renew it where it was made (not by raftctl); the node takes up new files by itself"
-    return f"raftctl cert {f'node {node_id}' if one is path.own else 'ca'} --renew, or whatever writes that file"
+    command = f"raftctl cert node {node_id} --renew" if one is path.own else "raftctl cert ca --renew"
+    return f"{command}, or whatever writes that file"

@@ -107,7 +107,7 @@ def test_the_token_of_the_context_goes_to_its_own_nodes(cluster, raftctl, file, 
 
 
 def test_a_rejected_token_is_not_waited_for(cluster, raftctl, file):
-    cluster.answers("/v1/status", problem(401, "unauthorized"), method="GET", node=1)
+    cluster.answers("/v1/status", *[problem(401, "unauthorized") for _ in range(2)], method="GET", node=1)
     assert "--token-file" in raftctl(f"backup restore {file} {member(1)} --yes", code=12).err
 
 
