@@ -38,6 +38,7 @@ def open_raft(
     tls: Mapping[str, object] | None = None,
     tokens: str | Path | None = None,
     allowed_hosts: Collection[str] = (),
+    trusted_proxies: Collection[str] = (),
     insecure_allow_plaintext: bool = False,
     wait_s: float | None = None,
 ) -> SyncRaft:
@@ -58,6 +59,7 @@ def open_raft(
         tls: The settings of [tls] in node.toml, such as `{"cert": …, "key": …, "ca": …}`.
         tokens: The file with the tokens for the management endpoint.
         allowed_hosts: Further host names by which clients call the management endpoint.
+        trusted_proxies: Addresses or networks of proxies whose X-Forwarded-For names the client.
         insecure_allow_plaintext: Let other machines use the management endpoint without encryption.
         wait_s: How long the first start waits for the other members; None: until all of them run.
 
@@ -83,6 +85,7 @@ def open_raft(
         tls=tls,
         tokens=tokens,
         allowed_hosts=allowed_hosts,
+        trusted_proxies=trusted_proxies,
         insecure_allow_plaintext=insecure_allow_plaintext,
         wait_s=wait_s,
     )

@@ -43,6 +43,7 @@ async def open_raft(
     tls: Mapping[str, object] | None = None,
     tokens: str | Path | None = None,
     allowed_hosts: Collection[str] = (),
+    trusted_proxies: Collection[str] = (),
     insecure_allow_plaintext: bool = False,
     wait_s: float | None = None,
 ) -> ServiceRaft:
@@ -69,6 +70,7 @@ async def open_raft(
         tokens: The file with the tokens for the management endpoint. It is read again when it
             changes.
         allowed_hosts: Further host names by which clients call the management endpoint.
+        trusted_proxies: Addresses or networks of proxies whose X-Forwarded-For names the client.
         insecure_allow_plaintext: Let other machines use the management endpoint without encryption.
         wait_s: How long the first start waits for the other members; None waits until all of them
             run. The cluster forms in any case as soon as they do.
@@ -94,6 +96,7 @@ async def open_raft(
         "tls": tls,
         "tokens": tokens,
         "allowed_hosts": allowed_hosts,
+        "trusted_proxies": trusted_proxies,
         "insecure_allow_plaintext": insecure_allow_plaintext,
         "wait_s": wait_s,
     }
@@ -121,6 +124,7 @@ async def open_here(
     tls: Mapping[str, object] | None = None,
     tokens: str | Path | None = None,
     allowed_hosts: Collection[str] = (),
+    trusted_proxies: Collection[str] = (),
     insecure_allow_plaintext: bool = False,
     wait_s: float | None = None,
 ) -> ServiceRaft:
@@ -135,7 +139,9 @@ async def open_here(
     if management is not None and not own.management and host_name(management) not in {"0.0.0.0", "::"}:  # noqa: S104 (left out)
         scheme = "http" if tls is None or tls.get("mode", "require") != "require" else "https"
         own = addresses[NodeId(node_id)] = NodeAddress(own.raft, f"{scheme}://{management}")
-    found = _endpoint_settings(own, cluster, management, tls, tokens, allowed_hosts, insecure_allow_plaintext)
+    found = _endpoint_settings(
+        own, cluster, management, tls, tokens, allowed_hosts, trusted_proxies, insecure_allow_plaintext
+    )
     settings = msgspec.structs.replace(
         found,
         cluster=cluster,
@@ -184,6 +190,7 @@ def _endpoint_settings(
     tls: Mapping[str, object] | None,
     tokens: str | Path | None,
     allowed_hosts: Collection[str],
+    trusted_proxies: Collection[str],
     insecure_allow_plaintext: bool,
 ) -> NodeConfig:
     """Return settings for the management endpoint, checked like those of node.toml. All other
@@ -194,6 +201,7 @@ def _endpoint_settings(
     listen = management or "127.0.0.1:0"
     security: dict[str, object] = {
         "allowed_hosts": list(allowed_hosts),
+        "trusted_proxies": list(trusted_proxies),
         "insecure_allow_plaintext": insecure_allow_plaintext,
         "insecure_allow_anyone": insecure_allow_plaintext,
     }
@@ -224,6 +232,6 @@ def _endpoint_settings(
             )
         elif "insecure_allow_anyone" in detail:
             detail = f"every client that reaches management={listen!r} has all permissions; pass tokens=FILE"
-        for setting in ("listen.management", "security.tokens", "security.allowed_hosts"):
+        for setting in ("listen.management", "security.tokens", "security.allowed_hosts", "security.trusted_proxies"):
             detail = detail.replace(setting, setting.partition(".")[2])
         raise ConfigError(detail) from error

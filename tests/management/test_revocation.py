@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import httpx
 import msgspec
@@ -63,6 +64,21 @@ async def test_a_waiting_read_is_refused(endpoint, node, roles, status):
         reply = await read_reply(reader)
     assert reply.status == status
     assert ("x-raft-term" in reply.headers) == bool(roles)
+
+
+async def test_a_waiting_query_is_a_read_although_it_is_a_post(endpoint, node):
+    waiting = asyncio.Event()
+
+    async def query(*_):
+        waiting.set()
+        await asyncio.Event().wait()
+
+    node.application = SimpleNamespace(query=query)
+    async with endpoint.connect() as (reader, writer):
+        writer.write(request("POST", "/v1/queries?wait=10m", b'{"data":""}', BEARER, "Content-Type: application/json"))
+        await waiting.wait()
+        node.security = access()
+        assert (await read_reply(reader)).status == 401
 
 
 async def test_a_write_whose_body_is_still_arriving_is_refused(endpoint, node):

@@ -22,6 +22,7 @@ WRONG = {
     "no address": ({"management": "9101"}, "must be host:port"),
     "no URL": ({"members": {1: Member("127.0.0.1:7101", "127.0.0.1:9101")}}, "must be a URL"),
     "no tokens": ({"tokens": "/no/such/file"}, "cannot be read"),
+    "no proxy": ({"trusted_proxies": ["nginx"]}, "trusted_proxies: .nginx. is not an IP address"),
 }
 
 
