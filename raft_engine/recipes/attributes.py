@@ -60,8 +60,9 @@ def declared(cls: Any) -> dict[str, Any]:
 
 def _may_be_kept(cls: Any) -> bool:
     is_general = cls in (object, type, UnionType) or cls.__module__ in ("typing", "numbers", "collections.abc")
-    is_running = issubclass(cls, collections.abc.Iterator | collections.abc.Awaitable) and is_general
-    return (is_general and not is_running) or cls in SCALARS or is_typeddict(cls) or kind_of(cls) is not None
+    if is_general:
+        return not issubclass(cls, collections.abc.Iterator | collections.abc.Awaitable)
+    return cls in SCALARS or is_typeddict(cls) or kind_of(cls) is not None or any(cls in kept.__mro__ for kept in KINDS)
 
 
 def first_value(cls: type, name: str, annotation: Any) -> Any:
@@ -72,7 +73,7 @@ def first_value(cls: type, name: str, annotation: Any) -> Any:
         except TypeError as error:
             raise TypeError(f"{cls.__name__}.{name} cannot be copied: {error}; {LOCAL_HINT}") from None
     try:
-        return (get_origin(annotation) or annotation)()
+        return None if annotation is object else (get_origin(annotation) or annotation)()
     except TypeError:
         return None
 

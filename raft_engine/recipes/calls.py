@@ -17,7 +17,7 @@ import msgspec
 
 from raft_engine import errors
 from raft_engine.errors import OutcomeUnknown, RaftError, Rejected
-from raft_engine.recipes.encoding import NESTING_MAX, encode_in_order, is_too_deep
+from raft_engine.recipes.encoding import NESTING_MAX, encode_in_order, is_too_deep, with_sorted_sets
 from raft_engine.recipes.kinds import SortedSet
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
@@ -48,7 +48,7 @@ decode_call: Final = msgspec.msgpack.Decoder(Call).decode
 
 def encode_call(name: str, arguments: dict[str, Any], now_ms: int) -> bytes:
     """Return the bytes of a `Call`."""
-    return encode_in_order([name, now_ms, arguments])
+    return encode_in_order(Call(name, now_ms, with_sorted_sets(arguments)))
 
 
 class Failure(msgspec.Struct, frozen=True):

@@ -21,6 +21,7 @@ CHUNK_BYTES: Final = 64 * 1024
 NESTING_MAX: Final = 400
 """Of lists and dicts in an argument. Python compares and copies values by recursion."""
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
+_UNORDERED: Final = (set, frozenset)
 
 _ordered: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 _plain: Final = msgspec.msgpack.Encoder().encode
@@ -36,19 +37,23 @@ def encode(value: object) -> bytes:
 
 def encode_in_order(value: object) -> bytes:
     """Encode a value with its sets sorted, and its dicts in their own order."""
-    return _plain(_with_sorted_sets(value))
+    return _plain(with_sorted_sets(value))
 
 
-def _with_sorted_sets(value: Any) -> Any:
+def with_sorted_sets(value: Any) -> Any:
+    """Return a value in which sorted lists replace the sets."""
     if isinstance(value, dict):
-        if SCALARS.issuperset(map(type, value.values())) and type(value) is dict:
+        if type(value) is dict and SCALARS.issuperset(map(type, value.values())):
             return value
-        return dict(zip(value, map(_with_sorted_sets, value.values()), strict=True))
-    if isinstance(value, set | frozenset):
-        return [*map(_with_sorted_sets, in_order(value))]
-    if type(value) in (list, tuple, deque) and (type(value) is deque or not SCALARS.issuperset(map(type, value))):
-        return [*map(_with_sorted_sets, value)]
-    return value
+        copied = {}
+        for key, item in value.items():  # a comprehension would halve the depth that Python allows
+            copied[key] = item if type(item) in SCALARS else with_sorted_sets(item)
+        return copied
+    if type(value) in (list, tuple):
+        return value if SCALARS.issuperset(map(type, value)) else [*map(with_sorted_sets, value)]
+    if isinstance(value, _UNORDERED):
+        return [*map(with_sorted_sets, in_order(value))]
+    return [*map(with_sorted_sets, value)] if type(value) is deque else value
 
 
 def is_too_deep(decoded: object) -> bool:

@@ -230,6 +230,8 @@ KINDS: Final[dict[type, Kind]] = {
     timezone: Kind("timezone", lambda value: value.__getinitargs__(), _called),
     ZoneInfo: Kind("ZoneInfo", lambda value: (value.key,), _called),
     msgspec.msgpack.Ext: Kind("Ext", lambda value: (value.code, bytes(value.data)), _called),
+    msgspec.Raw: Kind("Raw", lambda value: (bytes(value),), _called),
+    memoryview: Kind("memoryview", lambda value: (bytes(value),), _called),
     msgspec.UnsetType: Kind("UNSET", lambda _: (), lambda _cls, _parts: msgspec.UNSET),
     functools.partial: Kind(
         "partial",

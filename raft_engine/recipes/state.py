@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import gc
 import logging
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from types import FunctionType
-from typing import Any, Final, get_args, get_origin
+from types import FunctionType, UnionType
+from typing import Any, Final, Union, get_args, get_origin
 
 import msgspec
 
@@ -44,6 +45,20 @@ _NOT_VERSION_2: Final = (TypeError, ValueError, OverflowError, RecursionError, A
 _CHANGED_HINT: Final = "if its type was changed, change it back and give the new attribute another name"
 
 logger = logging.getLogger("raft_engine.recipes")
+
+
+@contextlib.contextmanager
+def _without_collections() -> Iterator[None]:
+    """Pause the collector of cycles. The many short-lived objects of an encoding would make it
+    visit the whole state, and no other thread runs meanwhile.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 class State:
@@ -124,6 +139,7 @@ class State:
 
     # -- writing -----------------------------------------------------------------------------------
 
+    @_without_collections()
     def snapshot(self) -> Iterator[bytes]:
         """Encode the state now. The iterator reads it back first, and raises if that fails."""
         writer = self._written(self.values(), with_types=True)
@@ -134,10 +150,12 @@ class State:
         return self._read_back(writer, chunks)
 
     def _read_back(self, writer: Writer, chunks: list[bytes]) -> Iterator[bytes]:
-        for _ in Reader(self.prepare(), only_check=writer).read(writer.frames):
-            pass
+        with _without_collections():
+            for _ in Reader(self.prepare(), only_check=writer).read(writer.frames):
+                pass
         yield from chunks
 
+    @_without_collections()
     def content(self) -> Iterator[bytes]:
         """Return the bytes that members compare."""
         if self.is_exact:
@@ -272,7 +290,8 @@ def _encoded(value: object, names: Names) -> list[bytes]:
 
 
 def _may_be_set(annotation: Any) -> bool:
-    return any((get_origin(option) or option) is set for option in (annotation, *get_args(annotation)))
+    options = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
+    return any((get_origin(option) or option) is set for option in options)
 
 
 def detached(value: Any, machine: object) -> Any:

@@ -10,6 +10,7 @@ import random
 import re
 import threading
 from collections import Counter, defaultdict, deque
+from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
 from typing import Any, ClassVar
@@ -169,6 +170,13 @@ def range_of_words(count):
 def test_a_class_that_cannot_work_is_refused(members, message):
     with pytest.raises(TypeError, match=re.escape(message)):
         type("Bad", (Replicated,), members)().raft_prepare()
+
+
+@pytest.mark.parametrize(("annotation", "value"), [(object, 1), (Path, Path("/a")), (Mapping[str, int], {"a": 1})])
+def test_an_annotation_may_be_more_general_than_its_values(annotation, value):
+    node = Node(type("General", (Replicated,), {"__annotations__": {"value": annotation}}))
+    node.machine.value = value
+    assert value == node.restart().value
 
 
 def test_coroutines_and_generators_are_no_commands():
