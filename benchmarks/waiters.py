@@ -46,7 +46,7 @@ async def main(count, seconds):
                     await measure(f"{count} waiters for a lock, in a {place}", seconds)
                 begun = time.monotonic()
                 await waiters
-                print(f"{'  passing the lock through all of them':<44} {time.monotonic() - begun:5.1f} s")
+                print(f"{'  passing the lock through all of them':<44} {time.monotonic() - begun:5.1f} s", flush=True)
                 waiters = asyncio.gather(*(shared.queue("jobs").claim(wait_s=None) for _ in range(count)))
                 await asyncio.sleep(0)
                 await shared.queue("jobs").size()  # its turn comes after their first looks

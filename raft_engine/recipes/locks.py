@@ -59,6 +59,10 @@ class LockState(msgspec.Struct, frozen=True, omit_defaults=True):
     ttl_ms: int
     waiting: tuple[Waiter, ...] = ()
 
+    def __deepcopy__(self, _memo: object) -> Self:
+        """Return this immutable state. It is the result of each renewal, with all waiters."""
+        return self
+
 
 class Turn(msgspec.Struct, frozen=True):
     """What a waiter needs to know. Renewals, and the turns of other processes, do not change it.

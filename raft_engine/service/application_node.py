@@ -18,6 +18,7 @@ from raft_engine.service.forwarder import Forwarder
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.new_cluster import state_kind_of
+from raft_engine.service.query_watch import QueryWatch
 from raft_engine.service.state_machine import MachineMaker, MachineSource, ServedMachine, ServiceMachine
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.transport.forwarding import Submit
@@ -48,6 +49,7 @@ class ApplicationNode(OperatedNode):
         self._machine: ServiceMachine | None = None
         self._announcing: asyncio.Task[None] | None = None
         self.raft_handle = raft = ServiceRaft(close, management_app, lambda: self._member.failure, self._exclusion)
+        raft.queries = QueryWatch(raft, lambda function: raft.look(function), results)  # noqa: PLW0108 (each engine has its own)
         raft.forwarder = Forwarder(
             raft,
             lambda: (self.cluster, self.cluster_id),

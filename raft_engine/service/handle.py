@@ -73,7 +73,7 @@ class ServiceRaft(Raft):
         self.look: Look
         self._ways: dict[asyncio.AbstractEventLoop, HandedOverWrites] = {}
         self._client: object = self
-        self._queries = QueryWatch(self, lambda function: self.look(function))  # noqa: PLW0108 (each engine has its own)
+        self.queries: QueryWatch
         self._ending: asyncio.Task[None] | None = None
 
     def follow(self, raft: Raft, state_machine: StateMachine) -> None:
@@ -224,7 +224,7 @@ class ServiceRaft(Raft):
         reply: Reply = await self.read(lambda machine: machine.raft_query(data), timeout_s=timeout_s)
         if reply.value != unless or wait_s <= 0:
             return reply
-        return await self._queries.changed(data, reply.value, min(wait_s, WATCH_MAX_S)) or reply
+        return await self.queries.changed(data, reply.value, min(wait_s, WATCH_MAX_S)) or reply
 
     async def wait_admitted(self) -> None:
         """Wait until this node is a member of its cluster.

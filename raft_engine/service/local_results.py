@@ -27,7 +27,16 @@ class LocalResults:
         """In the order of the log."""
         self._skipped_to = 0
         self._changed = asyncio.Event()
+        self._is_watched = False
         self.are_wanted = False
+
+    def watch(self) -> asyncio.Event:
+        """Return an event that is set when further entries are applied, unless `unwatch` comes first."""
+        self._is_watched = self.are_wanted = True
+        return self._changed
+
+    def unwatch(self) -> None:
+        self._is_watched, self.are_wanted = False, bool(self._open)
 
     def begin(self, applied: int) -> int:
         """Register a write. Return its number."""
@@ -39,7 +48,7 @@ class LocalResults:
     def end(self, number: int) -> None:
         """Remove a write, whatever its outcome."""
         del self._open[number]
-        self.are_wanted = bool(self._open)
+        self.are_wanted = bool(self._open) or self._is_watched
         needed_after = next(iter(self._open.values()), None)
         if needed_after is None:
             self._by_index.clear()

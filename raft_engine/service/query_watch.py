@@ -11,17 +11,19 @@ from typing import Any, Final, NamedTuple
 
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
+from raft_engine.service.local_results import LocalResults
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import ServerState
 from raft_engine.types.reply import Reply
 
-CHECK_S: Final = 0.1
+CHECK_S: Final = 0.25
 """How often queries are run while nothing is applied: the result of some depends on the time."""
 BUSY_PAUSE: Final = 10
 """The pause after running all queries is this multiple of the time that they took, so that they
 get a tenth of a busy node."""
 IDLE_PAUSE: Final = 200
 """The same while nothing is applied."""
+PAUSE_MIN_S: Final = 0.002
 PAUSE_MAX_S: Final = 2.0
 
 Read = Callable[[Callable[[Any], Any]], Awaitable[Any]]
@@ -36,13 +38,14 @@ class _Waiting(NamedTuple):
 class QueryWatch:
     """Runs all waiting queries of a node in one task. Used on the engine's event loop."""
 
-    def __init__(self, raft: Raft, look: Read) -> None:
+    def __init__(self, raft: Raft, look: Read, results: LocalResults) -> None:
         """
         Args:
             look: Calls a function with the state machine, without asking a quorum.
         """
         self._raft = raft
         self._look = look
+        self._results = results
         self._waiting: dict[asyncio.Future[Reply | None], _Waiting] = {}
         self._task: asyncio.Task[None] | None = None
 
@@ -67,19 +70,22 @@ class QueryWatch:
             if not self._waiting and self._task is not None:
                 self._task.cancel()
                 self._task = None
+                self._results.unwatch()
 
     async def _run(self) -> None:
         while True:
             seen = self._raft.metrics()
             leader = None if seen.state is ServerState.SHUTDOWN else seen.leader
-            version, waiting = self._raft.version, dict(self._waiting)
+            applied, waiting = self._results.watch(), dict(self._waiting)
             replies, spent_s = await self._look(functools.partial(_replies, waiting=waiting))
             for changed, query in waiting.items():
                 reply = replies[query.data] if leader is not None and leader == query.leader else None
                 if not changed.done() and (reply is None or reply.value != query.unless):
                     changed.set_result(reply)
-            await asyncio.sleep(min(spent_s * BUSY_PAUSE, PAUSE_MAX_S))
-            await self._raft.wait_change(version, min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S))
+            await asyncio.sleep(min(max(PAUSE_MIN_S, spent_s * BUSY_PAUSE), PAUSE_MAX_S))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)):
+                    await applied.wait()
 
 
 def _replies(machine: Any, waiting: dict[Any, _Waiting]) -> tuple[dict[bytes, Reply | None], float]:
