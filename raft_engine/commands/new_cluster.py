@@ -27,7 +27,7 @@ from raft_engine.commands.serve import load
 from raft_engine.commands.wipe import not_confirmed, said_yes
 from raft_engine.errors import WouldLose
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
-from raft_engine.lifecycle.joining import cluster_counting_on, members_of
+from raft_engine.lifecycle.joining import members_of, refuse_second_cluster
 from raft_engine.lifecycle.new_cluster import (
     Locked,
     Site,
@@ -159,16 +159,7 @@ def _name_old_data(options: argparse.Namespace, site: Site, retired: str) -> Non
 
 def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None, tls: NodeTls, *, replaces: bool) -> str:
     def check(found: BackupDescription) -> None:
-        running = cluster_counting_on(site, identity, found.membership.membership, tls)
-        if running is not None:
-            raise WouldLose(
-                f"node {running.node_id} of cluster {running.cluster_id[:8]} runs, and has a member at {site.address.raft}: "
-                "there would be two clusters; nothing was changed",
-                path=str(site.directory),
-                hint=f"to rebuild this node from that cluster, start it, then: raftctl rejoin-node {site.node_id}"
-                f"{'' if identity is not None and identity.has_promised else ' --blank'}; "
-                "to go back to the backup, stop all nodes first",
-            )
+        refuse_second_cluster(site, identity, found.membership.membership, tls)
 
     with _reading(backup) as read:
         begun = begin_with_backup(site, kind, read, backup, identity, replaces=replaces, check=check)

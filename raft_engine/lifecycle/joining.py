@@ -9,17 +9,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from raft_engine.errors import RaftError, TransportError
+from raft_engine.errors import RaftError, TransportError, WouldLose
 from raft_engine.lifecycle.new_cluster import Site
 from raft_engine.storage.directory.address_file import read_moved
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Identity, new_incarnation
 from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, read_snapshot_metas
-from raft_engine.transport.bootstrap import bootstrap_call
+from raft_engine.transport.bootstrap import NoAnswerError, bootstrap_call
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply
 from raft_engine.types.ids import PeerId
@@ -37,36 +38,53 @@ def members_of(cluster_id: str, directory: Path, identity: Identity | None, tls:
     if identity is None:
         return None
     asker = PeerId(identity.node_id, identity.incarnation)
-    replies = asyncio.run(_ask(identity.cluster, asker, sorted(_known_addresses(directory, identity)), tls))
+    replies = _ask(identity.cluster, asker, sorted(_known_addresses(directory, identity)), tls)
     found = [
         reply.recollection.committed_membership
         for reply in replies
-        if reply is not None and reply.cluster_id == cluster_id and reply.recollection is not None
+        if isinstance(reply, BootstrapReply) and reply.cluster_id == cluster_id and reply.recollection is not None
     ]
     return max(found, key=lambda stored: stored.log_id).membership if found else None
 
 
-def cluster_counting_on(site: Site, identity: Identity | None, members: Membership, tls: NodeTls) -> BootstrapReply | None:
-    """Return the reply of a running node that has a member at the address of a stopped one.
+def refuse_second_cluster(site: Site, identity: Identity | None, members: Membership, tls: NodeTls) -> None:
+    """Check that no running node has a member at the address of a stopped one.
 
     Args:
         members: those of a backup. They are asked only if one of them had that address; otherwise
             this is a rehearsal.
+
+    Raises:
+        WouldLose: One has, or something answers at a member's address and cannot be asked.
     """
     own = site.address.raft
     addresses = {address.raft for address in members.nodes.values()}
     addresses = addresses if own in addresses else set()
     addresses |= set() if identity is None else _known_addresses(site.directory, identity)
     asker = PeerId(site.node_id, new_incarnation(Files()) if identity is None else identity.incarnation)
-    for reply in asyncio.run(_ask(site.cluster, asker, sorted(addresses - {own}), tls)):
-        known = reply.recollection if reply is not None else None
+    for reply in _ask(site.cluster, asker, sorted(addresses - {own}), tls):
+        if isinstance(reply, NoAnswerError):
+            continue
+        if isinstance(reply, TransportError):
+            raise WouldLose(
+                f"a node of the old cluster may be running, but cannot be asked ({reply}); nothing was changed",
+                path=str(site.directory),
+                hint="stop all other nodes first, or correct the TLS settings of this one",
+            )
+        known = reply.recollection
         if (
             known is not None
             and known.copied != "fenced"
             and any(address.raft == own for address in known.membership.membership.nodes.values())
         ):
-            return reply
-    return None
+            raise WouldLose(
+                f"node {reply.node_id} of cluster {reply.cluster_id[:8]} runs, and has a member at {own}: "
+                "there would be two clusters; nothing was changed",
+                path=str(site.directory),
+                hint=f"to rebuild this node from that cluster, start it, then: raftctl rejoin-node {site.node_id}"
+                f"{'' if identity is not None and identity.has_promised else ' --blank'}; "
+                "to go back to the backup, stop all nodes first",
+            )
 
 
 def _known_addresses(directory: Path, identity: Identity) -> set[str]:
@@ -82,13 +100,18 @@ def _known_addresses(directory: Path, identity: Identity) -> set[str]:
     return known
 
 
-async def _ask(cluster: str, asker: PeerId, addresses: Iterable[str], tls: NodeTls) -> list[BootstrapReply | None]:
+def _ask(cluster: str, asker: PeerId, addresses: Iterable[str], tls: NodeTls) -> list[BootstrapReply | TransportError]:
+    """Ask in a thread of its own, as the caller's may run an event loop."""
     query = BootstrapQuery(cluster, asker)
 
-    async def one(address: str) -> BootstrapReply | None:
+    async def one(address: str) -> BootstrapReply | TransportError:
         try:
             return await bootstrap_call(address, cluster, query, _WITHIN_S, tls)
-        except TransportError:
-            return None
+        except TransportError as error:
+            return error
 
-    return await asyncio.gather(*map(one, addresses))
+    async def each() -> list[BootstrapReply | TransportError]:
+        return await asyncio.gather(*map(one, addresses))
+
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(asyncio.run, each()).result()

@@ -17,6 +17,7 @@ from raft_engine.api.backup import kind_of
 from raft_engine.errors import ConfigError
 from raft_engine.kv.operator_keys import MARK
 from raft_engine.kv.stream import as_of
+from raft_engine.lifecycle.joining import refuse_second_cluster
 from raft_engine.lifecycle.new_cluster import (
     Site,
     begin_with_backup,
@@ -28,8 +29,10 @@ from raft_engine.lifecycle.new_cluster import (
     opened,
 )
 from raft_engine.service.state_machine import MachineMaker
+from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.interface import StateMachine
+from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
@@ -63,7 +66,8 @@ def new_cluster(
         The directory in which the node's old data is kept, or None if nothing was put aside.
 
     Raises:
-        StorageError: The directory, the backup or the plan does not fit. Nothing was changed.
+        StorageError: The directory, the backup or the plan does not fit, or another node of the
+            backup's cluster is running and this address is a member's. Nothing was changed.
         StorageFailed: The disk failed.
         ConfigError: An argument is invalid.
     """
@@ -73,8 +77,12 @@ def new_cluster(
     kind = state_kind_of(state_machine)
     with locked(site) as (identity, _retired, _was_interrupted):
         if backup is not None:
+
+            def check(found: BackupDescription) -> None:
+                refuse_second_cluster(site, identity, found.membership.membership, NodeTls())
+
             with opened(Path(backup)) as read:
-                retired = begin_with_backup(site, kind, read, str(backup), identity).retired
+                retired = begin_with_backup(site, kind, read, str(backup), identity, check=check).retired
         else:
             assert plan is not None
             read_plan = load_plan(Path(plan))

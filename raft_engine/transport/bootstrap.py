@@ -31,6 +31,10 @@ class ClosedError(TransportError):
     """The other side closed the connection instead of answering."""
 
 
+class NoAnswerError(TransportError):
+    """The connection was not made, or nothing arrived on it in time."""
+
+
 async def bootstrap_call(
     address: str, cluster: str, request: BootstrapRequest, timeout_s: float, tls: NodeTls | None = None
 ) -> BootstrapReply:
@@ -120,9 +124,9 @@ async def ask_once(
                 connection.abort("done")
                 await lost
     except TimeoutError as error:
-        raise TransportError(f"{address} did not answer within {timeout_s:g} s") from error
+        raise NoAnswerError(f"{address} did not answer within {timeout_s:g} s") from error
     except OSError as error:
-        raise TransportError(f"{address} cannot be reached: {error.strerror or error}") from error
+        raise NoAnswerError(f"{address} cannot be reached: {error.strerror or error}") from error
     if isinstance(reply, Answer) and (why := tls.why_no_peer(connection.certificate, reply.reply.node_id)):
         raise TransportError(f"{address} answers as node {reply.reply.node_id}, but {why}")
     return reply

@@ -31,6 +31,7 @@ from raft_engine.storage.identity import load_identity
 from raft_engine.storage.log_reading import last_readable
 from raft_engine.storage.snapshot_format import encode_snapshot
 from raft_engine.testing.storage_suite import stored, write
+from raft_engine.transport.bootstrap import NoAnswerError
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.ids import Incarnation, LogIndex, NodeId, PeerId, Term
@@ -55,7 +56,7 @@ def config(tmp_path) -> Path:
 
 @pytest.fixture(autouse=True)
 def _no_other_node_answers(monkeypatch):
-    monkeypatch.setattr(joining, "bootstrap_call", AsyncMock(side_effect=TransportError("refused")))
+    monkeypatch.setattr(joining, "bootstrap_call", AsyncMock(side_effect=NoAnswerError("refused")))
 
 
 def expected_store() -> MemoryStore:
@@ -265,6 +266,14 @@ def test_a_backup_becomes_a_new_cluster_on_an_empty_machine(tmp_path, config, ca
     data_dir.close()
     assert store.digest_view().value.result(120) == expected_store().digest_view().value.result(120)
     assert store.last_applied.index > 10**13
+
+
+def test_a_failed_handshake_is_a_sign_of_life(tmp_path, config, directory, monkeypatch, capsys):
+    monkeypatch.setattr(joining, "bootstrap_call", AsyncMock(side_effect=TransportError("unknown authority")))
+    backup = write_backup(tmp_path / "demo.raftbackup")
+    assert "cannot be asked (unknown authority)" in refused(
+        tmp_path, capsys, ["new-cluster", "--config", str(config), "--from", str(backup), *NAMED], 5
+    )
 
 
 def test_a_backup_comes_through_a_pipe_and_may_replace_its_cluster(tmp_path, config, directory, monkeypatch):

@@ -1,0 +1,36 @@
+"""`new_cluster` begins an application's cluster from a backup, but not beside the living one."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from raft_engine import StorageError, new_cluster
+from tests.service.services import Counter, Services
+
+
+async def test_a_backup_is_refused_at_the_address_of_a_living_member(tmp_path):
+    services = Services(tmp_path / "nodes", 3)
+    backup = tmp_path / "backup"
+
+    def restore():
+        return new_cluster(
+            tmp_path / "new",
+            node_id=1,
+            address=services.members[1].raft,
+            state_machine=Counter(),
+            backup=backup,
+            cluster="shop",
+        )
+
+    try:
+        leader = await services.start_without_ticks()
+        await leader.client_write(b"1")
+        with await leader.backup() as made:
+            backup.write_bytes(b"".join(made))
+        with pytest.raises(StorageError, match="there would be two clusters"):
+            await asyncio.to_thread(restore)
+    finally:
+        await services.stop()
+    assert restore() is None
