@@ -13,6 +13,7 @@ import pytest
 from raft_engine import Member
 from raft_engine.lifecycle.copied_directory import SUPERSEDED_HINT
 from raft_engine.recipes import Shared
+from raft_engine.recipes.state import State
 from raft_engine.server.operated_node import OperatedNode
 from raft_engine.types.metrics import Alarm
 from tests.service.services import Counter, Services
@@ -96,14 +97,18 @@ async def test_the_state_of_a_recipe_is_never_encoded_on_the_event_loop(tmp_path
     await services.start()
     raft = services.rafts[1]
     await raft.state_machine.counter("hits").add()
-    threads, real, may_go_on = [], Shared.snapshot, threading.Event()
+    threads, may_go_on = [], threading.Event()
 
-    def snapshot(self):
-        threads.append(threading.get_ident())
-        may_go_on.wait()
-        return real(self)
+    def watched(real):
+        def encode(self):
+            threads.append(threading.get_ident())
+            may_go_on.wait()
+            return real(self)
 
-    monkeypatch.setattr(Shared, "snapshot", snapshot)
+        return encode
+
+    for name in ("snapshot", "content"):
+        monkeypatch.setattr(State, name, watched(getattr(State, name)))
     barrier = (await http.post(services.url(1, "/v1/barrier"), json={"digest": True})).json()
     asked = asyncio.ensure_future(http.get(services.url(1, f"/v1/digest?at={barrier['log_id']['index']}")))
     await asyncio.wait([asked], timeout=0.2)  # it waits for the digest
