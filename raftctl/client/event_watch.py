@@ -38,6 +38,8 @@ RETRY_S: Final = 1.0
 FIRST_EVENT_S: Final = 5.0
 """A stream begins with the status, so a longer silence is reported."""
 _QUEUED_MAX: Final = 10_000
+_REFUSALS: Final = ("unauthorized", "forbidden")
+_REVOKED: Final = "if the token or certificate was revoked, start again with a valid one"
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -54,9 +56,10 @@ class Watch:
 
     def __init__(self, client: ClusterClient) -> None:
         self._client = client
-        self._queue: queue.Queue[tuple[int, RawEvent | str | None]] = queue.Queue(_QUEUED_MAX)
+        self._queue: queue.Queue[tuple[int, RawEvent | CtlError | str | None]] = queue.Queue(_QUEUED_MAX)
         self._listening: set[int] = set()
         self._lost: set[int] = set()
+        self._refusing: set[int] = set()
         self._heard: set[int] = set()
         self._closed = threading.Event()
 
@@ -76,20 +79,24 @@ class Watch:
     def _listen(self, node: int) -> None:
         last_id: str | None = None
         while not self._closed.is_set():
-            why = "the stream ended"
+            why: CtlError | str = "the stream ended"
             try:
                 for event in self._client.listen(node, last_id):
                     last_id = event.event_id or last_id
                     self._queue.put((node, event))
             except CtlError as error:
-                why = error.message
+                why = error if error.code in _REFUSALS else error.message
             except ValueError as error:
                 why = str(error)
             self._queue.put((node, why))
             self._closed.wait(RETRY_S)
 
     def events(self, deadline: float | None) -> Iterator[Event]:
-        """Yield events until `deadline` (monotonic clock; None: forever)."""
+        """Yield events until `deadline` (monotonic clock; None: forever).
+
+        Raises: CtlError: `unauthorized`, `forbidden`: a node refuses access, and no other one is
+            connected.
+        """
         while True:
             try:
                 left_s = None if deadline is None else deadline - time.monotonic()
@@ -100,9 +107,9 @@ class Watch:
                 return
             yield from self._events(node, received)
 
-    def _events(self, node: int, received: RawEvent | str | None) -> Iterator[Event]:
-        """Yield the events for an item of the queue: an event, why the stream has ended, or None
-        when the first event is due.
+    def _events(self, node: int, received: RawEvent | CtlError | str | None) -> Iterator[Event]:
+        """Yield the events for an item of the queue: an event, a refusal, why the stream has
+        ended, or None when the first event is due.
         """
         if received is None:
             if node in self._heard:
@@ -112,15 +119,27 @@ class Watch:
         if isinstance(received, RawEvent):
             if node in self._lost:
                 self._lost.discard(node)
+                self._refusing.discard(node)
                 yield Event(node, "connection", None, {"connected": True, "detail": "answers again"})
             data = _decoded(received.data)
             if received.kind == "membership":
                 for member in map(int, data.get("nodes") or {}):
                     self.listen_to(member)
             yield Event(node, received.kind, received.event_id or None, data)
+        elif isinstance(received, CtlError):
+            yield from self._refused(node, received)
         elif node not in self._lost:
             self._lost.add(node)
             yield Event(node, "connection", None, {"connected": False, "detail": received})
+
+    def _refused(self, node: int, refusal: CtlError) -> Iterator[Event]:
+        """Report a refusal once, and raise it if no node is left to follow."""
+        self._lost.add(node)
+        if node not in self._refusing:
+            self._refusing.add(node)
+            yield Event(node, "connection", None, {"connected": False, "detail": refusal.message})
+        if self._lost == self._listening:
+            raise CtlError(refusal.code, refusal.message, hint=_REVOKED)
 
 
 def _decoded(data: bytes) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
 from raftctl.client.tls import context_of, explained, stamps_of
-from raftctl.client.transport import NO_CONNECTION, NO_HOST, NoReplyError, NotSentError, Transport
+from raftctl.client.transport import NO_CONNECTION, NO_HOST, NoReplyError, NotSentError, StatusError, Transport
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.config.endpoint_url import ENDPOINT_HINT
 from raftctl.deadline import Deadline
@@ -180,7 +180,7 @@ class Http:
 
         Args:
             silent_s: the stream has failed if nothing arrives for this time.
-        Raises: CtlError: `unreachable`.
+        Raises: CtlError: `unreachable`, `unauthorized`, `forbidden`.
         """
         url = self.as_asked(url)
         tls = None if is_plain(url) else self._context
@@ -243,6 +243,10 @@ def is_plain(url: str) -> bool:
 
 def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_by: str | None) -> CtlError:
     why = printable(str(error))
+    if isinstance(error, StatusError) and error.status == 401:
+        return CtlError("unauthorized", f"{url}: the token or certificate is not accepted ({why})")
+    if isinstance(error, StatusError) and error.status == 403:
+        return CtlError("forbidden", f"{url}: access is forbidden ({why})")
     if isinstance(error, NotSentError) and cut_by is not None and why.startswith(NO_CONNECTION):
         return NoTimeLeftError(f"{url}: {why}, and no time was left for more", cut_by)
     if isinstance(error, NotSentError):

@@ -44,6 +44,14 @@ class NoReplyError(Exception):
     """The request may have arrived, but there was no complete reply; the text says why."""
 
 
+class StatusError(NoReplyError):
+    """A stream was answered with another status than 200."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__(f"status {status}")
+        self.status = status
+
+
 def load_httpx() -> None:
     """Import httpx. That takes a tenth of a second, so call it before any timeout starts."""
     sys.modules.setdefault("httpx._main", None)  # type: ignore[arg-type]  # its own command line loads Rich, Click and Pygments
@@ -103,7 +111,7 @@ class Transport:
         response = exchange.run(lambda: exchange.request("GET", headers, b""))
         with contextlib.closing(response), exchange.translating():
             if response.status_code != 200:
-                raise NoReplyError(f"status {response.status_code}")
+                raise StatusError(response.status_code)
             yield from response.iter_raw()
 
     def certificate_of(self, url: str, tls: ssl.SSLContext, timeout_s: float) -> bytes:

@@ -1,12 +1,18 @@
-"""`raftctl watch` says when a stream stays silent."""
+"""`raftctl watch` says when a stream stays silent or is refused."""
 
 from __future__ import annotations
 
 import threading
+import time
 from types import SimpleNamespace
 
+import pytest
+
 from raftctl.client import event_watch as watch
+from raftctl.client.http import Http
 from raftctl.client.server_sent_events import RawEvent
+from raftctl.client.transport import StatusError, Transport
+from raftctl.errors import CtlError
 
 
 def test_a_stream_without_its_first_status_is_reported(monkeypatch):
@@ -24,3 +30,34 @@ def test_a_stream_without_its_first_status_is_reported(monkeypatch):
     following.close()
     flushed.set()
     assert [next(events).kind, next(events).kind] == ["connection", "status"]
+
+
+@pytest.mark.parametrize(("status", "code"), [(401, "unauthorized"), (403, "forbidden")])
+def test_a_revoked_token_ends_the_watch_when_no_node_is_left(monkeypatch, status, code):
+    monkeypatch.setattr(watch, "RETRY_S", 0.01)
+    monkeypatch.setattr(watch, "FIRST_EVENT_S", 600)
+    revoked_everywhere = threading.Event()
+
+    def refuse(*_args, **_kwargs):
+        raise StatusError(status)
+
+    def listen(node, last_id):
+        if last_id is not None:
+            yield from Http(request_timeout_s=1).pieces("http://127.0.0.1:1/v1/events", headers={}, silent_s=1)
+        yield RawEvent("1", "status", b"{}")
+        if node == 2:
+            revoked_everywhere.wait(120)
+
+    monkeypatch.setattr(Transport, "stream", refuse)
+    following = watch.Watch(SimpleNamespace(listen=listen))
+    following.listen_to(1)
+    following.listen_to(2)
+    events = following.events(time.monotonic() + 60)
+    try:
+        assert next(event for event in events if str(status) in event.data.get("detail", "")).node == 1
+        revoked_everywhere.set()
+        with pytest.raises(CtlError) as raised:
+            list(events)
+    finally:
+        following.close()
+    assert raised.value.code == code
