@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
 import copy
 import dis
 import functools
@@ -236,10 +237,28 @@ class Method:
             kind = names.get(name)
             if isinstance(kind, type) and issubclass(kind, Exception):
                 try:
-                    return kind(text)
-                except Exception:  # noqa: BLE001 (it takes other arguments)
+                    return _error_of(kind, text)
+                except Exception:  # noqa: BLE001 (a text is not enough, as for an ExceptionGroup)
                     break
         return RuntimeError(text if name in text else f"{name}: {text}")
+
+
+def _error_of(kind: type[Exception], text: str) -> Exception:
+    """Return an exception that `except kind` catches and that has this text.
+
+    If the class takes other arguments, or builds its own text from them, the exception is of a
+    subclass with the same name that does neither.
+    """
+    if issubclass(kind, RaftError):  # the client reads their attributes
+        return kind(text)
+    with contextlib.suppress(Exception):
+        error = kind(text)
+        if str(error) == (repr(text) if isinstance(error, KeyError) else text):
+            return error
+    plain = {name: getattr(BaseException, name) for name in ("__init__", "__str__", "__repr__")}
+    names = {"__module__": kind.__module__, "__reduce__": lambda _self: (_error_of, (kind, text))}
+    subclass: type[Exception] = type(kind.__name__, (kind,), plain | names)
+    return subclass(text)
 
 
 class Query(Method):
