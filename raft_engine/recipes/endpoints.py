@@ -318,4 +318,6 @@ def _error(url: str, response: httpx.Response) -> RaftError:
         "unauthorized": "pass connect a valid token or token_file",
     }
     hint = hints.get(code, problem.hint)
-    return (AccessDenied if status in {401, 403, 429} else ConfigError)(f"{detail}; {hint}" if hint else detail)
+    if hint and hint not in detail:
+        detail += f"; {hint}"
+    return (AccessDenied if status in {401, 403, 429} else ConfigError)(detail)
