@@ -47,7 +47,7 @@ def test_a_change_is_looked_for(behind: tuple[EtcdCluster, list[EtcdProxy]]):
     lose(proxies, "MoveLeader", "Compact", "LeaseGrant")
     assert f"node {target} leads term" in cluster.done("transfer-leader", "--to", target, "--yes")
     assert "deleted the history" in cluster.done("compact", "--upto", "2", "--yes")
-    assert cluster.raftctl("compact", "--upto", "1", "--yes").returncode != 0
+    assert "deleted already" in cluster.done("compact", "--upto", "1", "--yes")
     assert "no alarm" in cluster.done("alarm", "clear", "--yes")
 
 
