@@ -32,7 +32,7 @@ ENTRIES_SINCE_SNAPSHOT_MAX: Final = 100_000
 """Twenty times the default of the engine. A restart applies them all again."""
 LOG_ENTRIES_MAX: Final = 1_000_000
 _OF_CERTIFICATES: Final = frozenset({"certificate_expires", "certificate_expired", "tls_not_required"})
-_OF_INCARNATION: Final = frozenset({"node_reverted", "not_admitted"})
+_OF_INCARNATION: Final = frozenset({"node_reverted", "not_admitted", "not_added"})
 """Alarms of the leader and of the node itself when the node returned with an empty data
 directory.
 """
@@ -180,8 +180,9 @@ def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
         elif target.state == "reverted" and not _is_new_incarnation(facts, node):
             evidence = "lost entries that it had acknowledged"
             yield Diagnosis(severity=Severity.BAD, node=node, evidence=evidence, fix=for_older_copy(facts.now, node))
-        elif target.lag > LAG_MAX:
-            heard = f"last contact {human_ms(target.last_ack_ms_ago)} ago"
+        elif target.lag > LAG_MAX and not _is_new_incarnation(facts, node):
+            silent_ms = target.last_ack_ms_ago
+            heard = "no contact yet" if silent_ms is None else f"last contact {human_ms(silent_ms)} ago"
             fix = "check its disk and its network; it gets a snapshot if the leader no longer has the entries"
             evidence = f"is {target.behind}{f' (limit {LAG_MAX})' if target.is_measured else ''}, {heard}"
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)

@@ -337,6 +337,20 @@ def test_without_permission_the_hint_is_to_give_a_token_and_it_exits_with_12(clu
     assert "--token-file" in found(raftctl, code=12)["answers"]["fix"]
 
 
+def test_an_emptied_member_is_only_told_to_rejoin(cluster, raftctl):
+    blank(cluster)
+    cluster.nodes[3]["alarms"] = [{"code": "not_added", "detail": "empty", "hint": "raftctl member add 3=a,b", "node": 3}]
+    cluster.target(3).update(lag=100_000, matching=None, last_ack_ms_ago=None)
+    rules = found(raftctl)
+    assert "rejoin-node 3 --blank" in rules["life"]["fix"]
+    assert not {"alarms", "lag"} & rules.keys()
+
+
+def test_a_lagging_node_that_never_answered_has_no_last_contact(cluster, raftctl):
+    cluster.target(3).update(lag=100_000, matching=None, last_ack_ms_ago=None)
+    assert found(raftctl)["lag"]["evidence"].endswith("no contact yet")
+
+
 def test_a_new_incarnation_that_is_still_a_learner_is_waited_for(cluster, raftctl):
     for status in cluster.nodes.values():
         named = status["membership"]["incarnations"] | {"3": ["3" * 32, "f" * 32]}
