@@ -309,6 +309,6 @@ def no_answer_error(observed: Observation) -> CtlError:
         hints = {"unauthorized": CREDENTIALS_HINT, "forbidden": CREDENTIALS_HINT, "other_cluster": _ANOTHER}
         own = next((node.error.hint for node in silent if node.error and node.error.code == refused), "")
         hint = own if observed.is_etcd else hints.get(refused, own)
-        return CtlError(refused, "; ".join(detail for _code, detail in errors), hint=hint)
+        return CtlError(refused, "; ".join(dict.fromkeys(detail for _code, detail in errors)), hint=hint)
     reasons = [(node.error.detail, node.error.hint) for node in silent if node.error]
     return no_node_answers(reasons, check_with="raftctl context list")

@@ -113,6 +113,12 @@ def test_after_a_lost_reply_the_cluster_is_checked_and_the_request_never_repeate
     assert [f"/v1/trigger/{name}"] == cluster.paths
 
 
+def test_the_same_refusal_of_all_nodes_is_shown_once(cluster, raftctl):
+    for node in (1, 2, 3):
+        cluster.answers("/v1/status", *[problem(401, "unauthorized") for _ in range(2)], method="GET", node=node)
+    assert ";" not in raftctl("heartbeat -o json", code=12).error["message"]
+
+
 @pytest.mark.parametrize(
     ("status", "code", "exit_code"),
     [
