@@ -211,7 +211,8 @@ def _join(site: Site, cluster_id: str, members: Membership | None) -> str:
     _say(f"node {node_id} is empty, and waits to be added to cluster {cluster_id}")
     if members is None:
         _say(f"start it; if raftctl nodes lists no node {node_id}: {add}")
-        _say("if it does: stop this node, write a free node_id into node.toml, and repeat this command")
+        _say(f"if it lists node {node_id} at {site.address.raft}: raftctl rejoin-node {node_id} --blank")
+        _say("if at another address: stop this node, write a free node_id into node.toml, and repeat this command")
     elif node_id in members.nodes:
         _say(f"start it, then: raftctl rejoin-node {node_id} --blank")
     else:

@@ -70,7 +70,8 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str
         return "has no leader that reports on it", False
     contact = replication.last_ack_ms_ago
     well = replication.lag <= LAG_MAX and contact is not None and contact <= contact_ms and replication.state == "replicate"
-    return f"is {replication.behind}, last contact {human_ms(contact)} ago ({replication.state})", well
+    heard = "no contact yet" if contact is None else f"last contact {human_ms(contact)} ago"
+    return f"is {replication.behind}, {heard} ({replication.state})", well
 
 
 def no_other_recovering(observed: Observation, target: int) -> Finding:

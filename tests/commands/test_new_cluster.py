@@ -340,6 +340,7 @@ def members_at(**ports: int) -> Membership:
 @pytest.mark.parametrize(
     ("members", "expected"),
     [
+        (None, "if it lists node 1 at 127.0.0.1:9201: raftctl rejoin-node 1 --blank"),
         (None, "if raftctl nodes lists no node 1: raftctl member add 1=127.0.0.1:9201,http://127.0.0.1:9101"),
         (members_at(n2=9202), "start it, then: raftctl member add 1=127.0.0.1:9201,http://127.0.0.1:9101"),
         (members_at(n1=9201, n2=9202), "start it, then: raftctl rejoin-node 1 --blank"),
