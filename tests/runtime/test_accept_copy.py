@@ -47,7 +47,12 @@ async def test_an_older_copy_is_refused_when_a_voter_knows_a_later_start(trio: T
 
 
 async def test_a_copy_that_the_others_can_confirm_needs_no_acceptance(trio: Trio, accept):
-    await (await trio.leader()).client_write(b"w")
+    leader = await trio.leader()
+    written = (await leader.client_write(b"w")).log_id
+    await leader.wait().metrics(
+        lambda metrics: all(target.matching >= written for target in (metrics.replication or {}).values()),
+        "all hold the write",
+    )
     trio.copy(3, "moved")
     await trio.stop(3)
     code, output = await accept("moved")

@@ -18,6 +18,7 @@ from raft_engine.errors import (
     Panicked,
     PreconditionFailed,
     QuorumNotEnough,
+    Refused,
     Stopped,
     TermMismatch,
     WaitTimeout,
@@ -460,7 +461,12 @@ async def test_a_lagging_network_holds_up_neither_writes_nor_a_change_of_members
 
 
 class Choking(Words):
-    """Its snapshots fail."""
+    """Its snapshots fail, which the node survives, and so does a write."""
+
+    def apply(self, entries):
+        if any(entry.data == b"w" for entry in entries):
+            raise RuntimeError("no write today")
+        return super().apply(entries)
 
     def snapshot(self):
         raise RuntimeError("no snapshot today")
@@ -470,10 +476,12 @@ async def test_a_state_machine_that_dies_leaves_no_caller_waiting(make, monkeypa
     monkeypatch.setattr("tests.runtime.cluster.Words", Choking)
     cluster = await make(1)
     leader = await cluster.leader()
-    with pytest.raises(Panicked, match="no snapshot today"):
+    with pytest.raises(Refused, match="no snapshot today"):
         await leader.trigger.snapshot()
-    with pytest.raises(Panicked):
+    with pytest.raises(Panicked, match="no write today"):
         await leader.client_write(b"w")
+    with pytest.raises(Panicked):
+        await leader.trigger.snapshot()
 
 
 async def stop_all_but_a_follower(make) -> tuple[Cluster, int, int]:

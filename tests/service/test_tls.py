@@ -74,7 +74,7 @@ async def test_a_reachable_endpoint_needs_tls_and_tokens(tmp_path, how, message)
 
 def test_a_program_whose_members_reach_each_other_in_plaintext_has_an_alarm():
     own = Member("192.0.2.1:7101", "")
-    settings = _endpoint_settings(own, "shop", None, None, None, (), insecure_allow_plaintext=False)
+    settings = _endpoint_settings(own, "shop", None, None, None, (), (), insecure_allow_plaintext=False)
     (alarm,) = _alarms_of_raft_port(own.raft, settings)
     assert alarm.code == "insecure_plaintext"
     assert _alarms_of_raft_port("127.0.0.1:7101", settings) == ()

@@ -66,7 +66,7 @@ def test_another_entry_of_the_same_index_and_term_is_noticed(simulation, followe
 def test_an_entry_behind_another_term_is_noticed(simulation, follower):
     last = follower.view.entries.pop()
     follower.view.entries[-1] = make_entry(Term(0), NodeId(9), LogIndex(last.index - 1), EntryKind.BLANK, b"")
-    with pytest.raises(AssertionError, match=r"before .* stands an entry of term 0"):
+    with pytest.raises(AssertionError, match=r"follows an entry of term 0"):
         simulation.checks.log_changes(follower, AppendEntries(IoId(0), (last,)))
 
 

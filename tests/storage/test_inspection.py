@@ -114,7 +114,9 @@ def test_locks_of_other_files_disks_and_kinds_name_no_holder(tmp_path, directory
     lock = os.open(directory / "lock", os.O_RDONLY)
     fcntl.flock(lock, fcntl.LOCK_EX)
     held = [line.split() for line in Path("/proc/locks").read_text().splitlines()]
-    [own] = [fields[5] for fields in held if fields[1] == "FLOCK" and fields[4] == str(os.getpid())]
+    [own] = {
+        fields[5] for fields in held if fields[4] == str(os.getpid()) and fields[5].endswith(f":{os.fstat(lock).st_ino}")
+    }
     os.close(lock)
     device, _, inode = own.rpartition(":")
     locks = tmp_path / "locks"
