@@ -69,7 +69,7 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
             raise WouldLose(
                 f"a node of the old cluster may be running, but cannot be asked ({reply}); nothing was changed",
                 path=str(site.directory),
-                hint="stop all other nodes first, or correct the TLS settings of this one",
+                hint="stop all other nodes first, and any proxy at their raft addresses; or correct the TLS settings of this one",
             )
         known = reply.recollection
         if (

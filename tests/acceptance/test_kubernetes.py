@@ -120,6 +120,7 @@ class Pods:
         words += ["--ro-bind", str(self.directory / "hosts"), "/etc/hosts", "--dev", "/dev", "--proc", "/proc"]
         words += ["--remount-ro", "/", "--unshare-user", "--uid", USER, "--gid", USER, "--die-with-parent", "--clearenv"]
         variables = {"HOSTNAME": name, "HOME": "/nonexistent", "PATH": f"{sys.prefix}/bin:/usr/bin"}
+        variables["PYTHONPATH"] = str(ROOT)  # the build under test
         variables |= {variable["name"]: variable["value"] for variable in container.get("env", [])}
         words += [each for variable in variables.items() for each in ("--setenv", *variable)]
         return [*words, "--chdir", container.get("workingDir", "/")]

@@ -100,7 +100,6 @@ def test_every_refusal_names_its_cause(make_cluster: ClusterMaker, tmp_path: Pat
     node.extra = f'[tls]\n{node.extra}[security]\ntokens = "{tmp_path}/tokens"\n'
     authority.node(1)
     cluster.write_config(node)
-    node.launch()
     url = f"https://127.0.0.1:{node.management_port}"
 
     def presented() -> str:
@@ -108,10 +107,10 @@ def test_every_refusal_names_its_cause(make_cluster: ClusterMaker, tmp_path: Pat
         return ran.data["items"][0]["fingerprint"] if ran.code == 0 else ""
 
     def uses(certificate: Path) -> None:
-        """Let the node present another certificate."""
+        """Start the node with another certificate: a reload would keep the working one."""
         (new,) = cluster.raftctl("cert", "show", str(certificate), "-o", "json").data["items"]
-        if node.process is not None and presented():
-            node.process.send_signal(signal.SIGHUP)
+        node.kill()
+        node.launch()
         wait_until(lambda: presented() == new["fingerprint"], f"{certificate} is presented")
 
     def refused(
