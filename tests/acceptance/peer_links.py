@@ -71,6 +71,8 @@ class PeerLinks:
     def close(self) -> None:
         self.heal()
         for listening in self._listening.values():
+            with suppress(OSError):  # a thread in accept would keep it listening
+                listening.shutdown(socket.SHUT_RDWR)
             listening.close()
 
     # -- one connection ----------------------------------------------------------------------------

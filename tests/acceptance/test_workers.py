@@ -234,6 +234,7 @@ def test_raftctl_operates_a_served_class(linked):
 
     for member in cluster:
         member.kill()
+    linked.links.close()
     words = ["new-cluster", "--config", node.config, "--from", "shared.raftbackup", "--confirm", cluster.name, *SERVED]
     subprocess.run([sys.executable, "-m", "raft_engine", *words], cwd=cluster.directory, check=True)
     node.start(*SERVED)
