@@ -14,6 +14,7 @@ TARGETS = re.findall(r"^([a-z-]+):", MAKEFILE, re.MULTILINE)
 
 def make(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     (directory / "pyproject.toml").touch()
+    os.utime(directory / "pyproject.toml", (1, 1))  # older than any stamp
     kept = {key: value for key, value in os.environ.items() if not key.startswith(("MAKE", "PYTHON"))}
     command = ["make", "--no-print-directory", "-f", ROOT / "Makefile", ".venv/programs-installed", *arguments]
     return subprocess.run(command, cwd=directory, env=kept, capture_output=True, text=True, check=False)
