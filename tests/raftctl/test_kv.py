@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import threading
 from types import SimpleNamespace
 
 import httpx
@@ -136,14 +137,22 @@ def test_a_leader_that_an_endpoint_names_is_followed_without_asking_all_and_reme
 
 
 def test_nodes_are_probed_for_a_second_and_in_parallel_when_one_is_silent(cluster, raftctl, monkeypatch):
-    probes = []
-    cluster.hooks.append(lambda one: one.method == "GET" and probes.append((str(one.url), timeout_of(one))))
+    probes, arrived = [], threading.Condition()
+
+    def note(request):
+        if request.url.path == "/livez" and 1 in cluster.down:
+            with arrived:
+                probes.append((str(request.url), timeout_of(request)))
+                arrived.notify_all()
+
+    cluster.hooks.append(note)
     cluster.lead(2)
     raftctl("kv get colour", code=13)  # from now on the cluster of the context is known
-    probes.clear()
     cluster.down[1] = httpx.ReadTimeout("paused")
     raftctl("kv put colour blue")
-    assert [(f"{url(node)}/livez", 1.0) for node in (1, 2, 3)] == sorted(probes)
+    wanted = {(f"{url(node)}/livez", 1.0) for node in (1, 2, 3)}
+    with arrived:  # a probe that is no longer needed may arrive after its command has ended
+        assert arrived.wait_for(lambda: wanted == set(probes), 60), probes
 
 
 def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, monkeypatch):

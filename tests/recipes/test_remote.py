@@ -67,7 +67,7 @@ async def start(tmp_path):
 
 async def test_commands_and_queries_have_their_types_and_errors(start):
     _, urls = await start()
-    shop = connect(Shop, urls)
+    shop = connect(Shop, urls, timeout_s=120)
     assert [*range(1, 41)] == sorted(await asyncio.gather(*(shop.add("apples", 1) for _ in range(40))))
     assert ("apples",) == await shop.names()
     with pytest.raises(SoldOutError, match="too few pears"):

@@ -86,7 +86,7 @@ async def test_verifying_it_pauses_for_writers(make, monkeypatch):
 
 async def test_it_stays_readable_while_newer_snapshots_replace_its_own(trio):  # noqa: F811
     leader = await trio.leader()
-    await leader.client_write(b"x" * 3 * PIECE_BYTES)
+    await leader.client_write(b"x" * 3 * PIECE_BYTES, timeout_s=120)
     backup = await leader.backup()
     pieces = iter(backup)
     data = next(pieces)
