@@ -22,12 +22,12 @@ spec:
           image: raft-engine  # as in raft.yaml
           imagePullPolicy: IfNotPresent
           command: [sleep, infinity]
-          workingDir: /work
+          workingDir: /operator
           env:
             - {name: RAFTCTL_ENDPOINT, value: "https://raft-0.raft:9101,https://raft-1.raft:9101,https://raft-2.raft:9101"}
             - {name: RAFTCTL_CACERT, value: /etc/raftctl/ca.crt}
             - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
-            - {name: RAFTCTL_STATE, value: /work/state}
+            - {name: RAFTCTL_STATE, value: /operator/state}
           resources:
             requests: {cpu: 10m, memory: 64Mi}
           securityContext:
@@ -36,7 +36,7 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: secret, mountPath: /etc/raftctl, readOnly: true}
-            - {name: work, mountPath: /work}
+            - {name: work, mountPath: /operator}
             - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: secret, secret: {secretName: raftctl, defaultMode: 0440}}

@@ -1,4 +1,4 @@
-"""A logging handler that never waits for whoever reads the log.
+"""A logging handler that never waits for the reader of the log.
 
 `logging.handlers.QueueHandler` limits the number of records instead of their size, drops the newest
 ones, and its listener cannot be stopped while it is blocked.
