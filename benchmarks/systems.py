@@ -293,7 +293,7 @@ class Ours(System):
 
 
 class Etcd(System):
-    """`binary`: etcd 3.4 of Debian or 3.5 of PyPI. Its defaults; the JSON gateway is on the client
+    """`binary`: one of `etcd_binaries()`. Its defaults; the JSON gateway is on the client
     port.
     """
 
@@ -402,10 +402,11 @@ def importing(tree: Path) -> dict[str, str]:
 
 
 def etcd_binaries() -> dict[str, str]:
-    """Return the etcds of this machine by version."""
+    """Return the etcds of this machine by version: that in $ETCD_BIN, of Debian 13, and on PATH."""
     found: dict[str, str] = {}
-    for candidate in (shutil.which("etcd"), str(WORK / "venv" / "bin" / "etcd")):
-        if candidate and Path(candidate).exists():
+    for folder in (os.environ.get("ETCD_BIN", ""), str(WORK / "etcd-3.5"), os.environ["PATH"]):
+        candidate = shutil.which("etcd", path=folder)
+        if candidate:
             text = subprocess.run([candidate, "--version"], capture_output=True, text=True, check=False).stdout
             if text.startswith("etcd Version: "):
                 found.setdefault(text.split()[2], candidate)
