@@ -144,6 +144,29 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
     )
 
 
+def settings_by_name(config: NodeConfig) -> dict[str, object]:
+    """Return the settings by their full names in node.toml, as values for JSON. Of keys and tokens
+    only the paths are included.
+    """
+    sections = {"advertise": config.advertise, "tls": config.tls, "raft": config.raft}
+    settings = {
+        "cluster": config.cluster,
+        "node_id": config.node_id,
+        "data_dir": config.data_dir,
+        "listen.management": config.listen_management,
+        "listen.raft": config.listen_raft,
+        "storage.snapshots_to_keep": config.snapshots_to_keep,
+        "state_machine.kind": config.state_machine,
+        "security.tokens": config.tokens_file,
+        "security.allowed_hosts": config.security.hosts,
+        "security.trusted_proxies": config.security.trusted_proxies,
+    }
+    for section, values in sections.items():
+        if values is not None:
+            settings |= {f"{section}.{name}": value for name, value in msgspec.structs.asdict(values).items()}
+    return {name: msgspec.to_builtins(value, enc_hook=str, order="deterministic") for name, value in settings.items()}
+
+
 def why_not_reached(config: NodeConfig) -> str:
     """Return why clients may not reach this node, or "" if no reason is known. Behind a proxy, the
     settings may still be right.

@@ -4,10 +4,8 @@ A loopback address is no authentication, as every page in a browser of the same 
 requests to it. Therefore the Host header must be an address or a name in the allow-list, which a
 rebound DNS name is not, and a request with an Origin is refused.
 
-A token file has one token per line, `role name sha256:HEX`, or one client with a certificate, `role
-name cert:DNS-NAME`; `#` begins a comment, also after a line. Only hashes are
-stored. Tokens are random strings, so a fast hash is sufficient; the file, logs and errors never
-contain a token.
+Only the hashes of tokens are stored. Tokens are random strings, so a fast hash is sufficient; the
+file, logs and errors never contain a token.
 Source: OWASP DNS rebinding.
 """
 
@@ -24,19 +22,17 @@ from collections.abc import Iterable
 from functools import lru_cache
 from pathlib import Path
 from shlex import quote
-from typing import Final
 
 import msgspec
 
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.text import UnreadableTextError, read_text
-from raft_engine.common.tls import is_domain, node_ids, why_exposed
+from raft_engine.common.tls import node_ids, why_exposed
+from raft_engine.common.token_lines import DIGEST_PREFIX, parse_line
 from raft_engine.errors import ConfigError
 from raft_engine.management.proxies import Network
 from raft_engine.transport.tls_settings import TlsSettings
 
-_DIGEST_PREFIX = "sha256:"
-_HOST_PREFIX = "cert:"
 _LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
@@ -56,10 +52,6 @@ class Role(enum.IntEnum):
 
     def __str__(self) -> str:
         return self.name.lower()
-
-
-ROLES: Final = tuple(str(role) for role in Role if role is not Role.OPEN)
-"""The roles that a token may have."""
 
 
 class Token(msgspec.Struct, frozen=True):
@@ -82,6 +74,11 @@ class Security(msgspec.Struct, frozen=True):
     tokens: tuple[Token, ...] = ()
     tls: TlsSettings | None = None
     trusted_proxies: tuple[Network, ...] = ()
+
+    @property
+    def has_admin(self) -> bool:
+        """Whether some client has all permissions."""
+        return not self.tokens or any(one.role is Role.ADMIN for one in self.tokens)
 
     def token_of_certificate(self, certificate: Certificate) -> Token | None:
         """Return the line for a verified certificate; None: there is none, or it is not accepted
@@ -167,7 +164,7 @@ def is_loopback(host: str) -> bool:
 
 def hash_token(token: str) -> str:
     """Return a token in the form used in a token file."""
-    return _DIGEST_PREFIX + hashlib.sha256(token.encode()).hexdigest()
+    return DIGEST_PREFIX + hashlib.sha256(token.encode()).hexdigest()
 
 
 def why_tokens_exposed(path: Path) -> str:
@@ -192,39 +189,14 @@ def load_tokens(path: Path) -> tuple[Token, ...]:
         lines = read_text(path).splitlines()
     except (OSError, UnreadableTextError) as error:
         raise ConfigError(f"security.tokens: {path} cannot be read: {error}") from error
-    tokens = tuple(
-        _parse_token(words, f"security.tokens: {path} line {number}")
-        for number, line in enumerate(lines, start=1)
-        if (words := _without_comment(line.split()))
-    )
+    tokens: list[Token] = []
+    for number, text in enumerate(lines, start=1):
+        try:
+            line = parse_line(text)
+        except ValueError as error:
+            raise ConfigError(f"security.tokens: {path} line {number}: {error}") from None
+        if line is not None:
+            tokens.append(Token(Role[line.role.upper()], line.name, line.digest, line.host))
     if not tokens:
         raise ConfigError(f"security.tokens: {path} has no token; a line is `role name sha256:HEX`")
-    return tokens
-
-
-def _without_comment(words: list[str]) -> list[str]:
-    """Return the words before a comment. A name may begin with `#`, so the second word does not
-    start one.
-    """
-    return words[: next((at for at, word in enumerate(words) if word.startswith("#") and at != 1), len(words))]
-
-
-def _parse_token(words: list[str], where: str) -> Token:
-    if len(words) == 4 and words[3] == "-":
-        words = words[:3]  # the output of sha256sum ends with a dash
-    if len(words) != 3:
-        raise ConfigError(f"{where}: {len(words)} words; a line is `role name sha256:HEX`")
-    role, name, digest = words
-    if role not in ROLES:
-        raise ConfigError(f"{where}: the role is none of {', '.join(ROLES)}")
-    if digest.startswith(_HOST_PREFIX) and is_domain(digest.removeprefix(_HOST_PREFIX)):
-        return Token(Role[role.upper()], name, b"", digest.removeprefix(_HOST_PREFIX).lower())
-    if not digest.startswith(_DIGEST_PREFIX):
-        raise ConfigError(f"{where}: the third word must be sha256: and 64 hex digits, not the token itself; or cert:NAME")
-    try:
-        raw = bytes.fromhex(digest.removeprefix(_DIGEST_PREFIX))
-    except ValueError:
-        raw = b""
-    if len(raw) != hashlib.sha256().digest_size:
-        raise ConfigError(f"{where}: the third word must be sha256: and 64 hex digits")
-    return Token(Role[role.upper()], name, raw)
+    return tuple(tokens)

@@ -84,6 +84,10 @@ class NodeControl(Protocol):
         """The longest time that a follower with these settings waits for its leader."""
 
     @property
+    def settings(self) -> Mapping[str, object]:
+        """The settings in use, by their full names in node.toml. None of them is secret."""
+
+    @property
     def security(self) -> Security: ...
 
     @property

@@ -397,6 +397,22 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     replication: dict[int, ReplicationBody] | UnsetType = UNSET
 
 
+class ClientBody(msgspec.Struct, frozen=True):
+    """A line of the tokens file. `certificate`: its DNS name; null for a bearer token."""
+
+    role: str
+    name: str
+    certificate: str | None
+
+
+class Settings(msgspec.Struct, frozen=True):
+    """The settings of one node, by their full names in node.toml, and the clients that it admits."""
+
+    node_id: int
+    settings: dict[str, Any]
+    clients: list[ClientBody]
+
+
 class MemberError(msgspec.Struct, frozen=True):
     code: str
     detail: str

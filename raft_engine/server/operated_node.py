@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import importlib
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 
@@ -19,7 +20,7 @@ from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received, UploadedBackup
 from raft_engine.management.audit import AuditLog
 from raft_engine.management.control import Application
-from raft_engine.node_config import NodeConfig
+from raft_engine.node_config import NodeConfig, settings_by_name
 from raft_engine.server.certificate_watch import CertificateWatch
 from raft_engine.server.file_watch import keep_checking
 from raft_engine.server.token_file import TokenFile
@@ -34,6 +35,8 @@ from raft_engine.types.ids import Incarnation, NodeId, PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, RaftMetrics
+
+logger = logging.getLogger("raft_engine.node")
 
 
 def _collect_cycles() -> None:
@@ -118,6 +121,8 @@ class OperatedNode(ABC):
     def _use_config(self, config: NodeConfig) -> None:
         """Replace the settings, and with them who has access."""
         self.audit.change_access(self.security, config.security)
+        if self.security.has_admin and not config.security.has_admin:
+            logger.warning("no admin is left in %s, so nobody can change members or rebuild this node", config.tokens_file)
         self._config, self.security = config, config.security
 
     async def _status(self) -> bytes:
@@ -180,6 +185,10 @@ class OperatedNode(ABC):
     @property
     def election_timeout_max_ms(self) -> float:
         return self._config.raft.election_timeout_max_ms
+
+    @property
+    def settings(self) -> Mapping[str, object]:
+        return settings_by_name(self._config)
 
     @property
     def raft(self) -> Raft | None:

@@ -76,17 +76,27 @@ class HttpClusterClient:
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, models.DigestReply | CtlError]:
         where = "" if at is None else f"at={at}&"
-        path = f"/v1/digest?{where}wait={_duration(wait_s)}"
+        return self._get_each(nodes, f"/v1/digest?{where}wait={_duration(wait_s)}", models.DigestReply, wait_s=wait_s)
+
+    def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, models.NodeSettings | CtlError]:
+        if tokens_tag:
+            return self._get_each(nodes, "/v1/settings/compare", models.NodeSettings, {"if-match": f'"{tokens_tag}"'})
+        return self._get_each(nodes, "/v1/settings", models.NodeSettings)
+
+    def _get_each(
+        self, nodes: Sequence[int], path: str, kind: type[T], headers: Mapping[str, str] | None = None, wait_s: float = 0.0
+    ) -> Mapping[int, T | CtlError]:
+        """Ask several nodes at once; return the reply or the error of each."""
         urls = {node: self._nodes.url_of(node) for node in nodes}
 
         def ask(node: int) -> Reply | CtlError:
             try:
-                return send_to_node(self._http, node, "GET", urls[node] + path, wait_s=wait_s)
+                return send_to_node(self._http, node, "GET", urls[node] + path, headers=headers, wait_s=wait_s)
             except CtlError as error:
                 return error
 
         # decoded here: the first use of a type by msgspec is not thread-safe
-        return {node: _digest(reply, urls[node]) for node, reply in zip(nodes, call_all(ask, nodes), strict=True)}
+        return {node: _or_error(reply, kind, urls[node]) for node, reply in zip(nodes, call_all(ask, nodes), strict=True)}
 
     def statuses_at(self, urls: Sequence[str]) -> Mapping[str, NodeStatus | CtlError]:
         return self._nodes.statuses_at(urls)
@@ -387,11 +397,11 @@ def _no_answer(silent: Sequence[CtlError]) -> CtlError:
     return no_node_answers([(error.message, error.hint) for error in silent], check_with="raftctl status")
 
 
-def _digest(reply: Reply | CtlError, url: str) -> models.DigestReply | CtlError:
+def _or_error(reply: Reply | CtlError, kind: type[T], url: str) -> T | CtlError:
     if isinstance(reply, CtlError):
         return reply
     try:
-        return decoded(reply, models.DigestReply, url)
+        return decoded(reply, kind, url)
     except CtlError as error:
         return error
 

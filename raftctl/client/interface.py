@@ -24,6 +24,7 @@ from raftctl.cluster.models import (
     ItemList,
     LogId,
     NewClusterReply,
+    NodeSettings,
     NodeStatus,
     RestoreReply,
     Value,
@@ -86,6 +87,13 @@ class ClusterClient(Protocol):
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
         """Return the digest of each node, or its error. `at` None: at the present entry of each."""
+
+    def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, NodeSettings | CtlError]:
+        """Return the settings of each node, or its error; nodes of version 0.2.0 report none.
+
+        Args:
+            tokens_tag: for an admin; a node with other tokens has the error `precondition_failed`.
+        """
 
     def statuses_at(self, urls: Sequence[str]) -> Mapping[str, NodeStatus | CtlError]:
         """Return the status at each URL, of whichever cluster, or why there is none."""

@@ -301,6 +301,21 @@ class NewClusterReply(msgspec.Struct, frozen=True):
     cluster_id: str | None = None
 
 
+class Client(msgspec.Struct, frozen=True):
+    """A line of a tokens file, without its hash. `certificate`: its DNS name; None: a bearer token."""
+
+    role: str
+    name: str
+    certificate: str | None = None
+
+
+class NodeSettings(msgspec.Struct, frozen=True):
+    """The settings that a node uses, by their full names in node.toml, and the clients that it admits."""
+
+    settings: dict[str, object]
+    clients: tuple[Client, ...]
+
+
 class DigestReply(msgspec.Struct, frozen=True):
     index: int
     digest: str

@@ -234,6 +234,7 @@ class FakeNode:
     engine_starts = 2
     election_timeout_max_ms = 300.0
     version = "0.1.0"
+    settings = MappingProxyType({"cluster": "demo"})
 
     def __init__(self) -> None:
         self.bootstrap_state = BootstrapState.STARTED

@@ -6,6 +6,7 @@ import hashlib
 
 import pytest
 
+from raft_engine.common.token_lines import parse_line, tag_of
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import Role, Security, Token, allowed_hosts, hash_token, host_name, load_tokens
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS
@@ -53,6 +54,7 @@ async def test_the_roles_are_those_of_the_contract():
     ):
         assert Role.ADMIN is role_of["POST", path]
     assert Role.OPERATE is role_of.pop(("GET", "/v1/backup/{id}"))
+    assert Role.ADMIN is role_of.pop(("GET", "/v1/settings/compare"))
     assert all(role <= Role.READ for (method, _), role in role_of.items() if method == "GET")
     keys = {role_of.pop((method, path)) for method, path in list(role_of) if method != "GET" and path.startswith("/v1/kv")}
     assert {Role.WRITE} == keys
@@ -62,7 +64,7 @@ async def test_the_roles_are_those_of_the_contract():
 
 def test_a_token_for_monitoring_reads_no_data():
     rows = (*ENDPOINTS, DESCRIPTION, *KV_ENDPOINTS)
-    monitored = {"/metrics", "/v1/status", "/v1/cluster", "/v1/events", "/openapi.json"}
+    monitored = {"/metrics", "/v1/status", "/v1/cluster", "/v1/events", "/v1/settings", "/openapi.json"}
     assert monitored == {row.path for row in rows if row.role is Role.MONITOR}
 
 
@@ -209,3 +211,20 @@ def test_a_token_file_that_others_may_write_is_refused(tmp_path):
 def test_a_missing_token_file_is_a_clear_error(tmp_path):
     with pytest.raises(ConfigError, match="cannot be read"):
         load_tokens(tmp_path / "nowhere")
+
+
+async def test_settings_name_clients_without_hashes(node, client):
+    node.security = Security(node.security.hosts, (*secured().tokens, Token(Role.ADMIN, "ann", b"", "client-ann.demo")))
+    reply = await client.get("/v1/settings", headers={"authorization": f"Bearer {TOKENS[Role.MONITOR]}"})
+    clients = [{"role": str(role), "name": str(role), "certificate": None} for role in TOKENS]
+    clients.append({"role": "admin", "name": "ann", "certificate": "client-ann.demo"})
+    assert {"node_id": 1, "settings": {"cluster": "demo"}, "clients": clients} == reply.json()
+    assert "etag" not in reply.headers
+
+
+@pytest.mark.parametrize(("ending", "status"), [("", 200), ("x", 412)])
+async def test_an_admin_compares_the_tokens(node, client, ending, status):
+    node.security = secured()
+    tag = tag_of(parse_line(f"{role}  {role} {hash_token(text + ending)}") for role, text in reversed(TOKENS.items()))
+    headers = {"authorization": f"Bearer {TOKENS[Role.ADMIN]}", "if-match": f'"{tag}"'}
+    assert status == (await client.get("/v1/settings/compare", headers=headers)).status_code

@@ -19,7 +19,7 @@ from raftctl.client.etcd.protobuf import blobs, decode, encode, number
 from raftctl.client.parallel import call_all
 from raftctl.client.server_sent_events import RawEvent
 from raftctl.cluster import models
-from raftctl.cluster.models import ActionReply, DigestReply, Expect, NodeStatus
+from raftctl.cluster.models import ActionReply, DigestReply, Expect, NodeSettings, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
@@ -165,6 +165,9 @@ class EtcdClient:
             if not any(isinstance(reply, CtlError) and reply.code == "digest_not_available" for reply in found.values()):
                 break
         return found
+
+    def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, NodeSettings | CtlError]:  # noqa: ARG002
+        return dict.fromkeys(nodes, CtlError("not_supported", "etcd does not report its settings"))
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:  # noqa: ARG002 (etcd reports no time)
         return {}

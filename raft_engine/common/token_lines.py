@@ -1,0 +1,63 @@
+"""The lines of a tokens file, as nodes and raftctl read them.
+
+A line is `role name sha256:HEX` for a token, or `role name cert:DNS-NAME` for a client with a
+certificate; `#` begins a comment, also after a line.
+Source: docs/formats.md.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from raft_engine.common.tls import is_domain
+
+ROLES: Final = ("monitor", "read", "write", "operate", "admin")
+"""Each has the permissions of those before it."""
+DIGEST_PREFIX: Final = "sha256:"
+HOST_PREFIX: Final = "cert:"
+
+
+class TokenLine(NamedTuple):
+    """One client. It has either the SHA-256 of a token or the DNS name in a certificate."""
+
+    role: str
+    name: str
+    digest: bytes = b""
+    host: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.role} {self.name} {HOST_PREFIX + self.host if self.host else DIGEST_PREFIX + self.digest.hex()}"
+
+
+def parse_line(line: str) -> TokenLine | None:
+    """Return the client in a line; None: the line is empty or a comment.
+
+    Raises: ValueError: it is invalid; the message never quotes it.
+    """
+    words = line.split()
+    # a name may begin with `#`, so the second word starts no comment
+    words = words[: next((at for at, word in enumerate(words) if word.startswith("#") and at != 1), len(words))]
+    if not words:
+        return None
+    if len(words) == 4 and words[3] == "-":
+        words = words[:3]  # the output of sha256sum ends with a dash
+    if len(words) != 3:
+        raise ValueError(f"{len(words)} words; a line is `role name sha256:HEX`")
+    role, name, credential = words
+    if role not in ROLES:
+        raise ValueError(f"the role is none of {', '.join(ROLES)}")
+    if credential.startswith(HOST_PREFIX) and is_domain(credential.removeprefix(HOST_PREFIX)):
+        return TokenLine(role, name, host=credential.removeprefix(HOST_PREFIX).lower())
+    if not credential.startswith(DIGEST_PREFIX):
+        raise ValueError("the third word must be sha256: and 64 hex digits, not the token itself; or cert:NAME")
+    if not re.fullmatch("[0-9A-Fa-f]{64}", digits := credential.removeprefix(DIGEST_PREFIX)):
+        raise ValueError("the third word must be sha256: and 64 hex digits")
+    return TokenLine(role, name, bytes.fromhex(digits))
+
+
+def tag_of(lines: Iterable[TokenLine]) -> str:
+    """Return a hash that is equal for files with the same clients. It is as secret as the file."""
+    return hashlib.sha256("\n".join(sorted(set(map(str, lines)))).encode()).hexdigest()

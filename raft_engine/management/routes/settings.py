@@ -1,0 +1,54 @@
+"""Routes that show the settings and clients of a node, so that nodes can be compared.
+
+No hash of a token leaves a node, as it would help to guess the token. An admin who has the tokens
+file may ask whether the node uses it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raft_engine.common.token_lines import TokenLine, tag_of
+from raft_engine.management import schema
+from raft_engine.management.access import Role
+from raft_engine.management.conditions import read_preconditions
+from raft_engine.management.endpoint import Call, Endpoint
+from raft_engine.management.problems import ProblemError
+from raft_engine.management.request_response import Reply, json_reply
+from raft_engine.types.outcomes import RefusalCode
+
+
+async def settings(call: Call) -> Reply:
+    node = call.context.node
+    clients = [schema.ClientBody(str(one.role), one.name, one.host or None) for one in node.security.tokens]
+    return json_reply(schema.Settings(node.node_id, dict(node.settings), clients))
+
+
+async def compare_tokens(call: Call) -> Reply:
+    lines = [TokenLine(str(one.role), one.name, one.digest, one.host) for one in call.context.node.security.tokens]
+    wanted = read_preconditions(call.fields)
+    if wanted is not None and not wanted.match(tag_of(lines).encode()):
+        raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, "this node has other tokens")
+    return await settings(call)
+
+
+SETTINGS_ENDPOINTS: Final = (
+    Endpoint(
+        method="GET",
+        path="/v1/settings",
+        role=Role.MONITOR,
+        summary="The settings in use, defaults included, and the names and roles of the clients. No secret and no hash.",
+        handle=settings,
+        replies={200: schema.Settings},
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/settings/compare",
+        role=Role.ADMIN,
+        summary="The same, but 412 unless If-Match has the tag of the tokens file in use (docs/formats.md).",
+        handle=compare_tokens,
+        replies={200: schema.Settings},
+        codes=("precondition_failed",),
+        has_tag=True,
+    ),
+)
