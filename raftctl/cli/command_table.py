@@ -2,7 +2,20 @@
 
 from __future__ import annotations
 
+import enum
 from typing import Final, NamedTuple
+
+
+class Listed(enum.Enum):
+    """How a command appears in the help of its group. All commands work, complete, and are in the
+    reference. `raftctl --help` has at most 36 lines.
+    """
+
+    WITH_SUMMARY = enum.auto()
+    BY_NAME = enum.auto()
+    ON_ETCD = enum.auto()
+    NEVER = enum.auto()
+    """Another command does the same."""
 
 
 class Entry(NamedTuple):
@@ -12,20 +25,42 @@ class Entry(NamedTuple):
         function: `module.function` in `raftctl.commands`; empty for a mere group.
         summary: the line in the list of commands. Groups need it, and so do top-level commands, so
             that `raftctl --help` imports none; for them it repeats the first line of the docstring.
+        listed: how the help of its group shows it.
     """
 
     function: str = ""
     summary: str = ""
+    listed: Listed = Listed.WITH_SUMMARY
 
 
+_MAIN: Final = {
+    "trigger": Entry(summary="Start an election, a snapshot or a transfer of leadership."),
+    "trigger elect": Entry("trigger.elect"),
+    "trigger heartbeat": Entry("trigger.heartbeat"),
+    "trigger snapshot": Entry("trigger.snapshot"),
+    "trigger purge-log": Entry("trigger.purge_log"),
+    "trigger transfer-leader": Entry("trigger.transfer_leader"),
+    "trigger allow-next-revert": Entry("trigger.allow_next_revert"),
+    "purge-log": Entry("trigger.purge_log", "Delete log entries that a snapshot covers."),
+    "rejoin-node": Entry("rejoin.rejoin_node", "Wipe a node's data and rebuild it from the other nodes."),
+    "elect": Entry("trigger.elect", "Make a node start an election.", listed=Listed.NEVER),
+    "heartbeat": Entry("trigger.heartbeat", "Make the leader send a heartbeat to every member.", listed=Listed.NEVER),
+    "snapshot": Entry("trigger.snapshot", "Build a snapshot of everything applied so far.", listed=Listed.NEVER),
+    "snapshot list": Entry("snapshots.list_snapshots"),
+    "snapshot save": Entry("etcd.save_snapshot", listed=Listed.ON_ETCD),
+    "transfer-leader": Entry("trigger.transfer_leader", "Transfer leadership to another voter.", listed=Listed.NEVER),
+    "allow-next-revert": Entry("trigger.allow_next_revert", "Let a node that lost data rejoin, once.", listed=Listed.NEVER),
+}
 _OBSERVE: Final = {
     "status": Entry("status.status", "Show every node, its log position and its problems."),
-    "nodes": Entry("status.nodes", "List the nodes and their addresses."),
+    "nodes": Entry("status.nodes", "List the nodes and their addresses.", listed=Listed.NEVER),
     "health": Entry("status.health", "Check the health of the cluster."),
-    "watch": Entry("watch.watch", "Show events as they happen."),
-    "top": Entry("top.top", "Show write rate, lag and events, refreshed continuously."),
     "doctor": Entry("doctor.doctor", "Find problems, and print the command that fixes each."),
-    "explain": Entry(summary="Show what an action would do, without doing it."),
+    "top": Entry("top.top", "Show write rate, lag and events, refreshed continuously."),
+    "watch": Entry("watch.watch", "Show events as they happen.", listed=Listed.BY_NAME),
+    "verify": Entry(summary="Check that all nodes hold the same data.", listed=Listed.BY_NAME),
+    "verify digest": Entry("verify.digest"),
+    "explain": Entry(summary="Show what an action would do, without doing it.", listed=Listed.BY_NAME),
     "explain elect": Entry("explain.elect"),
     "explain heartbeat": Entry("explain.heartbeat"),
     "explain snapshot": Entry("explain.snapshot"),
@@ -41,63 +76,18 @@ _OBSERVE: Final = {
     "explain member promote": Entry("explain.promote"),
     "explain member demote": Entry("explain.demote"),
     "explain member remove": Entry("explain.remove"),
-    "verify": Entry(summary="Check that all nodes hold the same data."),
-    "verify digest": Entry("verify.digest"),
 }
-_TRIGGER: Final = {
-    "elect": Entry("trigger.elect", "Make a node start an election."),
-    "heartbeat": Entry("trigger.heartbeat", "Make the leader send a heartbeat to every member."),
-    "snapshot": Entry("trigger.snapshot", "Build a snapshot of everything applied so far."),
-    "snapshot list": Entry("snapshots.list_snapshots"),
-    "snapshot save": Entry("etcd.save_snapshot"),
-    "purge-log": Entry("trigger.purge_log", "Delete log entries that a snapshot covers."),
-    "transfer-leader": Entry("trigger.transfer_leader", "Transfer leadership to another voter."),
-    "allow-next-revert": Entry("trigger.allow_next_revert", "Let a node that lost data rejoin, once."),
-    "trigger": Entry(summary="Trigger a Raft action: trigger elect, trigger snapshot, …"),
-    "trigger elect": Entry("trigger.elect"),
-    "trigger heartbeat": Entry("trigger.heartbeat"),
-    "trigger snapshot": Entry("trigger.snapshot"),
-    "trigger purge-log": Entry("trigger.purge_log"),
-    "trigger transfer-leader": Entry("trigger.transfer_leader"),
-    "trigger allow-next-revert": Entry("trigger.allow_next_revert"),
-}
-_CHANGE: Final = {
-    "init": Entry("cluster_setup.init", "Form a new cluster from its first members."),
-    "compact": Entry("etcd.compact", "Delete the history of etcd's keys before a revision."),
-    "defragment": Entry("etcd.defragment", "Shrink etcd's database files, one member at a time, the leader last."),
-    "member": Entry(summary="Add, move, promote, demote or remove members."),
+_OPERATE: Final = {
+    "member": Entry(summary="List, add, move, promote, demote or remove members."),
+    "member list": Entry("status.nodes"),
     "member add": Entry("member.add"),
     "member set-address": Entry("member.set_address"),
     "member promote": Entry("member.promote"),
     "member demote": Entry("member.demote"),
     "member remove": Entry("member.remove"),
-    "runtime-config": Entry(summary="Switch elections, heartbeats or pre-vote on and off."),
-    "runtime-config get": Entry("cluster_setup.runtime_config_get"),
-    "runtime-config set": Entry("cluster_setup.runtime_config_set"),
-    "alarm": Entry(summary="Clear the alarms of etcd."),
-    "alarm clear": Entry("etcd.clear_alarms"),
-}
-_RUNBOOKS: Final = {
-    "rejoin-node": Entry("rejoin.rejoin_node", "Wipe a node's data and rebuild it from the other nodes."),
     "replace-node": Entry("maintenance.replace_node", "Replace a voter, dead or alive, with a new node."),
     "rolling-restart": Entry("maintenance.rolling_restart", "Restart all nodes one at a time, the leader last."),
     "drain": Entry("maintenance.drain", "Move leadership off a node, and keep it from campaigning."),
-    "recover": Entry(summary="Recover a cluster that lost its majority."),
-    "recover plan": Entry("recover.plan"),
-    "recover finish": Entry("recover.finish"),
-    "runbook": Entry(summary="List, check and run runbooks written as TOML files."),
-    "runbook list": Entry("runbooks.list_runbooks"),
-    "runbook show": Entry("runbooks.show"),
-    "runbook validate": Entry("runbooks.validate"),
-    "runbook run": Entry("runbooks.run"),
-    "runs": Entry(summary="List, resume or undo runs of runbooks."),
-    "runs list": Entry("runs.list_runs"),
-    "runs show": Entry("runs.show"),
-    "runs resume": Entry("runs.resume"),
-    "runs abort": Entry("runs.abort"),
-    "runs export": Entry("runs.export"),
-}
-_DATA: Final = {
     "kv": Entry(summary="Read and write the bundled key-value store."),
     "kv get": Entry("kv.get"),
     "kv put": Entry("kv.put"),
@@ -111,12 +101,34 @@ _DATA: Final = {
     "backup status": Entry("backup.status"),
     "backup restore-keys": Entry("backup_restore_keys.restore_keys"),
     "backup restore": Entry("backup_restore.restore"),
+    "recover": Entry(summary="Recover a cluster that lost its majority."),
+    "recover plan": Entry("recover.plan"),
+    "recover finish": Entry("recover.finish"),
+    "runs": Entry(summary="List, resume or undo runs of runbooks."),
+    "runs list": Entry("runs.list_runs"),
+    "runs show": Entry("runs.show"),
+    "runs resume": Entry("runs.resume"),
+    "runs abort": Entry("runs.abort"),
+    "runs export": Entry("runs.export"),
+    "runbook": Entry(summary="List, check and run runbooks written as TOML files.", listed=Listed.BY_NAME),
+    "runbook list": Entry("runbooks.list_runbooks"),
+    "runbook show": Entry("runbooks.show"),
+    "runbook validate": Entry("runbooks.validate"),
+    "runbook run": Entry("runbooks.run"),
+    "runtime-config": Entry(summary="Switch elections, heartbeats or pre-vote on and off.", listed=Listed.BY_NAME),
+    "runtime-config get": Entry("cluster_setup.runtime_config_get"),
+    "runtime-config set": Entry("cluster_setup.runtime_config_set"),
+    "compact": Entry("etcd.compact", "Delete the history of etcd's keys before a revision.", listed=Listed.ON_ETCD),
+    "defragment": Entry("etcd.defragment", "Shrink etcd's database files member by member.", listed=Listed.ON_ETCD),
+    "alarm": Entry(summary="Clear the alarms of etcd.", listed=Listed.ON_ETCD),
+    "alarm clear": Entry("etcd.clear_alarms"),
 }
 _SET_UP: Final = {
-    "token": Entry("token.token", "Create a token, and print its line for the tokens file."),
-    "help": Entry(summary="Show help for a command, or the common options."),
-    "completion": Entry("completion.completion", "Print the completion script of a shell."),
-    "version": Entry("version.version", "Print the version of raftctl."),
+    "dev": Entry(summary="Run a local cluster to experiment with."),
+    "dev up": Entry("dev.up"),
+    "dev status": Entry("dev.status"),
+    "dev down": Entry("dev.down"),
+    "init": Entry("cluster_setup.init", "Form a new cluster from its first members."),
     "context": Entry(summary="Choose the cluster that raftctl works on."),
     "context list": Entry("context.list_contexts"),
     "context show": Entry("context.show"),
@@ -124,28 +136,21 @@ _SET_UP: Final = {
     "context add": Entry("context.add"),
     "context refresh": Entry("context_refresh.refresh"),
     "context remove": Entry("context.remove"),
-    "cert": Entry(summary="Create and show the certificates of a cluster."),
+    "cert": Entry(summary="Create and show the certificates of a cluster.", listed=Listed.BY_NAME),
     "cert ca": Entry("cert.ca"),
     "cert node": Entry("cert.node"),
     "cert client": Entry("cert.client"),
     "cert show": Entry("cert.show"),
-    "config": Entry(summary="Show the configuration file."),
+    "token": Entry("token.token", "Create a token, and print its line for the tokens file.", listed=Listed.BY_NAME),
+    "config": Entry(summary="Show the configuration file.", listed=Listed.NEVER),
     "config path": Entry("context.show_path"),
     "config view": Entry("context.view"),
-    "dev": Entry(summary="Run a local cluster to experiment with."),
-    "dev up": Entry("dev.up"),
-    "dev status": Entry("dev.status"),
-    "dev down": Entry("dev.down"),
+    "completion": Entry("completion.completion", "Print the completion script of a shell.", listed=Listed.BY_NAME),
+    "version": Entry("version.version", "Print the version of raftctl.", listed=Listed.BY_NAME),
+    "help": Entry(summary="Show help for a command, or the common options.", listed=Listed.BY_NAME),
 }
 
-PANELS: Final = {
-    "Observe": _OBSERVE,
-    "Trigger": _TRIGGER,
-    "Change": _CHANGE,
-    "Runbooks": _RUNBOOKS,
-    "Data": _DATA,
-    "Set-up": _SET_UP,
-}
+PANELS: Final = {"Main": _MAIN, "Observe": _OBSERVE, "Operate": _OPERATE, "Set-up": _SET_UP}
 """The headings of `raftctl --help`, and the commands under each."""
 COMMANDS: Final = {path: entry for panel in PANELS.values() for path, entry in panel.items()}
 """Every command and group, by the words that follow `raftctl`."""

@@ -59,14 +59,15 @@ PAGES: Final[Mapping[str, Page]] = {
     ),
     "compact": Page("Delete the history of keys before a revision.", options={"upto": "Oldest revision to keep."}),
     "defragment": Page(
-        "Shrink the database files, one member at a time, the leader last.\n\nA member serves no requests while it is defragmented.",
+        "Shrink the database files member by member.\n\nThe leader is last. A member serves no requests while it is defragmented.",
         options={"node": "Only this member; default: all."},
     ),
     "alarm": Page("Clear alarms, so that writes are accepted again."),
     "alarm clear": Page(
         "Clear alarms, and check that writes are accepted again.\n\nIf the database was full, run compact and defragment first."
     ),
-    "member": Page("Add, promote or remove members."),
+    "member": Page("List, add, promote or remove members."),
+    "member list": Page("List the members with their addresses; with -o wide also their ids."),
     "member add": Page(
         "Add a member as a learner.\n\nStart it afterwards, with the options that are printed; then: raftctl member promote NODE",
         "member add cp4=https://10.0.0.4:2380",
@@ -126,7 +127,7 @@ PAGES: Final[Mapping[str, Page]] = {
         "context add cp --engine etcd -e https://10.0.0.1:2379 --cacert ca.crt --cert client.crt",
     ),
     "context refresh": Page("Set the endpoints of a context to the current members of its cluster."),
-    "trigger": Page("heartbeat and transfer-leader as a group."),
+    "trigger": Page("Transfer leadership, or check the leader's quorum."),
 }
 
 

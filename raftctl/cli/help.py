@@ -12,17 +12,20 @@ from typing import Any, Final
 
 from typer.core import TyperCommand, TyperGroup, TyperOption
 
-from raftctl.cli.command_table import PANELS
+from raftctl.cli.command_table import COMMANDS, PANELS, Listed, panel_of, subcommands
 from raftctl.cli.etcd_help import Page, is_for_etcd, page_of, refusal_of, works
 from raftctl.cli.help_texts import EXAMPLES, EXIT_CODES
 from raftctl.commands.options import GLOBAL_PANEL, TIMEOUT_NAME
 from raftctl.deadline import TimeoutMeaning
 from raftctl.session import Invocation
+from raftctl.text import folded
 
 _RANGE: Final = re.compile(r"\s*\[x>=\d+\]|x>=\d+; ")
 """What Typer says of every id; it is no news that ids begin at 1."""
 _TYPE: Final = re.compile(r" <[^<>]+>$")
 """What Typer adds to the name of an argument."""
+_ETCD_ONLY: Final = "On etcd:"
+"""Begins the help of an option that has no effect on our own engine."""
 
 _WORDS: Final = "raftctl.words"
 """Where the context keeps the command line: options behind `--help` count, too."""
@@ -97,25 +100,18 @@ class Group(TyperGroup):
             super().format_help_text(ctx, formatter)
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        commands = [
-            (name, command) for name in self.list_commands(ctx) if (command := self.get_command(ctx, name)) is not None
-        ]
-        path = _path(ctx)
-        is_etcd = _is_for_etcd(ctx)
-        visible = [
-            (name, command)
-            for name, command in commands
-            if not command.hidden and (not is_etcd or works(f"{path} {name}".strip()))
-        ]
-        width = max((len(name) for name, _command in visible), default=0)
+        path, is_etcd = _path(ctx), _is_for_etcd(ctx)
+        paths = _listed(ctx, Listed.WITH_SUMMARY, *[Listed.ON_ETCD] * is_etcd)
+        width = max(map(len, paths), default=0)
         for panel in (*PANELS, None):
             rows = [
-                (name.ljust(width), _short_help(f"{path} {name}".strip(), command, is_etcd=is_etcd))
-                for name, command in visible
-                if getattr(command, "rich_help_panel", None) == panel
+                (name.ljust(width), _short_help(one, self.get_command(ctx, name), is_etcd=is_etcd))
+                for name, one in paths.items()
+                if panel_of(one) == panel
             ]
             _write_section(formatter, panel or "Commands", rows)
-        _write_parameters(self, ctx, formatter)
+        if path:
+            _write_parameters(self, ctx, formatter)
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
         _write_footer(ctx, formatter)
@@ -124,6 +120,13 @@ class Group(TyperGroup):
 def _path(ctx: Any) -> str:
     """Return the words of a command, without `raftctl`."""
     return str(ctx.command_path).partition(" ")[2]
+
+
+def _listed(ctx: Any, *ways: Listed) -> dict[str, str]:
+    """Return the paths, by name, of a group's commands that are listed in one of these ways."""
+    is_etcd = _is_for_etcd(ctx)
+    paths = [one for one in subcommands(_path(ctx)) if COMMANDS[one].listed in ways and (not is_etcd or works(one))]
+    return {one.rpartition(" ")[2]: one for one in paths}
 
 
 def _is_for_etcd(ctx: Any) -> bool:
@@ -173,6 +176,8 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
         if record is None or (_is_common(parameter) and not _is_own_timeout(command, parameter)):
             continue
         left, text = _TYPE.sub("", record[0]), record[1]
+        if text.startswith(_ETCD_ONLY) and not _is_for_etcd(ctx):
+            continue
         if page is not None and parameter.name in page.options:
             message = page.options[parameter.name]
             if message is None:
@@ -216,6 +221,8 @@ def _write_footer(ctx: Any, formatter: Any) -> None:
         if _is_for_etcd(ctx):
             lines.append("These are the commands for etcd. All others: raftctl --engine raft help")
     formatter.write_paragraph()
+    if more := _listed(ctx, Listed.BY_NAME):
+        formatter.write(folded(f"More: {', '.join(more)}", formatter.width, " " * len("More: ")) + "\n")
     for line in lines:
         formatter.write(f"{line}\n")
 

@@ -48,6 +48,7 @@ EXAMPLES: Final = {
     "transfer-leader": "raftctl transfer-leader --to 2 --yes",
     "allow-next-revert": "raftctl allow-next-revert --to 3 --ttl 10m --yes --confirm demo",
     "init": "raftctl init",
+    "member list": "raftctl member list",
     "member add": "raftctl member add https://10.0.0.4:9101",
     "member set-address": "raftctl member set-address https://10.0.1.2:9101",
     "member promote": "raftctl member promote 4 --yes",

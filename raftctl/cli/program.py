@@ -14,26 +14,13 @@ import typer
 from raftctl import signals
 from raftctl.cli import completion
 from raftctl.cli.app import root
+from raftctl.cli.other_tools import EQUIVALENTS
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
 from raftctl.session import Invocation
 
 _NO_SUCH: Final = re.compile(r"No such (?:command '|option: )([^'\s]*)")
-_MEANT: Final = {
-    "get": "see: raftctl kv get",
-    "put": "see: raftctl kv put",
-    "del": "see: raftctl kv delete",
-    "kv get --prefix": "see: raftctl kv list PREFIX",
-    "endpoint": "see: raftctl status, raftctl health, raftctl verify digest",
-    "move-leader": "see: raftctl transfer-leader --to NODE",
-    "member list": "see: raftctl nodes",
-    "member show": "see: raftctl nodes",
-    "member update": "see: raftctl member set-address",
-    "snapshot show": "see: raftctl snapshot list",
-    "snapshot status": "see: raftctl backup verify FILE",
-    "snapshot restore": "see: raftctl backup restore FILE",
-}
-"""Commands and options of other tools, and what to type here instead."""
+_GUESS: Final = re.compile(r" (Did you mean|\(Possible options:).*")
 
 
 def main(arguments: Sequence[str]) -> NoReturn:
@@ -119,6 +106,8 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
         message = f"{context.command_path}: a command is missing"
     hint = f"see: {context.command_path} --help" if context is not None else "see: raftctl --help"
     if context is not None and (wanted := _NO_SUCH.search(message)) is not None:
-        hint = _MEANT.get(f"{context.command_path} {wanted[1]}".removeprefix("raftctl "), hint)
+        meant = EQUIVALENTS.get(f"{context.command_path} {wanted[1]}".removeprefix("raftctl "))
+        if meant is not None:  # Typer's guess goes by spelling, and may name the opposite
+            message, hint = _GUESS.sub("", message), f"see: {meant}"
     current.session.output.error(CtlError("usage", " ".join(message.split()), hint=hint))
     return ExitCode.USAGE

@@ -31,7 +31,8 @@ def _lines(root: Any, context: Any) -> Iterator[str]:
             if command.rich_help_panel != panel:
                 continue
             if name == "trigger":
-                yield from [f"### {name}", "", f"`raftctl trigger {' | '.join(command.commands)}`: {command.help}", ""]
+                yield from [f"### {name}", "", command.help, "", f"    raftctl trigger {' | '.join(command.commands)}", ""]
+                yield from ["Each is also a command of its own, and is described under that name.", ""]
             elif name == "explain":
                 yield from _explain(command)
             else:
@@ -88,7 +89,7 @@ def _command(name: str, command: Any, context: Any) -> Iterator[str]:
     usage = " ".join(command.collect_usage_pieces(own))
     yield from [f"### {name}", "", command.help.strip(), "", f"    raftctl {name} {usage}", ""]
     times = [record for record in options_of(command, own, GLOBAL_PANEL) if record[0].startswith(f"--{TIMEOUT_NAME} ")]
-    parts = [record for record in times if record[1] != TimeoutMeaning().help]
+    parts = [record for record in times if record[1] not in {TimeoutMeaning().help, TimeoutMeaning(None).help}]
     yield from _table([*arguments_of(command, own), *options_of(command, own, None), *parts])
     yield from ["```console", f"$ {EXAMPLES[name]}", "```", ""]
 

@@ -50,7 +50,7 @@ def defragment(
         typer.Option("--node", min=1, metavar="N", help="Only this member; default: all.", autocompletion=complete_nodes),
     ] = None,
 ) -> None:
-    """Shrink etcd's database files, one member at a time, the leader last.
+    """Shrink etcd's database files member by member.
 
     A member serves no requests while it is defragmented.
     """

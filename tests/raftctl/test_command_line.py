@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 
 import pytest
 
 from raftctl.cli.command_table import COMMANDS, subcommands
+from raftctl.cli.other_tools import EQUIVALENTS
 from tests.raftctl.declared import command
 
 
@@ -21,6 +23,36 @@ def test_help_loads_no_command_and_no_slow_library(raftctl):
     program = "import sys; from raftctl.cli.program import run; run(['--help']); print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
     assert not {"raftctl.commands.status", "httpx", "rich", "grpc", "cryptography", "tomlkit"} & {*loaded}
+
+
+@pytest.mark.parametrize("engine", ["raft", "etcd"])
+def test_help_has_at_most_36_lines(raftctl, monkeypatch, engine):
+    monkeypatch.setenv("COLUMNS", "80")
+    lines = raftctl(f"--engine {engine} --help").out.splitlines()
+    assert len(lines) <= 36
+    assert max(map(len, lines)) <= 80
+
+
+def test_help_begins_with_the_main_commands_and_omits_duplicates(raftctl):
+    out = raftctl("--help").out
+    listed = re.findall(r"^  ([a-z-]+)  ", out, re.MULTILINE)
+    assert listed[:3] == ["trigger", "purge-log", "rejoin-node"]
+    unlisted = {*subcommands("")} - {*listed, *re.findall(r"[a-z-]+", out.partition("More:")[2])}
+    triggers = {"elect", "heartbeat", "snapshot", "transfer-leader", "allow-next-revert"}
+    assert unlisted == {*triggers, "nodes", "config", "compact", "defragment", "alarm"}
+
+
+def test_help_omits_options_without_effect(raftctl):
+    assert "--backup" not in raftctl("rejoin-node --help").out
+    assert "--backup" in raftctl("rejoin-node --help --engine etcd").out
+    assert "no effect here" not in raftctl("help cli").out
+
+
+@pytest.mark.parametrize("typed", EQUIVALENTS)
+def test_a_verb_of_another_tool_gets_a_pointer_and_no_guess(raftctl, typed):
+    error = raftctl(typed, "-ojson", code=2).error
+    assert error["hint"] == f"see: {EQUIVALENTS[typed]}"
+    assert not re.search("Did you mean|Possible", error["message"])
 
 
 def test_help_fits_a_narrow_terminal(raftctl, monkeypatch):

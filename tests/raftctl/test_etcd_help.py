@@ -13,6 +13,12 @@ from raftctl.client.etcd.verbs import SUPPORTED
 from tests.raftctl.declared import is_node, parameters
 
 PAGE = Path(__file__).parents[2] / "docs" / "etcd.md"
+SAME = {
+    "nodes": "member list",
+    "heartbeat": "trigger heartbeat",
+    "transfer-leader": "trigger transfer-leader",
+    "snapshot save": "backup save",
+}
 
 
 def documented() -> list[str]:
@@ -30,11 +36,11 @@ def test_every_documented_command_is_found_without_the_page(raftctl):
     commands = documented()
     assert {"status", "alarm clear", "rolling-restart", "runs resume"} <= {*commands}
     listed = raftctl("--engine etcd --help").out
-    groups = {command.partition(" ")[0] for command in commands if " " in command}
+    groups = {"trigger", *(command.partition(" ")[0] for command in commands if " " in command)}
     inside = {group: raftctl(f"--engine etcd {group} --help").out for group in groups}
     for command in commands:
-        first, _, second = command.partition(" ")
-        assert re.search(rf"^  {first} +\S", listed, re.MULTILINE), command
+        first, _, second = SAME.get(command, command).partition(" ")
+        assert re.search(rf"^  {first} +\S|^More:.* {first}\b", listed, re.MULTILINE), command
         assert not second or re.search(rf"^  {second} +\S", inside[first], re.MULTILINE), command
 
 

@@ -58,7 +58,7 @@ def test_the_path_of_the_configuration_is_printed(raftctl):
 
 def test_help_lists_every_command_under_its_heading(raftctl):
     out = raftctl("--help").out
-    for word in ("Observe", "Trigger", "Change", "Runbooks", "Data", "Set-up", "rejoin-node", "member"):
+    for word in ("Main", "Observe", "Operate", "Set-up", "rejoin-node", "member"):
         assert word in out
 
 

@@ -343,7 +343,7 @@ def test_a_command_that_has_another_name_here_is_pointed_to(raftctl, line):
         ("kv get --prefix config/", "kv list PREFIX"),
         ("endpoint status", "status"),
         ("endpoint health", "status, raftctl health"),
-        ("move-leader 2", "transfer-leader --to NODE"),
+        ("move-leader 2", "transfer-leader NODE"),
         ("member update 2", "member set-address"),
         ("snapshot status x.db", "backup verify FILE"),
         ("snapshot restore x.db", "backup restore FILE"),
