@@ -12,7 +12,7 @@ import typer.main
 from raftctl.cli.command_table import COMMANDS, panel_of, subcommands
 from raftctl.cli.help import Command, Group, command_help, topic_page
 from raftctl.cli.reference import reference
-from raftctl.commands.options import flags_only, with_session
+from raftctl.commands.options import NODE_OPTION, flags_only, with_session
 from raftctl.commands.version import version as print_version
 from raftctl.config.settings import Flags
 from raftctl.errors import usage
@@ -49,6 +49,14 @@ class LazyGroup(Group):
             self.load(cmd_name)
         return super().get_command(ctx, cmd_name)
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Read `snapshot 2` as `snapshot --node 2`: an argument of a group would hide its commands."""
+        if any(NODE_OPTION in one.opts for one in self.params):
+            _options, rest, _order = self.make_parser(ctx).parse_args(list(args))
+            if rest and rest[0].isdecimal():
+                args = [*args[: -len(rest)], NODE_OPTION, *rest]
+        return super().parse_args(ctx, args)
+
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         self.load(args[0])
         return super().resolve_command(ctx, args)
@@ -71,7 +79,9 @@ def _build(path: str) -> Any:
     function = _help if path == "help" else None
     if COMMANDS[path].function:
         module, _, name = COMMANDS[path].function.partition(".")
-        function = with_session(getattr(importlib.import_module(f"raftctl.commands.{module}"), name))
+        function = with_session(
+            getattr(importlib.import_module(f"raftctl.commands.{module}"), name), is_group=bool(subcommands(path))
+        )
     if function is None or subcommands(path):
         return _group(path, function)
     app = _typer()

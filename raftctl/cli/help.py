@@ -237,6 +237,7 @@ def topic_page(topic: str, root: Any, ctx: Any) -> str:
         ]
         _write_section(formatter, "Common options", rows)
         formatter.write("\nAn option overrides its RAFTCTL_* variable, which overrides the context.\n")
+        formatter.write("A command for one node takes it as an argument or with --node.\n")
         formatter.write("Requests over https use the proxy in HTTPS_PROXY, except to hosts in NO_PROXY.\n")
     else:
         _write_section(

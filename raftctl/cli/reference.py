@@ -65,6 +65,8 @@ def _common(root: Any, context: Any) -> Iterator[str]:
         "",
         "Every command accepts them, before or after its name, and ignores those that do not apply.",
         "Commands that list `--timeout` give it a different default or meaning.",
+        "A command for a node takes it with `--node` and, unless it has other arguments, as an argument:",
+        "`drain 3` and `drain --node 3` are the same.",
     ]
     yield ""
     yield from _table(options_of(root, context, GLOBAL_PANEL))

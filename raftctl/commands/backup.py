@@ -24,6 +24,7 @@ from raftctl.actions.etcd.snapshot import is_snapshot
 from raftctl.actions.perform import approve
 from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
+from raftctl.commands.completers import complete_nodes
 from raftctl.commands.etcd import save_snapshot, verify_snapshot
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
@@ -43,7 +44,14 @@ def save(
     session: Session,
     target: Annotated[str, typer.Argument(metavar="FILE|DIR|-", help="File, or directory for dated files; -: stdout.")],
     node: Annotated[
-        int | None, typer.Option("--node", min=1, metavar="N", help="Node that makes it; default: an up-to-date follower.")
+        int | None,
+        typer.Option(
+            "--node",
+            min=1,
+            metavar="N",
+            help="Node that makes it; default: an up-to-date follower.",
+            autocompletion=complete_nodes,
+        ),
     ] = None,
     keep: Annotated[
         int | None, typer.Option("--keep", min=1, metavar="N", help="Keep only the latest N backups in DIR.")

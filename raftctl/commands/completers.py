@@ -9,15 +9,14 @@ from typing import Any, Final
 
 import typer
 
-from raftctl.client.cluster_client import HttpClusterClient
-from raftctl.client.http import Http
 from raftctl.config.environment import is_on
 from raftctl.config.file import read_config
-from raftctl.config.settings import Engine, Flags, Settings
+from raftctl.config.settings import Engine, Flags
 from raftctl.errors import CtlError
 from raftctl.runbook.journal import runs_path
+from raftctl.session import Session
 
-ANSWER_WITHIN_S: Final = 0.7
+ANSWER_WITHIN: Final = "700ms"
 
 
 def complete_contexts(incomplete: str) -> list[str]:
@@ -33,14 +32,16 @@ def complete_nodes(ctx: typer.Context, incomplete: str) -> list[tuple[str, str]]
     if is_on("COMPLETE_OFFLINE"):
         return []
     try:
-        settings = Settings(Flags(context=_typed(ctx, "context"), endpoint=_typed(ctx, "endpoint") or []))
+        given = {name: _typed(ctx, name) for name in ("context", "token_file", "cacert", "cert")}
+        flags = Flags(**given, key=_typed(ctx, "tls_key"), endpoint=_typed(ctx, "endpoint") or [])
+        session = Session(flags.but(request_timeout=ANSWER_WITHIN, dry_run=True, quiet=True))
+        settings = session.settings
         if settings.engine is Engine.ETCD:  # the context knows its members
             nodes = settings.context.nodes if settings.context is not None else {}
             named = [(node.member, f"node {number}") for number, node in sorted(nodes.items()) if node.member]
             named += [(str(number), node.member or "") for number, node in sorted(nodes.items())]
             return [(typed, description) for typed, description in named if typed.startswith(incomplete)]
-        http = Http(request_timeout_s=ANSWER_WITHIN_S, token=settings.token, read_only=True)
-        observed = HttpClusterClient(http, settings.endpoints).observe()
+        observed = session.client_of(settings.endpoints).observe()
     except (CtlError, OSError, ValueError):
         return []
     rows = [(node.node_id, node.status.state if node.status is not None else "unreachable") for node in observed.nodes]

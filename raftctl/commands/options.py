@@ -24,6 +24,8 @@ from raftctl.errors import usage
 from raftctl.session import Invocation, TypedNode
 
 GLOBAL_PANEL: Final = "Common options"
+NODE_OPTION: Final = "--node"
+_OTHER_FORM: Final = "node_in_other_form"
 
 NodeOption = Annotated[
     int | None,
@@ -182,7 +184,7 @@ def flags_only(function: Callable[[typer.Context, Flags, bool], None]) -> Callab
     return _with_signature(callback, [_CONTEXT, _VERSION, *_COMMON], function)
 
 
-def with_session(function: Callable[..., None]) -> Callable[..., None]:
+def with_session(function: Callable[..., None], *, is_group: bool = False) -> Callable[..., None]:
     """Return `function(session, …)` as a command with its own options and the common ones.
 
     As the callback of a group it only takes the common options when a command of the group follows.
@@ -193,6 +195,9 @@ def with_session(function: Callable[..., None]) -> Callable[..., None]:
         common = {name: options.pop(name) for name in COMMON_NAMES}
         run: Invocation = typer_context.find_root().obj
         run.begin(_common(**common))
+        other = options.pop(_OTHER_FORM, None)
+        if other and other != options[nodes[0].name]:
+            raise usage("the node is named twice", "name it once: as NODE, or with --node")
         if typer_context.invoked_subcommand is None:
             run.call(function, options)
             return
@@ -205,8 +210,39 @@ def with_session(function: Callable[..., None]) -> Callable[..., None]:
 
     command.__dict__["raftctl_function"] = function
     own = list(inspect.signature(function, eval_str=True).parameters.values())[1:]
+    nodes = [one for one in own if one.annotation.__metadata__[0].autocompletion is complete_nodes]
     own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own]
+    if len(nodes) == 1:
+        own += _other_form(nodes[0], may_be_argument=not is_group and not any(map(_is_argument, own)))
     return _with_signature(command, [_CONTEXT, *own, *_common_of(function)], function)
+
+
+def _is_argument(parameter: inspect.Parameter) -> bool:
+    return isinstance(parameter.annotation.__metadata__[0], typer.models.ArgumentInfo)
+
+
+def _other_form(node: inspect.Parameter, *, may_be_argument: bool) -> list[inspect.Parameter]:
+    """Return the parameter with which a command takes its node both as `NODE` and as `--node N`.
+
+    It is parsed first, and its value becomes the default of the declared parameter.
+    """
+
+    def as_default(ctx: typer.Context, value: Any) -> Any:
+        if value:
+            ctx.default_map = {node.name: value}
+        return value
+
+    kind = node.annotation.__origin__
+    is_list = list in {typing.get_origin(one) for one in (kind, *typing.get_args(kind))}
+    settings: dict[str, Any] = {"hidden": True, "is_eager": True, "callback": as_default, "autocompletion": complete_nodes}
+    if _is_argument(node):
+        form = typer.Option(NODE_OPTION, **settings)
+    elif may_be_argument:
+        form = typer.Argument(metavar="[NODE...]" if is_list else "[NODE]", **settings)
+    else:
+        return []
+    annotation = Annotated[list[str] | None, form] if is_list else Annotated[str | None, form]
+    return [inspect.Parameter(_OTHER_FORM, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)]
 
 
 def _common_of(function: Callable[..., None]) -> list[inspect.Parameter]:
@@ -229,6 +265,8 @@ def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
     kind, *metadata = typing.get_args(parameter.annotation)
     option = copy.copy(metadata[0])
     option.readable = False
+    if option.autocompletion is complete_nodes and not _is_argument(parameter) and option.default != NODE_OPTION:
+        option.param_decls = (*option.param_decls, NODE_OPTION)  # `default` holds the first name
     if int in {kind, *typing.get_args(kind)}:
         if option.autocompletion is complete_nodes:
             option.parser, option.min = TypedNode, None

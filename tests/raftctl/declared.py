@@ -19,7 +19,7 @@ def command(path):
 
 def parameters(path):
     """Return the arguments and options of a command, without the common ones."""
-    return [parameter for parameter in command(path).params if parameter.name not in COMMON_NAMES]
+    return [parameter for parameter in command(path).params if parameter.name not in COMMON_NAMES and not parameter.hidden]
 
 
 def option_name(parameter):

@@ -11,7 +11,8 @@ import pytest
 
 from raftctl.cli.command_table import COMMANDS, subcommands
 from raftctl.cli.other_tools import EQUIVALENTS
-from tests.raftctl.declared import command
+from raftctl.session import Invocation
+from tests.raftctl.declared import LEAVES, command, is_node, option_name, parameters
 
 
 def test_summaries_are_those_of_the_docstrings():
@@ -63,6 +64,37 @@ def test_help_fits_a_narrow_terminal(raftctl, monkeypatch):
 def test_an_unreadable_file_is_no_usage_error(cluster, raftctl, monkeypatch, tmp_path):
     monkeypatch.setattr(os, "access", lambda *_: False)
     raftctl(f"status --token-file {tmp_path}", code=3)
+
+
+@pytest.mark.parametrize(
+    "path", [path for path in LEAVES if any(is_node(one) or "--node" in one.opts for one in parameters(path))]
+)
+def test_every_command_takes_its_node_in_the_same_ways(raftctl, monkeypatch, path):
+    calls = []
+    monkeypatch.setattr(Invocation, "call", lambda _self, _function, values: calls.append(values))
+    node = next(filter(is_node, parameters(path)))
+    others = [one for one in parameters(path) if one is not node]
+    line = [path, *(word for one in others if one.required for word in (*option_name(one), "7"))]
+    forms = [[*option_name(node), "2"], ["--node", "2"], *([["2"]] if all(map(option_name, others)) else [])]
+    for form in forms:
+        raftctl(*line, "-q", *form, "--yes")
+    assert calls == [calls[0]] * len(forms)
+    assert [*calls[0][node.name]] == ["2"]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "drain 2 --node 3",
+        "elect 2 --node 3",
+        "transfer-leader --to 2 --node 3",
+        "snapshot 2 --node 3",
+        "transfer-leader 2 --to 3",
+    ],
+)
+def test_two_nodes_for_one_are_refused(cluster, raftctl, line):
+    raftctl(line, "--yes", code=2)
+    assert cluster.requests == []
 
 
 def test_short_options_combine(cluster, raftctl):

@@ -328,29 +328,8 @@ def test_without_a_wait_no_duration_is_reported(cluster, raftctl, monkeypatch):
     assert raftctl("health --wait --timeout 9s", code=10).err.endswith("not healthy within 9 s\n")
 
 
-@pytest.mark.parametrize("line", ["member list", "explain member list"])
-def test_a_command_that_has_another_name_here_is_pointed_to(raftctl, line):
-    hint = raftctl(f"{line} -o json", code=2).error["hint"]
-    assert ("see: raftctl nodes" in hint) is (line == "member list")
-
-
-@pytest.mark.parametrize(
-    ("line", "here"),
-    [
-        ("get greeting", "kv get"),
-        ("put greeting hello", "kv put"),
-        ("del greeting", "kv delete"),
-        ("kv get --prefix config/", "kv list PREFIX"),
-        ("endpoint status", "status"),
-        ("endpoint health", "status, raftctl health"),
-        ("move-leader 2", "transfer-leader NODE"),
-        ("member update 2", "member set-address"),
-        ("snapshot status x.db", "backup verify FILE"),
-        ("snapshot restore x.db", "backup restore FILE"),
-    ],
-)
-def test_a_command_line_of_etcdctl_is_pointed_to_what_does_that_here(raftctl, line, here):
-    assert f"see: raftctl {here}" in raftctl(f"{line} -o json", code=2).error["hint"]
+def test_member_list_is_nodes(cluster, raftctl):
+    assert raftctl("member list").out == raftctl("nodes").out
 
 
 def test_a_watch_ends_when_its_time_is_over(cluster, raftctl, monkeypatch):

@@ -15,6 +15,7 @@ import pytest
 
 from raftctl.client.http import Http
 from raftctl.client.http_types import Tls
+from raftctl.commands import completers
 from raftctl.errors import CtlError
 from tests.certificates import CLIENT, DAY, Authority
 from tests.raftctl.secure_node import SecureNode
@@ -49,6 +50,18 @@ def test_a_node_is_asked_over_tls_whatever_the_membership_says(raftctl, authorit
         raftctl(f"-e 127.0.0.1:{node.port} --cacert {authority.file} status")
         raftctl(f"-e http://127.0.0.1:{node.port} --cacert {authority.file} status")
     assert ("POST", "Bearer s3cret") in [(method, token) for method, _path, token in node.asked]
+
+
+def test_the_tab_key_offers_nodes_over_tls(raftctl, authority, node, monkeypatch):
+    monkeypatch.setattr(completers, "ANSWER_WITHIN", "30s")
+    with node.serving(authority.node(1), authority.file, ssl.CERT_REQUIRED) as url:
+        options = f"-e {url} --cacert {authority.file} {client(authority.node(2))}"
+        raftctl(f"context add secure {options}")
+        monkeypatch.setenv("_RAFTCTL_COMPLETE", "complete_bash")
+        for line in ("raftctl -c secure drain ", f"raftctl drain {options} "):
+            monkeypatch.setenv("COMP_WORDS", line)
+            monkeypatch.setenv("COMP_CWORD", str(len(line.split())))
+            assert raftctl("").out == "1\n"
 
 
 def test_a_context_with_an_authority_needs_no_scheme(raftctl, authority, node):
