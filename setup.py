@@ -52,6 +52,7 @@ COMPILED = (
     "raft_engine/runtime/batching.py",
     "raft_engine/runtime/busy_polling.py",
     "raft_engine/runtime/deadlines.py",
+    "raft_engine/runtime/demand_meter.py",
     "raft_engine/runtime/direct_log_worker.py",
     "raft_engine/runtime/dispatcher.py",
     "raft_engine/runtime/entry_cache.py",

@@ -7,9 +7,12 @@ import gc
 import signal
 from collections import Counter
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import HealthCheck, settings
+
+from raft_engine.common import pacer
 
 # A shell's background job, and so a CI that is one, is begun with Ctrl-C ignored, and its children
 # inherit that.
@@ -58,3 +61,19 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             if cases[test] % mark.args[0]:
                 item.add_marker(pytest.mark.exhaustive)
             cases[test] += 1
+
+
+@pytest.fixture
+def pauses(monkeypatch):
+    """The pacers that ended a step, once for each. None of them pauses."""
+    found = []
+    monkeypatch.setattr(pacer.Pacer, "pause", lambda self: found.append(self))  # noqa: PLW0108 (must bind as a method)
+    return found
+
+
+@pytest.fixture
+def endless_pauses(monkeypatch):
+    """Every pacer pauses for an hour, unless it is hurried."""
+    monkeypatch.setattr(pacer, "DEMAND", SimpleNamespace(factor=float("inf")))
+    monkeypatch.setattr(pacer, "STEP_MIN_S", 0)
+    monkeypatch.setattr(pacer, "PAUSE_MAX_S", 3600)

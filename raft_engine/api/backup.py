@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import Final, NamedTuple, Self
 
 from raft_engine import __version__
-from raft_engine.common.throttle import Throttle
+from raft_engine.common.pacer import Pacer
 from raft_engine.errors import Refused, Stopped, StorageError
 from raft_engine.storage.backup_format import BackupChecksum, BackupDescription, encode_header
 from raft_engine.storage.files import Files
@@ -76,14 +76,14 @@ class Backup:
         self._end_at = len(self._header) + size_bytes
         checksum = BackupChecksum()
         checksum.update(self._header)
-        throttle = Throttle()
+        pacer = Pacer()
 
         def read_at(offset: int, count: int) -> bytes:
             if abandoned.is_set():
                 raise Stopped("the backup was abandoned")
             piece = snapshot.read(offset, count)
             checksum.update(piece)
-            throttle.after(len(piece))
+            pacer.pause()
             return piece
 
         for _chunk in read_chunks(read_at, size_bytes, "the snapshot"):

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import os
+from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Final
 
+WRITE_BEHIND_BYTES: Final = 2 * 1024 * 1024
+"""A growing file is passed to the disk in steps of this size. A sync of the log waits for earlier
+writes: 3 to 7 ms for 4 MiB, measured, and hundreds for a whole snapshot."""
+_WAIT_BEFORE_AND_WRITE: Final = 1 | 2
+"""Source: sync_file_range(2)."""
 _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOTSUP})
 """What some network file systems answer, which write without being asked or cannot say when."""
 
@@ -18,6 +26,30 @@ def sync(descriptor: int) -> None:
     except OSError as error:
         if error.errno not in _UNSUPPORTED:
             raise
+
+
+def write_behind(descriptor: int) -> None:
+    """Wait for the previous step of a growing file, and begin to write the rest to the disk.
+
+    Nothing is durable before `sync`, which then has little left to do. Where the system cannot do
+    this, the file is synced. May raise OSError.
+    """
+    sync_file_range = _sync_file_range()
+    if sync_file_range is None:
+        sync(descriptor)
+    elif sync_file_range(descriptor, 0, 0, _WAIT_BEFORE_AND_WRITE) != 0:
+        number = ctypes.get_errno()
+        if number not in {*_UNSUPPORTED, errno.ENOSYS, errno.EPERM, errno.EINTR}:
+            raise OSError(number, os.strerror(number))  # a later sync would not report it again
+        sync(descriptor)
+
+
+@cache
+def _sync_file_range() -> Callable[[int, int, int, int], int] | None:
+    function = getattr(ctypes.CDLL(None, use_errno=True), "sync_file_range", None)
+    if function is not None:
+        function.argtypes = (ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint)
+    return function
 
 
 def sync_directory(path: Path) -> None:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import os
 import sqlite3
-import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Final
 
+from raft_engine.common.durable import WRITE_BEHIND_BYTES
+from raft_engine.common.pacer import paced
 from raft_engine.kv.database import (
     ROWS_PER_STATEMENT,
     TABLES,
@@ -32,14 +32,6 @@ from raft_engine.kv.views import Remembered
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.types.log_id import LogId
 
-BUILD_PAUSE_FACTOR: Final = 1
-"""The pause after each statement, in multiples of its duration. A new database is filled half of
-the time, as other nodes that serve clients may share the cores and the disk."""
-BUILD_REST_MAX_S: Final = 0.01
-RESTORE_SYNC_BYTES: Final = 512 * 1024
-"""The file is synced each time it has grown by this much. Other syncs on the disk wait for a
-running one: 3 to 13 ms with 8 MiB."""
-
 
 def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> None:
     """Build a database from a snapshot. The file is durable, but not yet renamed.
@@ -50,13 +42,13 @@ def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, file
     try:
         builder, synced = Builder(path), 0
         try:
-            for block in decode_blocks(chunks, last_log_id):
+            for block in paced(decode_blocks(chunks, last_log_id)):
                 if isinstance(block, KeyBlock):
                     builder.add_items(block.rows)
                 else:
                     builder.add_remembered(block.rows)
-                if builder.data_bytes - synced >= RESTORE_SYNC_BYTES:
-                    files.fdatasync(descriptor)
+                if builder.data_bytes - synced >= WRITE_BEHIND_BYTES:
+                    files.write_behind(descriptor)
                     synced = builder.data_bytes
             builder.finish(last_log_id)
         finally:
@@ -89,9 +81,8 @@ class Builder:
         return self._data_bytes
 
     def add_items(self, rows: Sequence[tuple[bytes, bytes, int]]) -> None:
-        """Add rows with new keys, and pause between statements. May raise sqlite3.Error."""
+        """Add rows with new keys. May raise sqlite3.Error."""
         for start in range(0, len(rows), ROWS_PER_STATEMENT):
-            begun = time.monotonic()
             part = rows[start : start + ROWS_PER_STATEMENT]
             values = [
                 field
@@ -99,7 +90,6 @@ class Builder:
                 for field in (bound(key), bound(value), revision, item_crc(key, value, revision))
             ]
             self._connection.execute(insert(len(part)), values)
-            time.sleep(min(BUILD_PAUSE_FACTOR * (time.monotonic() - begun), BUILD_REST_MAX_S))
         self._key_count += len(rows)
         self._data_bytes += sum(len(key) + len(value) for key, value, _ in rows)
 

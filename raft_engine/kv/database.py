@@ -26,6 +26,7 @@ from zlib import crc32
 import msgspec
 
 from raft_engine.errors import Damaged, NewerFormat, StorageFailed
+from raft_engine.kv.blocks import Block, Row, pack_blocks
 from raft_engine.kv.commands import Applied, ConditionFailed
 from raft_engine.kv.views import Item, Remembered
 from raft_engine.storage.files import DISK_FAILS_ADVICE, FILE_MODE, NO_SPACE_ADVICE
@@ -72,6 +73,8 @@ TABLES: Final = (
 _SELECT_META: Final = (
     "SELECT format, term, node_id, log_index, key_count, data_bytes, window_from, window_to, crc FROM meta WHERE only = 1"
 )
+_ROWS_FROM: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? ORDER BY key"
+_ROWS_BETWEEN: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? AND key < ? ORDER BY key"
 _SELECT_REMEMBERED: Final = "SELECT number, key, fingerprint, result, crc FROM remembered"
 _encode_result = msgspec.msgpack.Encoder().encode
 _decode_result = msgspec.msgpack.Decoder(Applied | ConditionFailed).decode
@@ -290,15 +293,12 @@ class Pinned:
                 self._connection.close()
                 raise
 
-    def rows(self) -> Iterator[tuple[bytes, bytes, int]]:
-        """Yield (key, value, revision) in order of the keys. May raise Damaged or StorageFailed."""
+    def blocks(self) -> Iterator[Block]:
+        """Yield the keys in order. May raise Damaged or StorageFailed."""
         count = 0
-        try:
-            cursor = self._connection.execute("SELECT key, value, revision, crc FROM items ORDER BY key")
-            for count, (key, value, revision, crc) in enumerate(cursor, 1):  # noqa: B007 (one by one: each may be large)
-                yield key, *checked_item(key, value, revision, crc, self._path)
-        except sqlite3.Error as error:
-            raise_translated(error, "reading the state machine", self._path)
+        for block in read_blocks(self._connection, self._path):
+            count += block.row_count
+            yield block
         if count != self.meta.key_count:
             raise Damaged(f"it has {count} of {self.meta.key_count} keys", path=str(self._path), hint=REBUILD_HINT)
 
@@ -321,6 +321,30 @@ class Pinned:
 
     def close(self) -> None:
         self._connection.close()
+
+
+def read_blocks(connection: sqlite3.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Block]:
+    """Yield the verified keys from `start` up to, but not including, `end`, in order.
+
+    The connection must be in a transaction. May raise Damaged or StorageFailed.
+    """
+    try:
+        yield from pack_blocks(read_rows(connection, path, start, end))
+    except sqlite3.Error as error:
+        raise_translated(error, "reading the state machine", path)
+
+
+def read_rows(connection: sqlite3.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Row]:
+    """Yield the rows of `read_blocks` one by one. May raise Damaged or sqlite3.Error."""
+    cursor = connection.execute(_ROWS_FROM, (start,)) if end is None else connection.execute(_ROWS_BETWEEN, (start, end))
+    for key, value, revision, crc in cursor:
+        try:
+            is_intact = crc == crc32(value, crc32(key, revision & 0xFFFFFFFF))  # `item_crc`
+        except TypeError:
+            is_intact = False
+        if not is_intact:
+            checked_item(key, value, revision, crc, path)
+        yield key, value, revision
 
 
 # --- statements -----------------------------------------------------------------------------------

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future
 
 from raft_engine.errors import RaftError
+from raft_engine.kv.blocks import Block
 from raft_engine.kv.database import Database, Pinned
 from raft_engine.kv.views import Remembered
 from raft_engine.types.log_id import LogId
@@ -41,8 +42,8 @@ class DiskView:
     def is_open(self) -> bool:
         return self._finalizer.alive
 
-    def rows(self) -> Iterator[tuple[bytes, bytes, int]]:
-        return self._pinned.result().rows()
+    def blocks(self) -> Iterator[Block]:
+        return self._pinned.result().blocks()
 
     def remembered(self) -> Iterator[Remembered]:
         return self._pinned.result().remembered()

@@ -24,7 +24,6 @@ from raft_engine.kv.disk_store import newest_file
 from raft_engine.types.log_id import BEFORE_LOG
 
 Report = dict[str, Any]
-_PROGRESS_ROWS: Final = 1000
 _WAL_HEADER_BYTES: Final = 32
 """Source: sqlite.org/fileformat2.html, 4.1."""
 _OPERATIONS: Final = {PUT: "put", DELETE: "delete", CHECK: "check"}
@@ -87,9 +86,10 @@ def _verified(path: Path, uri: str, progress: Callable[[int, int], None]) -> Rep
         raise_translated(error, "reading the state machine", path)
     try:
         meta = view.meta
-        for done, _ in enumerate(view.rows()):
-            if done % _PROGRESS_ROWS == 0:
-                progress(done, meta.key_count)
+        done = 0
+        for block in view.blocks():
+            progress(done, meta.key_count)
+            done += block.row_count
         remembered = sum(1 for _ in view.remembered())
         progress(meta.key_count, meta.key_count)
     finally:

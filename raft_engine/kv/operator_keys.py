@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.kv.blocks import Block, pack_blocks
 from raft_engine.kv.digests import Digest
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.views import Remembered
@@ -97,9 +98,8 @@ class _ApplicationView:
         self.remembered_count = 0
         self._chunks = chunks
 
-    def rows(self) -> Iterator[tuple[bytes, bytes, int]]:
-        for number, piece in enumerate(_pieces(self._chunks)):
-            yield _NUMBER.pack(number), piece, 0
+    def blocks(self) -> Iterator[Block]:
+        return pack_blocks((_NUMBER.pack(number), piece, 0) for number, piece in enumerate(_pieces(self._chunks)))
 
     def remembered(self) -> Iterator[Remembered]:
         return iter(())

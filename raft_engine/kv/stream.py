@@ -8,16 +8,13 @@ chunks anywhere.
     [2, [[idempotency key, fingerprint, result], …]]          in the order of their commands
 
 The digest is the SHA-256 of the body. The body does not depend on the log, so replaying entries and
-restoring a snapshot give the same digest. The size of blocks depends only on the rows, so equal
-states have equal blocks.
+restoring a snapshot give the same digest.
 """
 
 from __future__ import annotations
 
 import hashlib
 import operator
-import struct
-import time
 from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
 from typing import Annotated, Final, Literal
@@ -25,7 +22,9 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
+from raft_engine.common.pacer import paced
 from raft_engine.errors import Damaged, NewerFormat
+from raft_engine.kv.blocks import BLOCK_ROWS_MAX, KEYS_TAG, LENGTH, Row, framed
 from raft_engine.kv.views import Item, Remembered, View
 from raft_engine.types.log_id import LogId
 from raft_engine.types.unreadable import UNREADABLE
@@ -33,16 +32,8 @@ from raft_engine.types.unreadable import UNREADABLE
 STATE_MACHINE: Final = "raft_engine.kv"
 """The name of this state machine in a backup."""
 STREAM_VERSION: Final = 1
-BLOCK_BYTES: Final = 256 * 1024
-"""A block ends with the row that reaches this."""
-BLOCK_ROWS_MAX: Final = 1000
-"""Limits how long the thread that makes a block blocks others, even if the rows are short."""
 BLOCK_BYTES_MAX: Final = 4 * 1024 * 1024
 """The largest block that a reader accepts; real ones are smaller."""
-_ROW_BYTES: Final = 16
-_LENGTH: Final = struct.Struct("<I")
-
-Row = tuple[bytes, bytes, int]
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True, tag=0):
@@ -52,7 +43,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True, tag=0):
     remembered_count: Annotated[int, Meta(ge=0)]
 
 
-class KeyBlock(msgspec.Struct, frozen=True, array_like=True, tag=1):
+class KeyBlock(msgspec.Struct, frozen=True, array_like=True, tag=KEYS_TAG):
     rows: list[Row]
 
 
@@ -69,24 +60,14 @@ class Restored(msgspec.Struct, frozen=True):
     """Oldest first."""
 
 
-ROWS_PER_PAUSE: Final = 64
-BYTES_PER_PAUSE: Final = 64 * 1024
-PAUSE_FACTOR: Final = 3
-"""The pause after each batch of rows, in multiples of its duration: rows take a quarter of one
-core, as other work has priority."""
-PAUSE_MAX_S: Final = 0.005
-"""The consumer of the rows may be slow, which must not lengthen the pause."""
-_encode = msgspec.msgpack.Encoder().encode
 _decode_version = msgspec.msgpack.Decoder(tuple[Literal[0], int, msgspec.Raw, msgspec.Raw, msgspec.Raw]).decode
 _decode = msgspec.msgpack.Decoder(Head | KeyBlock | RememberedBlock).decode
 
 
-def encode_state(view: View, *, pauses: bool = True) -> Iterator[bytes]:
-    """Yield the whole stream, one block at a time. Without `pauses` there are no pauses: for use
-    when no requests are served.
-    """
-    yield _framed(Head(STREAM_VERSION, view.last_applied, view.key_count, view.remembered_count))
-    yield from _encode_body(view, pauses=pauses)
+def encode_state(view: View) -> Iterator[bytes]:
+    """Yield the whole stream, one block at a time, at the pace that clients allow."""
+    yield framed(Head(STREAM_VERSION, view.last_applied, view.key_count, view.remembered_count))
+    yield from paced(_encode_body(view))
     view.close()
 
 
@@ -99,69 +80,36 @@ def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
     where = f"state for {last_log_id}"
     following = iter(chunks)
     begun = bytearray()
-    while len(begun) < _LENGTH.size or len(begun) < _LENGTH.size + _LENGTH.unpack_from(begun)[0]:
+    while len(begun) < LENGTH.size or len(begun) < LENGTH.size + LENGTH.unpack_from(begun)[0]:
         chunk = next(following, None)
         if chunk is None or len(begun) > BLOCK_BYTES_MAX:
             raise Damaged("its header is incomplete", path=where)
         begun += chunk
-    end = _LENGTH.size + _LENGTH.unpack_from(begun)[0]
+    end = LENGTH.size + LENGTH.unpack_from(begun)[0]
     try:
-        head = _decode_head(bytes(begun[_LENGTH.size : end]), where)
+        head = _decode_head(bytes(begun[LENGTH.size : end]), where)
     except UNREADABLE as error:
         raise Damaged(f"it cannot be read: {error}", path=where) from error
-    yield _framed(msgspec.structs.replace(head, last_log_id=last_log_id)) + begun[end:]
+    yield framed(msgspec.structs.replace(head, last_log_id=last_log_id)) + begun[end:]
     yield from following
 
 
 def digest_steps(view: View) -> Generator[None, None, str]:
     """Compute the digest, yielding after each block; return it in hexadecimal."""
     digest = hashlib.sha256()
-    for block in _encode_body(view):
+    for block in paced(_encode_body(view)):
         digest.update(block)
         yield
     view.close()
     return digest.hexdigest()
 
 
-def _encode_body(view: View, *, pauses: bool = True) -> Iterator[bytes]:
-    rows: list[Row] = []
-    rows_bytes = 0
-    for row in _with_pauses(view.rows()) if pauses else view.rows():
-        rows.append(row)
-        rows_bytes += _ROW_BYTES + len(row[0]) + len(row[1])
-        if rows_bytes >= BLOCK_BYTES or len(rows) == BLOCK_ROWS_MAX:
-            yield _framed(KeyBlock(rows))
-            rows, rows_bytes = [], 0
-    if rows:
-        yield _framed(KeyBlock(rows))
+def _encode_body(view: View) -> Iterator[bytes]:
+    for keys in view.blocks():
+        yield keys.data
     remembered = view.remembered()
     while block := list(islice(remembered, BLOCK_ROWS_MAX)):
-        yield _framed(RememberedBlock(block))
-
-
-def _with_pauses(rows: Iterator[Row]) -> Iterator[Row]:
-    """Yield rows, with a pause after every few of them that is longer than their processing took.
-
-    A thread that holds the interpreter's lock is interrupted only after 5 ms
-    (`sys.getswitchinterval`), so a write would wait that long each time it changes threads. During
-    a snapshot the 99th percentile of a wake-up is 12 ms without these pauses and 1 ms with them.
-    For the effect on writes see docs/performance.md.
-    """
-    begun = time.monotonic()
-    count = size = 0
-    for row in rows:
-        yield row
-        count += 1
-        size += len(row[1])
-        if count == ROWS_PER_PAUSE or size >= BYTES_PER_PAUSE:
-            time.sleep(min(PAUSE_FACTOR * (time.monotonic() - begun), PAUSE_MAX_S))
-            begun = time.monotonic()
-            count = size = 0
-
-
-def _framed(block: Head | KeyBlock | RememberedBlock) -> bytes:
-    body = _encode(block)
-    return _LENGTH.pack(len(body)) + body
+        yield framed(RememberedBlock(block))
 
 
 def decode_state(chunks: Iterable[bytes], last_log_id: LogId) -> Restored:
@@ -237,14 +185,14 @@ def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     for chunk in chunks:
         buffer += chunk
         offset = 0
-        while len(buffer) - offset >= _LENGTH.size:
-            (length,) = _LENGTH.unpack_from(buffer, offset)
+        while len(buffer) - offset >= LENGTH.size:
+            (length,) = LENGTH.unpack_from(buffer, offset)
             if length > BLOCK_BYTES_MAX:
                 raise ValueError(f"impossible block length {length}")
-            end = offset + _LENGTH.size + length
+            end = offset + LENGTH.size + length
             if end > len(buffer):
                 break
-            yield bytes(buffer[offset + _LENGTH.size : end])
+            yield bytes(buffer[offset + LENGTH.size : end])
             offset = end
         del buffer[:offset]
     if buffer:

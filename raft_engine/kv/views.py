@@ -17,6 +17,7 @@ import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from raft_engine.kv.blocks import Block, Row, pack_blocks
 from raft_engine.kv.commands import Applied, ConditionFailed
 from raft_engine.types.log_id import LogId
 
@@ -46,8 +47,8 @@ class View(Protocol):
     @property
     def remembered_count(self) -> int: ...
 
-    def rows(self) -> Iterator[tuple[bytes, bytes, int]]:
-        """Yield (key, value, revision) in order of the keys."""
+    def blocks(self) -> Iterator[Block]:
+        """Yield the keys in order."""
 
     def remembered(self) -> Iterator[Remembered]:
         """Yield the results of commands with idempotency keys, in order."""
@@ -110,7 +111,10 @@ class StateView:
     def remembered(self) -> Iterator[Remembered]:
         return iter(self._remembered)
 
-    def rows(self) -> Iterator[tuple[bytes, bytes, int]]:
+    def blocks(self) -> Iterator[Block]:
+        return pack_blocks(self._rows())
+
+    def _rows(self) -> Iterator[Row]:
         now = self._items.get
         kept = self.overlay.get
         for bucket in self._buckets:

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 
 from raft_engine import __version__
 from raft_engine.errors import StorageError
+from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.inspection import describe_state_machine
-from raft_engine.kv.offline_store import OfflineStore
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, BackupDescription, encode_backup
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
@@ -51,7 +51,7 @@ def save_offline(directory: Path, target: Path) -> SavedOffline:
     files = Files()
     identity = _identity_of(directory, files)
     with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
-        with closing(OfflineStore(Path(scratch) / "state")) as store:
+        with closing(DiskStore(Path(scratch) / "state")) as store:
             term_ends = replay_into(store, directory, files)
             last = term_ends[-1]
             committed = min(_committed(directory, files), last)

@@ -42,6 +42,7 @@ from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.batching import Batching
 from raft_engine.runtime.busy_polling import BusyPolling
 from raft_engine.runtime.cross_thread import Home
+from raft_engine.runtime.demand_meter import DemandMeter
 from raft_engine.runtime.direct_log_worker import DirectLogWorker, has_appender
 from raft_engine.runtime.dispatcher import Dispatcher
 from raft_engine.runtime.entry_cache import EntryCache
@@ -136,6 +137,7 @@ class EngineLoop:
         self.fatal: Fatal | None = None
         self.tickets = Tickets()
         self.counters = Counters()
+        self._demand = DemandMeter(self.counters, config.tick_interval_ms)
         self._threads = IoThreads(self.fail)
         self._log_worker = self._worker_for(log)
         cache = EntryCache(last_index)
@@ -336,12 +338,14 @@ class EngineLoop:
         self.post(PeerRolledBack(peer, why))
 
     def _flushed(self, io_id: IoId) -> None:
+        self._demand.synced_batches = self.counters.append_batches
         self._post_from_loop(LogIoFlushed(io_id))
 
     def _tick(self) -> None:
         """Handle the tick at once: after other pending work on a busy loop, a heartbeat would be
         late.
         """
+        self._demand.tick(now_ms())
         self._events.append(Ticked())
         self._drain()
 
@@ -410,6 +414,7 @@ class EngineLoop:
                 self._dispatcher.dispatch(commands)
         if self._reads:
             reads, self._reads = self._reads, {}
+            self._demand.reads += 1
             for (lease, wait_ms), tickets in reads.items():
                 if lease:
                     # The process may have been suspended since the pass began, so a lease is

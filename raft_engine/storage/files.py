@@ -16,6 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.durable import write_behind
 from raft_engine.common.forks import close_in_children
 from raft_engine.errors import StorageFailed
 from raft_engine.storage.creation_time import created_at
@@ -121,6 +122,16 @@ class Files:
     def fdatasync(self, descriptor: int) -> None:
         """Make the content of the file open as `descriptor` durable."""
         os.fdatasync(descriptor)
+
+    def write_behind(self, descriptor: int) -> None:
+        """Begin to write the file open as `descriptor` to the disk, so that its sync will be short.
+
+        A subclass, whose descriptors need not be those of the system, gets a call of `fdatasync`.
+        """
+        if type(self) is Files:
+            write_behind(descriptor)
+        else:
+            self.fdatasync(descriptor)
 
     def fsync(self, descriptor: int) -> None:
         """Make the content and the metadata of the file open as `descriptor` durable."""

@@ -8,15 +8,13 @@ is truncated in steps. After a crash the system frees such a file by itself.
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.pacer import paced
 from raft_engine.storage.files import Files
 
 STEP_BYTES: Final = 8 * 1024 * 1024
-PAUSE_S: Final = 0.005
-"""The pause between two steps, in which other users of the disk have priority."""
 
 
 def unname(files: Files, path: Path) -> int:
@@ -39,8 +37,7 @@ def free(files: Files, descriptor: int) -> None:
     try:
         if files.has_name(descriptor):
             return
-        for size in reversed(range(STEP_BYTES, files.size(descriptor), STEP_BYTES)):
+        for size in paced(reversed(range(STEP_BYTES, files.size(descriptor), STEP_BYTES))):
             files.cut(descriptor, size)
-            time.sleep(PAUSE_S)
     finally:
         files.close(descriptor)

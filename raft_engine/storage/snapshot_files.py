@@ -21,6 +21,7 @@ from typing import Concatenate, Final, ParamSpec, TypeVar
 
 import msgspec
 
+from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import StorageError
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
@@ -42,9 +43,6 @@ OPEN_SNAPSHOTS_MAX: Final = 4
 """The number of snapshots kept open for sending: the newest, and a few replaced ones with transfers
 in progress."""
 _WRITE_BYTES: Final = 256 * 1024
-SYNC_BYTES: Final = 512 * 1024
-"""A growing snapshot is synced each time it has grown by this much. A sync of the log waits until
-earlier writes are on disk: 3 to 7 ms with 4 MiB, measured, and hundreds for a whole snapshot."""
 _ID_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 """An id becomes a file name. It comes from a peer, so it must not lead to another directory."""
 _BUILDING_NAME: Final = "building.tmp"
@@ -226,8 +224,8 @@ class SnapshotFiles:
                 missing = data[receiving.have - offset :]
                 self._files.pwrite(receiving.descriptor, missing, receiving.have)
                 receiving.have += len(missing)
-                if receiving.have - receiving.synced >= SYNC_BYTES:
-                    self._files.fdatasync(receiving.descriptor)
+                if receiving.have - receiving.synced >= WRITE_BEHIND_BYTES:
+                    self._files.write_behind(receiving.descriptor)
                     receiving.synced = receiving.have
             if done and receiving.have == meta.size_bytes and not receiving.is_verified:
                 self._verify(receiving)
@@ -266,8 +264,8 @@ class SnapshotFiles:
                 self._files.pwrite(descriptor, b"".join(waiting), size)
                 size += waiting_bytes
                 waiting, waiting_bytes = [], 0
-            if size - synced >= SYNC_BYTES:
-                self._files.fdatasync(descriptor)
+            if size - synced >= WRITE_BEHIND_BYTES:
+                self._files.write_behind(descriptor)
                 synced = size
         self._files.pwrite(descriptor, b"".join(waiting), size)
         return size + waiting_bytes

@@ -20,9 +20,8 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.durable import sync, sync_directory
+from raft_engine.common.durable import WRITE_BEHIND_BYTES, sync, sync_directory, write_behind
 from raft_engine.common.paths import is_pipe
-from raft_engine.common.throttle import PAUSE_MAX_S, STEP_BYTES, Throttle
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupDescription, BackupReader, file_name, file_stem
 from raftctl.actions.backup_retention import Retention, Stored
@@ -31,6 +30,8 @@ from raftctl.text import human_bytes
 
 PART_SUFFIX: Final = ".part"
 FREED_BYTES: Final = 8 * 1024 * 1024
+_FREED_PAUSE_S: Final = 0.005
+"""Fixed, as raftctl cannot see whether a node on the same disk is busy."""
 _FREE_BYTES_MIN: Final = 1024 * 1024
 _FULL: Final = "free space there, or choose another location"
 _ELSEWHERE: Final = "check the permissions and the mount, or choose another location"
@@ -118,12 +119,11 @@ class Target:
 
 
 def _verifies(path: Path) -> bool:
-    """Return whether every checksum of a backup matches. Reads with pauses, as `PartFile` does."""
-    throttle = Throttle()
+    """Return whether every checksum of a backup matches."""
     try:
         with path.open("rb") as file:
-            for chunk in BackupReader(file.read, str(path)).chunks():
-                throttle.after(len(chunk))
+            for _ in BackupReader(file.read, str(path)).chunks():
+                pass
             _forget_cached(file.fileno())
     except (StorageError, OSError):
         return False
@@ -167,7 +167,7 @@ def delete(path: Path) -> None:
         if file is not None and _is_ours_alone(file.fileno()):
             for size in reversed(range(FREED_BYTES, os.fstat(file.fileno()).st_size, FREED_BYTES)):
                 file.truncate(size)
-                time.sleep(PAUSE_MAX_S)
+                time.sleep(_FREED_PAUSE_S)
 
 
 def _is_ours_alone(descriptor: int) -> bool:
@@ -201,7 +201,7 @@ class PartFile:
             pass  # some network file systems have no locks
         self.size = os.fstat(self._descriptor).st_size
         self._read_upto = 0
-        self._throttle = Throttle()
+        self._unwritten = 0
 
     def start_over(self) -> None:
         with self._written():
@@ -216,26 +216,26 @@ class PartFile:
             raise _failed(self.path.parent, f"has {human_bytes(free)} free, and {human_bytes(missing)} are needed", _FULL)
 
     def append(self, data: bytes) -> None:
-        """Write it durably, in steps: a node on the same disk would wait while all of it is synced
-        at once.
+        """Write it, and pass it to the disk in steps: a node on the same disk would wait while all
+        of it is synced at once.
         """
         with self._written():
             view = memoryview(data)
             while view:
-                count = os.pwrite(self._descriptor, view[:STEP_BYTES], self.size)
+                count = os.pwrite(self._descriptor, view[: WRITE_BEHIND_BYTES - self._unwritten], self.size)
                 view, self.size = view[count:], self.size + count
-                sync(self._descriptor)
-            _forget_cached(self._descriptor)
+                self._unwritten = (self._unwritten + count) % WRITE_BEHIND_BYTES
+                if not self._unwritten:
+                    write_behind(self._descriptor)
 
     def sync(self) -> None:
         with self._written():
             sync(self._descriptor)
 
     def read(self, count: int) -> bytes:
-        """Return the next bytes, from the beginning on, with pauses. Raises: OSError."""
+        """Return the next bytes, from the beginning on. Raises: OSError."""
         data = os.pread(self._descriptor, count, self._read_upto)
         self._read_upto += len(data)
-        self._throttle.after(len(data))
         return data
 
     def finish(self, final: Path) -> None:

@@ -8,15 +8,15 @@ import weakref
 import pytest
 
 from raft_engine.errors import StorageFailed
+from raft_engine.kv.blocks import BLOCK_ROWS_MAX, pack_blocks
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.digests import AWAITED_MAX, MARK_DATA, MARKS_MAX, Digests
-from raft_engine.kv.stream import BLOCK_ROWS_MAX, ROWS_PER_PAUSE
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import LogId
 from tests.kv.entries import LEADER, TERM, Log, digest, entry, new_store
 
-KEYS = BLOCK_ROWS_MAX + 2 * ROWS_PER_PAUSE
+KEYS = BLOCK_ROWS_MAX + 128
 """Enough for a digest to be interrupted before it has read them all."""
 
 
@@ -138,10 +138,10 @@ class WatchedView:
     def __getattr__(self, name: str):
         return getattr(self._view, name)
 
-    def rows(self):
+    def blocks(self):
         self._walks.begun.set()
         assert self._walks.go_on.wait(60)
-        yield from self._view.rows()
+        yield from self._view.blocks()
         self._walks.ended.append(self._view.last_applied.index)
 
 
@@ -153,8 +153,8 @@ class TwoBlocks:
     def __init__(self, index: int) -> None:
         self.last_applied = LogId(TERM, LEADER, LogIndex(index))
 
-    def rows(self):
-        return ((b"%06d" % number, b"", 1) for number in range(KEYS))
+    def blocks(self):
+        return pack_blocks((b"%06d" % number, b"", 1) for number in range(KEYS))
 
     def remembered(self):
         return iter(())
@@ -292,7 +292,7 @@ def test_a_digest_that_newer_marks_push_out_is_cancelled_and_frees_its_view(walk
 
 def test_a_view_that_cannot_be_read_is_reported_and_the_next_one_is_read(digests):
     class Unreadable(TwoBlocks):
-        def rows(self):
+        def blocks(self):
             raise StorageFailed("gone")
 
     digests.mark(Unreadable(1))

@@ -22,8 +22,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, NewerFormat, Stopped, StorageFailed
-from raft_engine.kv import building, database, disk_store
+from raft_engine.kv import database, disk_store
 from raft_engine.kv.commands import Applied, Delete, Put, encode_operations, encode_put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
@@ -581,15 +582,13 @@ def test_a_restore_syncs_the_database_in_small_steps(open_store):
     source.apply([entry(index, encode_put(b"key%03d" % index, bytes(100_000))) for index in range(1, 101)])
     files = Measuring()
     open_store(files=files).restore(source.snapshot(), nth(100).log_id)
-    assert len(files.sizes) > 100 * 100_000 // (2 * building.RESTORE_SYNC_BYTES)
+    assert len(files.sizes) > 100 * 100_000 // (2 * WRITE_BEHIND_BYTES)
 
 
-def test_a_restore_rests_after_every_statement(tmp_path, monkeypatch):
-    pauses: list[float] = []
-    clock = itertools.count()
-    monkeypatch.setattr(building, "time", SimpleNamespace(monotonic=clock.__next__, sleep=pauses.append))
-    monkeypatch.setattr(building, "BUILD_REST_MAX_S", 100)
-    builder = building.Builder(tmp_path / "new.db")
-    builder.add_items([(b"%05d" % number, b"", number) for number in range(2 * building.ROWS_PER_STATEMENT + 1)])
-    builder.close()
-    assert [building.BUILD_PAUSE_FACTOR] * 3 == pauses
+def test_a_restore_is_paced(open_store, pauses):
+    source = MemoryStore()
+    source.apply([entry(index, encode_put(b"key%03d" % index, bytes(300_000))) for index in range(1, 4)])
+    chunks = list(source.snapshot())
+    pauses.clear()
+    open_store().restore(chunks, nth(3).log_id)
+    assert len(pauses) == 3

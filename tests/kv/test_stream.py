@@ -4,18 +4,15 @@ restored.
 
 from __future__ import annotations
 
-from unittest import mock
-
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from raft_engine.errors import Damaged, NewerFormat
-from raft_engine.kv import stream
+from raft_engine.kv.blocks import BLOCK_BYTES, BLOCK_ROWS_MAX
 from raft_engine.kv.commands import Applied, Condition, ConditionFailed, Put
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.kv.stream import BLOCK_BYTES, BLOCK_ROWS_MAX
 from raft_engine.types.log_id import LogId
 from tests.kv.entries import LEADER, TERM, Log, contents, digest, new_store
 
@@ -77,12 +74,9 @@ def test_an_empty_store_can_be_restored():
     assert contents(copy) == {}
 
 
-def test_snapshot_pauses_between_rows(log):
-    with mock.patch("time.sleep") as sleep:
-        list(log.store.snapshot())
-    pauses = [call.args[0] for call in sleep.call_args_list]
-    assert len(pauses) >= log.store.key_count // stream.ROWS_PER_PAUSE > 0
-    assert 0 < max(pauses) <= stream.PAUSE_MAX_S
+def test_snapshot_is_paced(log, pauses):
+    blocks = list(log.store.snapshot())
+    assert len(pauses) == len(blocks) - 1
 
 
 def test_blocks_are_bounded_in_bytes_and_rows(log):

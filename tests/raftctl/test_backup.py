@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raft_engine.common.backup_record import BackupRecord, RecordedLogId, decode_record, encode_record
-from raft_engine.common.throttle import STEP_BYTES
+from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.storage.backup_format import encode_backup, file_name
@@ -283,12 +283,12 @@ def test_an_unfinished_file_has_one_writer_and_is_private(tmp_path):
 
 def test_a_node_on_the_same_disk_never_waits_for_much(tmp_path, monkeypatch):
     synced = [0]
-    monkeypatch.setattr(backup_target, "sync", lambda descriptor: synced.append(os.fstat(descriptor).st_size))
+    monkeypatch.setattr(backup_target, "write_behind", lambda descriptor: synced.append(os.fstat(descriptor).st_size))
     part = PartFile(tmp_path / "x.part")
-    data = os.urandom(5 * STEP_BYTES + 1)
+    data = os.urandom(5 * WRITE_BEHIND_BYTES + 1)
     part.append(data)
-    assert (synced[-1], part.size) == (len(data), len(data))
-    assert max(after - before for before, after in pairwise(synced)) == STEP_BYTES
+    assert (synced[-1], part.size) == (len(data) - 1, len(data))
+    assert max(after - before for before, after in pairwise(synced)) == WRITE_BEHIND_BYTES
     assert b"".join(iter(partial(part.read, 70_000), b"")) == data
     part.close()
 

@@ -9,9 +9,7 @@ import threading
 
 import pytest
 
-from raft_engine.api import backup as backup_module
 from raft_engine.api.backup import PIECE_BYTES
-from raft_engine.common.throttle import STEP_BYTES, Throttle
 from raft_engine.errors import Refused, SnapshotDeferred, Stopped, StorageError
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.outcomes import RefusalCode
@@ -68,20 +66,14 @@ async def test_any_part_of_it_can_be_read(make):
                 assert backup.read(begin, count) == data[begin : begin + count]
 
 
-async def test_verifying_it_pauses_for_writers(make, monkeypatch):
-    counted = []
-
-    class Counted(Throttle):
-        def after(self, size):
-            counted.append(size)
-            super().after(size)
-
-    monkeypatch.setattr(backup_module, "Throttle", Counted)
+async def test_verifying_it_is_paced(make, pauses):
     cluster = await make(1)
     leader = await cluster.leader()
-    await leader.client_write(b"w" * 3 * STEP_BYTES)
-    with await leader.backup() as backup:
-        assert 3 * STEP_BYTES < sum(counted) <= backup.size_bytes
+    await leader.client_write(b"w")
+    await leader.trigger.snapshot()
+    pauses.clear()
+    with await leader.backup():
+        assert pauses
 
 
 async def test_it_stays_readable_while_newer_snapshots_replace_its_own(trio):  # noqa: F811

@@ -6,14 +6,14 @@ from __future__ import annotations
 
 import os
 from itertools import pairwise
-from types import SimpleNamespace
 
 import pytest
 
+from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import StorageError
 from raft_engine.storage import gradual_delete, snapshot_files
 from raft_engine.storage.files import Files
-from raft_engine.storage.snapshot_files import SYNC_BYTES, SnapshotFiles
+from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.storage_cases.given import log_id, stored
 
 STEP = 1000
@@ -48,13 +48,11 @@ class Watching(Files):
 
 
 @pytest.fixture
-def pauses(monkeypatch):
+def pauses(monkeypatch, pauses):
     """Small steps, and pauses that are only noted."""
-    found: list[float] = []
     monkeypatch.setattr(gradual_delete, "STEP_BYTES", STEP)
     monkeypatch.setattr(snapshot_files, "STEP_BYTES", STEP)
-    monkeypatch.setattr(gradual_delete, "time", SimpleNamespace(sleep=found.append))
-    return found
+    return pauses
 
 
 def build(snapshots: SnapshotFiles, index: int, chunks=(b"a" * 2500,)):
@@ -66,7 +64,7 @@ def test_a_file_without_a_name_is_given_back_in_steps_with_rests_between(tmp_pat
     path.write_bytes(bytes(3 * STEP + 1))
     gradual_delete.free(files, gradual_delete.unname(files, path))
     assert [3 * STEP, 2 * STEP, STEP] == files.cuts
-    assert [gradual_delete.PAUSE_S] * 3 == pauses
+    assert len(pauses) == 3
     assert (set(), False) == (files.opened, path.exists())
 
 
@@ -146,7 +144,7 @@ def test_a_snapshot_is_synced_in_small_steps_as_it_grows(tmp_path):
     snapshots = SnapshotFiles(tmp_path, files=files)
     build(snapshots, 10, [bytes(100_000)] * 60)
     assert files.synced
-    assert max(later - earlier for earlier, later in pairwise([0, *files.synced])) <= 2 * SYNC_BYTES
+    assert max(later - earlier for earlier, later in pairwise([0, *files.synced])) <= 2 * WRITE_BEHIND_BYTES
     snapshots.close()
 
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from raft_engine.storage.files import Files
-from raft_engine.storage.log import removal as segment_removal
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.log.spare_segment import OLD_MAX
 from raft_engine.testing.storage_cases.given import entry, log_id, read
@@ -46,8 +45,7 @@ def segments(directory: Path, suffix: str = "seg") -> list[Path]:
     return list(directory.glob(f"log/*.{suffix}"))
 
 
-def test_writes_go_on_while_purged_segments_are_removed(tmp_path, monkeypatch):
-    monkeypatch.setattr(segment_removal, "PAUSE_S", 3600)  # closing waits for no pause
+def test_writes_go_on_while_purged_segments_are_removed(tmp_path, endless_pauses):
     files = Held()
     log = filled(tmp_path, files)
     log.purge(log_id(1, 390))

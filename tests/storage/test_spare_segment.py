@@ -46,9 +46,7 @@ def test_a_new_file_is_written_and_synced_piece_by_piece(tmp_path, files):
 
 
 @pytest.mark.parametrize("prepares", [True, False])
-def test_taking_the_spare_does_not_wait_for_pauses(tmp_path, files, monkeypatch, prepares):
-    monkeypatch.setattr(spare_segment, "_REST_TIMES", float("inf"))
-    monkeypatch.setattr(spare_segment, "_REST_MAX_S", 3600)
+def test_taking_the_spare_does_not_wait_for_pauses(tmp_path, files, endless_pauses, prepares):
     spare = SpareSegment(tmp_path, SIZE, files)
     if prepares:
         spare.prepare()
@@ -56,9 +54,7 @@ def test_taking_the_spare_does_not_wait_for_pauses(tmp_path, files, monkeypatch,
     assert (tmp_path / "segment").stat().st_size == SIZE
 
 
-def test_closing_waits_for_no_rests(tmp_path, files, monkeypatch):
-    monkeypatch.setattr(spare_segment, "_REST_TIMES", float("inf"))
-    monkeypatch.setattr(spare_segment, "_REST_MAX_S", 3600)
+def test_closing_waits_for_no_rests(tmp_path, files, endless_pauses):
     spare = SpareSegment(tmp_path, SIZE, files)
     spare.prepare()
     spare.close()

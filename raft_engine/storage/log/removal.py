@@ -14,13 +14,10 @@ import threading
 from collections import deque
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
 
+from raft_engine.common.pacer import Pacer
 from raft_engine.storage.files import Files
 from raft_engine.storage.log.index import index_path
-
-PAUSE_S: Final = 0.005
-"""The pause after each segment, in which other users of the disk have priority."""
 
 _logger = logging.getLogger("raft_engine.storage")
 
@@ -75,6 +72,7 @@ class SegmentRemoval:
         self._hurry.clear()
 
     def _run(self) -> None:
+        pacer = Pacer(self._hurry)
         while True:
             with self._gate:
                 if not self._waiting:
@@ -85,7 +83,7 @@ class SegmentRemoval:
                 self._remove(path)
             except OSError as error:
                 _logger.warning("%s was purged, but cannot be removed; the next start tries again: %s", path, error)
-            self._hurry.wait(PAUSE_S)
+            pacer.pause()
 
     def _remove(self, path: Path) -> None:
         """Remove one segment durably: the disk frees its blocks now, and not those of all segments

@@ -16,10 +16,10 @@ logs.
 from __future__ import annotations
 
 import threading
-import time
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.pacer import Pacer
 from raft_engine.storage.files import Files
 from raft_engine.storage.log.seal import BATCH_SEAL_BYTES
 
@@ -31,10 +31,6 @@ OLD_MAX: Final = 4
 purges."""
 PIECE_BYTES: Final = 1024 * 1024
 """The number of bytes of a new file that are zero-filled and synced at a time."""
-_REST_TIMES: Final = 4
-_REST_MAX_S: Final = 0.025
-"""The pause after each piece, in multiples of its duration: a segment of 16 MiB is ready in less
-than half a second."""
 
 
 class SpareSegment:
@@ -120,11 +116,11 @@ class SpareSegment:
     def _make(self) -> None:
         descriptor = self._files.open(self._building, create=True)
         try:
+            pacer = Pacer(self._hurry)
             for since in range(0, self._size, PIECE_BYTES):
-                begun = time.monotonic()
                 self._files.zero(descriptor, since, min(since + PIECE_BYTES, self._size))
                 self._files.fsync(descriptor)
-                self._hurry.wait(min((time.monotonic() - begun) * _REST_TIMES, _REST_MAX_S))
+                pacer.pause()
         finally:
             self._files.close(descriptor)
         self._files.rename(self._building, self._path)

@@ -10,20 +10,15 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
 from zlib import crc32
 
+from raft_engine.common.pacer import Pacer
 from raft_engine.errors import Damaged, RaftError
 from raft_engine.storage.files import Files
 from raft_engine.storage.log.checks import Marks, load_segment
 from raft_engine.storage.log.index import UNKNOWN_CRC, SegmentIndex, content_crc, index_path, make_index
-
-PAUSE_FACTOR: Final = 9
-"""The pause after each segment, in multiples of its duration: verification while the node runs
-takes at most a tenth of one core."""
 
 _logger = logging.getLogger("raft_engine.storage")
 
@@ -43,7 +38,7 @@ class Verification:
         self._thread: threading.Thread | None = None
         self._stopping = threading.Event()
         self._on_failure: Callable[[RaftError], None] = _ignore
-        self._worked_since = 0.0
+        self._pacer = Pacer(self._stopping)
 
     def begin(self, on_failure: Callable[[RaftError], None]) -> None:
         """Begin, unless it has begun already. `on_failure` is called in the thread if something is
@@ -51,7 +46,7 @@ class Verification:
         """
         self._on_failure = on_failure
         if self._thread is None:
-            self._worked_since = time.monotonic()
+            self._pacer.begin_step()
             self._thread = threading.Thread(target=self._run, name="raft-log-verify", daemon=True)
             self._thread.start()
 
@@ -68,8 +63,7 @@ class Verification:
             self._on_failure(error)
 
     def _pause(self) -> bool:
-        self._stopping.wait(PAUSE_FACTOR * (time.monotonic() - self._worked_since))
-        self._worked_since = time.monotonic()
+        self._pacer.pause()
         return not self._stopping.is_set()
 
 

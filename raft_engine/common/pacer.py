@@ -1,0 +1,93 @@
+"""The pace of long work in a thread: snapshots, digests, backups, scans and deletions.
+
+Such work competes with clients for the interpreter's lock, the processors and the disk. It runs at
+full speed while no engine of this process serves anyone, as on an idle node, on one that is being
+restored, and in a program without an engine. Otherwise it pauses after each step: longer while the
+engines report delays, and shorter while they report none.
+Source: CockroachDB paces its backups by the measured delay of its scheduler.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+IDLE_AFTER_S: Final = 0.05
+"""The time without a write or a read after which nobody is assumed to wait."""
+DELAY_S: Final = 0.004
+"""A timer or a sync that is later than this counts as delayed. Timers are exact to 1 ms."""
+STEP_MIN_S: Final = 0.001
+"""Shorter steps are added up, as a pause has a cost of its own."""
+PAUSE_MAX_S: Final = 0.05
+FACTOR_MIN: Final = 0.25
+FACTOR_MAX: Final = 9.0
+"""The pause in multiples of the step's duration: the work gets at least a tenth of the time."""
+_RECOVERY: Final = 0.9
+"""A delay doubles the factor; a report without one multiplies it by this."""
+
+
+class Demand:
+    """How much the clients of this process need the machine, according to its engines.
+
+    It needs no lock: of two concurrent reports one may be lost, and the next follows in a moment.
+    """
+
+    def __init__(self) -> None:
+        self._factor = 1.0
+        self._until = 0.0
+
+    def report(self, delay_s: float, next_in_s: float) -> None:
+        """Record that clients were served since the last report.
+
+        Args:
+            delay_s: How late the event loop or the log was meanwhile.
+            next_in_s: When the next report is due, if clients are still served then.
+        """
+        factor = self._factor * (2 if delay_s > DELAY_S else _RECOVERY)
+        self._factor = min(max(factor, FACTOR_MIN), FACTOR_MAX)
+        self._until = time.monotonic() + max(IDLE_AFTER_S, 2 * next_in_s)
+
+    @property
+    def factor(self) -> float:
+        """The pause that a step needs now, in multiples of its duration; 0 if nobody waits."""
+        return self._factor if time.monotonic() < self._until else 0.0
+
+
+DEMAND: Final = Demand()
+"""One for the process, as all its engines share the interpreter's lock."""
+
+
+class Pacer:
+    """Paces one piece of work. Used by one thread at a time.
+
+    Args:
+        hurry: While it is set there are no pauses, for example because a caller waits for the end.
+    """
+
+    def __init__(self, hurry: threading.Event | None = None) -> None:
+        self._hurry = hurry or threading.Event()
+        self._begun = time.monotonic()
+
+    def begin_step(self) -> None:
+        """Do not count the time since the last step, in which the work had to wait anyway."""
+        self._begun = time.monotonic()
+
+    def pause(self) -> None:
+        """End a step, and pause if clients are being served. Blocks."""
+        took_s = time.monotonic() - self._begun
+        if took_s >= STEP_MIN_S:
+            if factor := DEMAND.factor:
+                self._hurry.wait(min(factor * took_s, PAUSE_MAX_S))
+            self.begin_step()
+
+
+def paced(steps: Iterable[T]) -> Iterator[T]:
+    """Yield `steps`, with a `Pacer` between them. A step includes the work of the consumer."""
+    pacer = Pacer()
+    for step in steps:
+        yield step
+        pacer.pause()

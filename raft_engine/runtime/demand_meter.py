@@ -1,0 +1,39 @@
+"""Measures whether an engine serves clients and how late it is, for `common.pacer`.
+
+It looks at counters once per tick, so writes and reads pay nothing for it.
+"""
+
+from __future__ import annotations
+
+from raft_engine.common.pacer import DEMAND
+from raft_engine.types.counters import Counters
+from raft_engine.types.ids import Millis
+
+
+class DemandMeter:
+    """The measurements of one engine. Used on the event loop.
+
+    Attributes:
+        reads: The number of batches of reads so far.
+        synced_batches: `Counters.append_batches` when the latest sync of the log ended.
+    """
+
+    def __init__(self, counters: Counters, interval_ms: Millis) -> None:
+        self.reads = 0
+        self.synced_batches = 0
+        self._counters = counters
+        self._interval_ms = interval_ms
+        self._served = 0
+        self._appended_batches = 0
+        self._ticked_at: Millis | None = None
+
+    def tick(self, now: Millis) -> None:
+        """Report the time since the previous tick, if clients were served or had to wait."""
+        counters = self._counters
+        passed_ms = self._interval_ms if self._ticked_at is None else now - self._ticked_at
+        served = counters.applied_entries + self.reads
+        if self.synced_batches < self._appended_batches:  # a sync has lasted since the previous tick
+            DEMAND.report(passed_ms / 1000, self._interval_ms / 1000)
+        elif served != self._served:
+            DEMAND.report((passed_ms - self._interval_ms) / 1000, self._interval_ms / 1000)
+        self._served, self._appended_batches, self._ticked_at = served, counters.append_batches, now
