@@ -177,7 +177,7 @@ class Session:
         tls = tls or Tls(settings.cacert, settings.cert, settings.key, always=settings.always_tls, direct=True)
         if self.warns_of_credentials:
             self._warn_of_credentials(tls)
-        needs_quota = self.command in {"doctor.doctor", "etcd.clear_alarms"}
+        needs_quota = self.command in {"doctor.doctor", "etcd.clear_alarms", "status.status"}
         return connect(settings, endpoints, tls, deadline=self.deadline, changes=self.changes, needs_quota=needs_quota)
 
     def _warn_of_credentials(self, tls: Tls) -> None:

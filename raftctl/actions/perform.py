@@ -76,7 +76,7 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
         _do(session, actions, results)
     finally:
         if results:
-            _show_results(session, results, [_not_done(actions[0], one) for one in left_out])
+            _show_results(session, actions, results, [_not_done(actions[0], one) for one in left_out])
     if left_out:
         session.exit_code = ExitCode.DEGRADED
 
@@ -180,9 +180,12 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply])
 # -- showing ---------------------------------------------------------------------------------------
 
 
-def _show_results(session: Session, results: Sequence[ActionReply], not_done: Sequence[ActionReply]) -> None:
+def _show_results(
+    session: Session, actions: Sequence[Action], results: Sequence[ActionReply], not_done: Sequence[ActionReply]
+) -> None:
     """`-o name` prints the nodes at which the action succeeded."""
-    rows = sorted((*results, *not_done), key=lambda row: row.node)
+    order = {action.node: at for at, action in enumerate(actions)} if not not_done else {}
+    rows = sorted((*results, *not_done), key=lambda row: (order.get(row.node, 0), row.node))
     data = [msgspec.to_builtins(row, str_keys=True) for row in rows]
     prose = session.output.prose
     lines = [prose(f"node {row.node}: {printable(row.detail)}" if row in not_done else _result_line(row)) for row in rows]

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.models import Certificate
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import FOLDER
@@ -71,6 +72,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     lost_cluster: str = ""
     """The id of the context's earlier cluster, if the present one began empty in its place."""
     unfinished_runs: Mapping[str, Sequence[str]] = {}
+    etcd: Vitals = msgspec.field(default_factory=Vitals)
     backup_problem: str = ""
     """What is wrong with the last recorded backup; empty: nothing."""
 

@@ -89,7 +89,7 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
     theirs = None
     if isinstance(cause, ssl.SSLCertVerificationError):
         with contextlib.suppress(NotSentError):
-            theirs = _presented(url, files, _PROBE_TIMEOUT_S)
+            theirs = presented(url, files, _PROBE_TIMEOUT_S)
     own = None
     with contextlib.suppress(TlsFileError):  # they were read before, and are being replaced
         own = read_credentials(files.cert, files.key, files.cacert)
@@ -123,7 +123,7 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
     """
     context = context_of(files)
     try:
-        about = _presented(url, files, within_s)
+        about = presented(url, files, within_s)
     except NotSentError as error:
         why = explained(error, url, files)
         if why is None or _is_closed(error):
@@ -142,7 +142,7 @@ def speak_no_tls(urls: Sequence[str]) -> bool:
 
     def is_plaintext(url: str) -> bool | None:
         try:
-            _presented(url, NO_TLS_FILES, _PROBE_TIMEOUT_S)
+            presented(url, NO_TLS_FILES, _PROBE_TIMEOUT_S)
         except NotSentError as error:
             cause = cause_of(error)
             return explain(cause, url).reason == "plaintext" if isinstance(cause, ssl.SSLError) else None
@@ -158,13 +158,16 @@ def _is_closed(error: BaseException) -> bool:
     return isinstance(cause_of(error), ssl.SSLEOFError | ConnectionError)
 
 
-def _presented(url: str, files: Tls, within_s: float) -> Certificate:
+def presented(url: str, files: Tls, within_s: float) -> Certificate:
     """Return the certificate that a server presents, without trusting it. Raises: NotSentError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    presented = Transport(direct=files.direct).certificate_of(url, context, within_s)
+    if files.cert is not None:
+        with contextlib.suppress(OSError):  # with TLS 1.2 a server may end the handshake of a client without one
+            context.load_cert_chain(files.cert, files.key, password="")
+    der = Transport(direct=files.direct).certificate_of(url, context, within_s)
     try:
-        return read_certificate(presented)
+        return read_certificate(der)
     except ValueError as error:
         raise NotSentError(str(error)) from error

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+import msgspec
+
 from raft_engine.common.certificates import utc
 from raft_engine.common.tls import read_credentials
 from raftctl import __version__
 from raftctl.actions import backup_save
+from raftctl.actions.etcd.vitals import vitals_of
 from raftctl.checks.backup_rules import age_check, dated_ahead
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
@@ -16,6 +19,7 @@ from raftctl.checks.doctor_tls_rules import lasting_authorities
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import ending
+from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.models import Certificate
 from raftctl.cluster.observation import Observation
 from raftctl.commands.all_contexts import show_all
@@ -29,6 +33,7 @@ from raftctl.runbook.journal import RESUMABLE, is_running, read_runs
 from raftctl.session import Session
 from raftctl.text import printable
 from raftctl.views import cluster
+from raftctl.views.etcd_vitals import vitals_view
 
 _POLL_AGAIN_S = 0.5
 """Between the two polls: several election timeouts, so that a node that keeps campaigning is
@@ -52,11 +57,12 @@ def doctor(session: Session, all_contexts: AllContextsOption = False) -> None:
         "worst": report.worst.value if report.worst is not None else None,
         "findings": findings,
         "rules": list(report.rules),
+        **({"etcd": msgspec.to_builtins(facts.etcd, str_keys=True)} if facts.now.is_etcd else {}),
     }
     session.output.show(
         "diagnosis",
         data,
-        _view(session, facts.now, report),
+        _view(session, facts, report),
         items=findings,
         names=list(dict.fromkeys(one.rule for one in report.found)),
     )
@@ -98,13 +104,14 @@ def _gather(session: Session) -> DoctorInput:
         is_local=entry is not None and bool(entry.sandbox),
         lost_cluster=known.lost if known is not None else "",
         unfinished_runs=_unfinished(now.cluster),
+        etcd=vitals_of(session, now) if now.is_etcd else Vitals(),
         backup_problem=_backup_problem(session, now),
     )
 
 
 def _backup_problem(session: Session, observed: Observation) -> str:
     """Return why the last backup is too old for the context, or of unknown age."""
-    if observed.is_etcd or observed.leader is None or not observed.quorum.reached:
+    if observed.leader is None or not observed.quorum.reached:
         return ""  # no backup could be saved either
     try:
         record = backup_save.read_record(session)
@@ -179,12 +186,14 @@ def _item(one: Diagnosis) -> dict[str, object]:
     }
 
 
-def _view(session: Session, observed: Observation, report: Report) -> list[Table | str]:
+def _view(session: Session, facts: DoctorInput, report: Report) -> list[Table | str]:
+    observed = facts.now
     tones = {Severity.BAD: Tone.BAD, Severity.WARN: Tone.WARN, Severity.INFO: Tone.DIM}
     prose = session.output.prose
     lines: list[Table | str] = [
         prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed),
         "",
+        *(vitals_view(observed, facts.etcd, wide=session.output.wide) if observed.is_etcd else []),
     ]
     for one in report.found:
         where = f"node {one.node}: " if one.node is not None else ""

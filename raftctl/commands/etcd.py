@@ -49,16 +49,25 @@ def defragment(
         int | None,
         typer.Option("--node", min=1, metavar="N", help="Only this member; default: all.", autocompletion=complete_nodes),
     ] = None,
+    threshold: Annotated[
+        str | None,
+        typer.Option("--threshold", metavar="SHARE|SIZE", help="Only members with this much unused: 30% or 200MiB."),
+    ] = None,
 ) -> None:
     """Shrink etcd's database files member by member.
 
     A member serves no requests while it is defragmented.
     """
     client = client_of(session, "raft_engine needs no defragmentation")
+    least = None if threshold is None else etcd_space.Threshold.parse(threshold)
     observed = session.observe_with_leader(full_timeout_for=ALL_NODES)
     if node is None and observed.membership.learners:
         session.output.note(f"{node_list(observed.membership.learners, 'is', 'are')} left out: etcd defragments no learner")
-    perform(session, etcd_space.defragment(client, observed, node))
+    if actions := etcd_space.defragment(client, observed, node, least):
+        perform(session, actions)
+    else:
+        text = f"nothing to do: no member that answers has {printable(threshold or '')} unused"
+        session.output.show("actions", {"items": []}, [text], items=[], names=[])
 
 
 def clear_alarms(session: Session) -> None:

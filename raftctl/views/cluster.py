@@ -8,10 +8,10 @@ from typing import Any
 import msgspec
 
 from raftctl.checks.health import Health
-from raftctl.cluster.models import LogId, Replication
+from raftctl.cluster.models import LogId, NodeStatus, Replication
 from raftctl.cluster.observation import NodeReport, Observation, Quorum
 from raftctl.output.tables import Cell, Column, Table, Tone
-from raftctl.text import human_ms, printable
+from raftctl.text import human_bytes, human_ms, printable
 
 STATE_TONES = {
     "leader": Tone.GOOD,
@@ -35,6 +35,8 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
         Column("TERM", right=True, spare=4),
     ]
     spare = {"LAST": 3, "COMMIT": 5, "APPLIED": 1, "SNAP": 6, "PURGED": 7, "LAG": 0}
+    if observed.is_etcd:
+        spare = {"LAST": 7, "APPLIED": 5, "REVISION": 1, "SIZE": 0, "QUOTA": 0, "LAG": 0}
     columns += [Column(title, right=True, spare=rank) for title, rank in spare.items()]
     if wide:
         columns += [Column("CONTACT", right=True, spare=8), Column("MANAGEMENT", spare=9), Column("VERSION", spare=10)]
@@ -45,18 +47,21 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
 def _status_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:
     status = node.status
     head: list[Cell | str] = [*_node_cells(observed, node), observed.role(node.node_id), _state(observed, node)]
-    positions = (
-        [str(status.term), *map(_index, (status.last_log, status.committed, status.applied, status.snapshot, status.purged))]
-        if status is not None
-        else ["-"] * 6
-    )
-    row = [*head, *positions, _lag(observed, node)]
+    row = [*head, *(_positions(status) if status is not None else "------"), _lag(observed, node)]
     if wide:
         target = observed.replication(node.node_id) if node.node_id is not None else None
         heard = human_ms(target.last_ack_ms_ago) if target is not None else "-"
         row += [heard, node.management, status.version if status is not None else "-"]
     note, tone = note_of(observed, node)
     return [*row, Cell(note, tone)]
+
+
+def _positions(status: NodeStatus) -> list[str]:
+    if (etcd := status.etcd) is None:
+        log_ids = (status.last_log, status.committed, status.applied, status.snapshot, status.purged)
+        return [str(status.term), *map(_index, log_ids)]
+    sizes = [human_bytes(etcd.size_bytes), human_bytes(etcd.quota_bytes) if etcd.quota_bytes else "-"]
+    return [str(status.term), _index(status.last_log), _index(status.applied), str(etcd.revision), *sizes]
 
 
 def _name_column(observed: Observation) -> list[Column]:

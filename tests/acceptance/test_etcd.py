@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -68,8 +69,11 @@ def test_hashes_of_all_members_are_compared(cluster: EtcdCluster):
 
 
 def test_doctor_and_the_other_reads_work(cluster: EtcdCluster):
-    found = json.loads(cluster.raftctl("-o", "json", "doctor").stdout)["data"]["findings"]
-    assert {one["rule"] for one in found} <= {"versions"}
+    report = json.loads(cluster.raftctl("-o", "json", "doctor").stdout)["data"]
+    assert {one["rule"] for one in report["findings"]} <= {"versions", "slow-disk", "elections"}
+    assert [one["quota_bytes"] for one in report["etcd"]["metrics"].values()] == [2 << 30] * 3
+    assert "2.0 GiB" in cluster.done("status")
+    assert "nothing to do" in cluster.done("defragment", "--threshold", "1GiB", "--yes")
     assert "a quorum confirmed" in cluster.done("heartbeat")
     assert "3 of 3 up" in cluster.done("top", "--count", "1")
     assert "is follower in term" in cluster.done("watch", "--count", "3")
@@ -169,7 +173,9 @@ def test_a_full_database_takes_writes_again(tmp_path: Path):
     with EtcdCluster(tmp_path, 1, ("--quota-backend-bytes", str(12 << 20))) as cluster:
         cluster.form()
         assert not cluster.fill(200, 100_000)
-        assert "nospace" in cluster.raftctl("doctor").stdout
+        diagnosis = cluster.raftctl("doctor").stdout
+        assert "nospace" in diagnosis
+        assert re.search(r"key- +3 +29\d\.\d KiB\nold revisions and overhead +1\d\.\d MiB", diagnosis)
         revision = cluster.data("status")["nodes"][0]["status"]["etcd"]["revision"]
         refused = cluster.raftctl("alarm", "clear", "--yes")
         assert (refused.returncode, "space-free" in refused.stderr) == (5, True)
@@ -177,7 +183,7 @@ def test_a_full_database_takes_writes_again(tmp_path: Path):
         cluster.done("compact", "--upto", str(revision), "--yes")
         assert "deleted already" in cluster.done("compact", "--upto", str(revision), "--yes")
         cluster.done("rolling-restart", "--dry-run", "--override", "writes-go-on")
-        cluster.done("defragment", "--yes")
+        cluster.done("defragment", "--threshold", "50%", "--yes")
         assert "writes are accepted" in cluster.done("alarm", "clear", "--yes")
         assert cluster.fill(1)
         assert "nospace" not in cluster.raftctl("doctor").stdout
@@ -246,6 +252,8 @@ def test_client_certificates(tmp_path: Path):
         cluster.add_context("--cacert", str(authority.file), "--cert", str(client_cert), "--key", str(client_key))
         cluster.wait_for_health()
         words = ["--engine", "etcd", "-e", cluster.clients[1], "--cacert", str(authority.file)]
+        certificates = json.loads(cluster.raftctl("-o", "json", "doctor").stdout)["data"]["etcd"]["certificates"]
+        assert [one["use"] for one in certificates if one["not_after"]] == ["authority", "client", "server"]
         bare = cluster.raftctl(*words, "status")
         assert (bare.returncode, "asks for a client certificate" in bare.stderr) == (12, True)
         wrong = cluster.raftctl(*words, "--cert", str(cert), "--key", str(key), "status")

@@ -2,14 +2,26 @@
 
 from __future__ import annotations
 
+import bisect
+import time
+
 import msgspec
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
+from raft_engine.common.certificates import utc
+from raftctl.actions.etcd.space import Threshold
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
 from raftctl.checks.recovery_advice import to_restore_quorum
+from raftctl.client.etcd.metrics import metrics_of
+from raftctl.client.etcd.protobuf import blobs, decode, encode, number
+from raftctl.client.etcd.usage import usage_of
+from raftctl.cluster.etcd_vitals import CertificateInUse, Metrics, Vitals
 from raftctl.cluster.models import Address, Alarm, EtcdStatus, Membership, NodeStatus
 from raftctl.cluster.observation import NodeError, NodeReport, Observation
+from raftctl.errors import CtlError
 
 
 def healthy():
@@ -70,3 +82,86 @@ def test_an_expired_authority_of_etcd_is_not_renewed_by_raftctl(tmp_path):
     ending = [("ca.crt", tmp_path / "ca.crt", 0.0)]
     (found,) = examine(DoctorInput(before=healthy(), now=healthy(), ending_certificates=ending)).found
     assert (found.rule, found.fix) == ("own-certificates", f"renew {tmp_path / 'ca.crt'} where it was made")
+
+
+def found_in(**vitals):
+    observed = healthy()
+    found = examine(DoctorInput(before=observed, now=observed, etcd=Vitals(**vitals))).found
+    return [(one.rule, one.severity) for one in found]
+
+
+@pytest.mark.parametrize(
+    ("metrics", "found"),
+    [
+        (Metrics(wal_fsync_p99_s=0.009, commit_p99_s=0.024, uptime_s=60, leader_changes=3), []),
+        (Metrics(wal_fsync_p99_s=0.011), [("slow-disk", "info")]),
+        (Metrics(commit_p99_s=0.3), [("slow-disk", "warn")]),
+        (Metrics(uptime_s=60, leader_changes=4), [("elections", "warn")]),
+        (Metrics(uptime_s=86400, leader_changes=40), []),
+    ],
+)
+def test_disks_and_elections_are_held_to_the_limits_of_etcd(metrics, found):
+    assert found_in(metrics={1: metrics}) == found
+
+
+@pytest.mark.parametrize(
+    ("age_days", "days_left", "found"), [(300, 65, []), (340, 25, ["warn"]), (0, 0.9, ["warn"]), (366, -1, ["bad"])]
+)
+def test_the_certificate_of_a_member_ends(age_days, days_left, found):
+    dates = [utc(time.time() + days * 86400) for days in (-age_days, days_left)]
+    certificate = CertificateInUse(1, "peer", "https://127.0.0.1:2380", "CN=etcd-ca", *dates)
+    assert found_in(certificates=[certificate]) == [("certificates", severity) for severity in found]
+
+
+@given(st.lists(st.integers(0, 10**7), min_size=4, max_size=4), st.text())
+def test_the_99th_percentile_lies_in_its_bucket(counts, noise):
+    bounds, totals = (0.001, 0.002, 0.004), [sum(counts[: at + 1]) for at in range(4)]
+    lines = [
+        f'etcd_disk_wal_fsync_duration_seconds_bucket{{le="{bound}"}} {total:.9g}'
+        for bound, total in zip((*bounds, "+Inf"), totals, strict=True)
+    ]
+    p99 = metrics_of("\n".join([noise, *lines]), 0).wal_fsync_p99_s
+    at = bisect.bisect_left(totals, 0.99 * totals[-1])
+    assert p99 is None if totals[-1] < 100 else (0, *bounds)[at] <= p99 <= (*bounds, 0.004)[at] + 1e-12
+
+
+def ranges_of(store):
+    """Answer range requests as etcd does."""
+
+    def ask(request):
+        fields = decode(request)
+        (first,), (end,) = blobs(fields, 1), blobs(fields, 2)
+        keys = [key for key in sorted(store) if first <= key and (end == b"\0" or key < end)]
+        page = [] if number(fields, 9) else keys[: number(fields, 3)]
+        items = b"".join(encode({2: encode({1: key, 5: store[key]})}) for key in page)
+        return items + encode({3: int(len(page) < len(keys)), 4: len(keys)})
+
+    return ask
+
+
+@given(st.dictionaries(st.lists(st.sampled_from(b"a/\0\xff"), min_size=1).map(bytes), st.binary(), max_size=80))
+def test_every_key_is_counted_once(store):
+    whole = usage_of(ranges_of(store), 3600)
+    assert sum(one.size_bytes for one in whole) == sum(map(len, [*store, *store.values()]))
+    assert sum(one.keys for one in whole) == sum(one.keys for one in usage_of(ranges_of(store), 0)) == len(store)
+
+
+def test_resources_of_kubernetes_are_counted_and_estimated_when_time_is_short():
+    resources = {b"events/default": 900, b"example.com/widgets/default": 300, b"services/specs/default": 2}
+    store = {b"/registry/%s/%04d" % (name, at): b"x" * 1000 for name, count in resources.items() for at in range(count)}
+    whole, estimated = usage_of(ranges_of(store), 3600), usage_of(ranges_of(store), 0)
+    assert [one.prefix for one in whole] == [
+        "/registry/events/",
+        "/registry/example.com/widgets/",
+        "/registry/services/specs/",
+    ]
+    assert [(one.keys, one.size_bytes) for one in estimated] == [(one.keys, one.size_bytes) for one in whole]
+    assert [one.exact for one in estimated] == [False, False, True]
+
+
+@given(st.integers(0, 100), st.text())
+def test_a_threshold_is_a_share_or_a_size(count, noise):
+    assert Threshold.parse(f"{count}%") == (count / 100, 0)
+    assert [Threshold.parse(f"{count}{unit}").size_bytes for unit in ("MiB", " GB")] == [count << 20, count * 10**9]
+    with pytest.raises(CtlError, match="neither a share nor a size"):
+        Threshold.parse(f"{noise}x")

@@ -61,7 +61,14 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
                 hint="promote or remove it first: raftctl member promote N",
                 overridable=True,  # etcd 3.6 has --max-learners
             ),
-            finding("all-answer", not observed.down, f"silent: {listed(observed.down) or 'none'}", "every member answers"),
+            finding(
+                "all-answer",
+                not observed.down,
+                f"silent: {listed(observed.down) or 'none'}",
+                "every member answers",
+                hint="start it or remove it first; etcd accepts a new member meanwhile only from 3.5.30 and 3.6.11 on",
+                overridable=True,
+            ),
         ],
         steps=["no quorum changes; start it with the options that are printed, then: raftctl member promote N"],
     )

@@ -4,22 +4,26 @@ one.
 
 from __future__ import annotations
 
-from typing import Final
+import re
+from typing import Final, NamedTuple
 
 from raftctl.actions.action import Action
+from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
 from raftctl.checks.etcd.rebuild import data_agrees
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.models import ActionReply, EtcdStatus, NodeStatus
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
-from raftctl.text import human_bytes, listed
+from raftctl.text import human_bytes, listed, printable
 
 LAG_MAX: Final = 100
 """Defragmenting a member while another one catches up has corrupted data before etcd 3.5.23."""
-QUOTA_SHARE_MAX: Final = 0.8
+_THRESHOLD: Final = re.compile(
+    r"(?P<number>\d{1,12}(?:\.\d{1,6})?) ?(?:(?P<percent>%)|(?P<unit>[KMG])(?P<binary>i)?B?)", re.IGNORECASE | re.ASCII
+)
 _HASH_WAIT_S: Final = 600.0
 
 
@@ -46,8 +50,32 @@ def compact(client: EtcdClient, observed: Observation, upto: int) -> Action:
     )
 
 
-def defragment(client: EtcdClient, observed: Observation, node: int | None) -> list[Action]:
-    """One action for each voter, the leader last. etcd does not defragment learners."""
+class Threshold(NamedTuple):
+    """How much of a database must be unused for a defragmentation to be worth its pause."""
+
+    share: float = 0.0
+    size_bytes: int = 0
+
+    @classmethod
+    def parse(cls, text: str) -> Threshold:
+        """Return the threshold `30%` or `200MiB`. Raises: CtlError: usage."""
+        found = _THRESHOLD.fullmatch(text.strip())
+        if found is None or (found["percent"] and float(found["number"]) > 100):
+            raise usage(f"--threshold {printable(text)} is neither a share nor a size", "write 30% or 200MiB")
+        number = float(found["number"])
+        if found["percent"]:
+            return cls(share=number / 100)
+        return cls(size_bytes=int(number * (1024 if found["binary"] else 1000) ** ("KMG".index(found["unit"].upper()) + 1)))
+
+    def is_met_by(self, status: NodeStatus) -> bool:
+        etcd = _etcd(status)
+        return etcd.size_bytes - etcd.in_use_bytes >= max(self.size_bytes, self.share * etcd.size_bytes)
+
+
+def defragment(client: EtcdClient, observed: Observation, node: int | None, threshold: Threshold | None) -> list[Action]:
+    """One action for each voter that meets the threshold, the leader last. etcd does not defragment
+    learners.
+    """
     learners = observed.membership.learners
     if node in learners:
         message = f"node {node} is a learner, which etcd does not defragment"
@@ -81,7 +109,9 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None) -> l
             steps=[f"{first}node {status.node_id} serves nothing while it rewrites its database of {size}"],
         )
 
-    return [action(status) for status in chosen]
+    # etcd counts space as unused only after further writes, which a full database refuses
+    is_full = any(alarm.code == "nospace" for status in observed.statuses for alarm in status.alarms)
+    return [action(status) for status in chosen if threshold is None or is_full or threshold.is_met_by(status)]
 
 
 def clear_alarms(client: EtcdClient, observed: Observation) -> Action:

@@ -11,12 +11,13 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from raft_engine.common.certificates import renewal_due, seconds
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.recovery_advice import is_retired, no_leader, to_restore_quorum
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.credentials.renewal import how_to_renew
-from raftctl.text import expiry, human_bytes, listed, node_list, printable
+from raftctl.text import expiry, human_bytes, human_ms, human_seconds, listed, node_list, printable
 
 QUOTA_SHARE_MAX: Final = 0.8
 FRAGMENTED_BYTES_MIN: Final = 100 * 1024 * 1024
@@ -25,6 +26,11 @@ _DIVERGED_REVISIONS: Final = 1000
 """Status reads revision and applied index one after the other, so a busy member may be a few
 revisions off.
 """
+_DISK_LIMITS: Final = (("wal_fsync_p99_s", "log syncs", 0.010, 0.5), ("commit_p99_s", "commits", 0.025, 0.25))
+"""Of the 99th percentile, in seconds: what etcd's FAQ advises, and where its alerting rules warn."""
+_LEADER_CHANGES_ALERT: Final = (4, 900.0)
+"""Changes in seconds at which etcd's alerting rules warn."""
+_LAST_DAY_S: Final = 86400.0
 _TO_REBUILD: Final = "raftctl rejoin-node N"
 _UPDATE: Final = "update to the latest patch release"
 _KNOWN_FAULTS: Final = (
@@ -95,12 +101,17 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(severity=Severity.BAD, node=alarm.node, evidence=evidence, fix=fix)
 
 
+def is_nearly_full(status: NodeStatus) -> bool:
+    etcd = status.etcd
+    return etcd is not None and bool(etcd.quota_bytes and etcd.size_bytes > QUOTA_SHARE_MAX * etcd.quota_bytes)
+
+
 def _space(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         etcd = status.etcd
         if etcd is None:
             continue
-        if etcd.quota_bytes and etcd.size_bytes > QUOTA_SHARE_MAX * etcd.quota_bytes:
+        if etcd.quota_bytes and is_nearly_full(status):
             evidence = (
                 f"its database has {human_bytes(etcd.size_bytes)} of {human_bytes(etcd.quota_bytes)}; when full, writes stop"
             )
@@ -161,6 +172,43 @@ def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield Diagnosis(severity=severity, evidence=evidence, fix=how_to_renew(path, is_of_etcd=True))
 
 
+def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Those that members present."""
+    for one in facts.etcd.certificates:
+        if one.use not in {"server", "peer"} or not one.not_after:
+            continue
+        ends_at = seconds(one.not_after)
+        if min(renewal_due(seconds(one.not_before), ends_at), ends_at - _LAST_DAY_S) < time.time():
+            fix = f"replace its {'--peer-cert-file' if one.use == 'peer' else '--cert-file'} and key; etcd needs no restart"
+            if one.issuer == "CN=etcd-ca":
+                fix = f"on its machine: kubeadm certs renew etcd-{one.use}; then: kubeadm certs check-expiration"
+            severity = Severity.BAD if ends_at < time.time() else Severity.WARN
+            evidence = f"the {one.use} certificate at {one.where} {expiry(ends_at)}"
+            yield Diagnosis(severity=severity, node=one.node, evidence=evidence, fix=fix)
+
+
+def _disks(facts: DoctorInput) -> Iterator[Diagnosis]:
+    fix = "give etcd a fast disk that nothing else writes to"
+    for field, what, advised_s, alert_s in _DISK_LIMITS:
+        times = {node: getattr(one, field) or 0.0 for node, one in facts.etcd.metrics.items()}
+        if slow := [node for node, time_s in times.items() if time_s > advised_s]:
+            worst_s = max(times.values())
+            limits = f"etcd advises under {advised_s * 1000:g} ms, and alerts at {alert_s * 1000:g} ms"
+            evidence = f"the 99th percentile of {what} is up to {human_ms(1000 * worst_s)} on {node_list(slow)}; {limits}"
+            yield Diagnosis(severity=Severity.WARN if worst_s > alert_s else Severity.INFO, evidence=evidence, fix=fix)
+
+
+def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """The member that has run the shortest says most about the present."""
+    most, period_s = _LEADER_CHANGES_ALERT
+    seen = [(one.uptime_s, one.leader_changes) for one in facts.etcd.metrics.values() if one.uptime_s and one.leader_changes]
+    if often := [(up_s, changes) for up_s, changes in seen if changes >= most * max(1.0, up_s / period_s)]:
+        up_s, changes = min(often)
+        evidence = f"the leader changed {changes} times in {human_seconds(up_s)}; etcd alerts at {most} in 15 minutes"
+        fix = "unless they were planned, look for a slow disk, a starved processor or lost packets; raftctl watch shows each"
+        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
+
+
 def _members(facts: DoctorInput) -> Iterator[Diagnosis]:
     membership = facts.now.membership
     for node in membership.learners:
@@ -184,9 +232,12 @@ RULES: Final[Mapping[str, Rule]] = {
     "versions": _versions,
     "members": _members,
     "own-certificates": _own_certificates,
+    "certificates": _certificates,
+    "slow-disk": _disks,
+    "elections": _elections,
     **{
         name: doctor_cluster_rules.RULES[name]
-        for name in ("stale-leader", "one-cluster", "term-churn", "unfinished-runs", "endpoints", "plaintext")
+        for name in ("stale-leader", "one-cluster", "term-churn", "unfinished-runs", "endpoints", "plaintext", "backup")
     },
     "answers": _answers,
     "lag": doctor_node_rules.RULES["lag"],

@@ -14,10 +14,12 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from raftctl.client.etcd.metrics import metrics_of
 from raftctl.client.etcd.protobuf import decode, encode, texts
 from raftctl.client.http import Http
 from raftctl.client.http_types import REPLY_BYTES_MAX, Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
+from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
@@ -111,6 +113,15 @@ class Channels:
             yield from call(request, timeout=self._limit_s(url, within_s), metadata=self._metadata(url))
         except self._grpc.RpcError as error:
             raise self._error(error, url, within_s, is_change=False) from None
+
+    def metrics(self, url: str, within_s: float) -> Metrics | None:
+        """Return the metrics of a member; None if its client URL does not serve them."""
+        try:
+            reply = self._http.send("GET", f"{url}/metrics", within_s=within_s)
+        except CtlError:
+            return None
+        found = metrics_of(reply.body.decode("utf-8", "replace"), time.time())
+        return found if found != Metrics() else None
 
     def _call(self, url: str, method: str, request: bytes, within_s: float, *, is_change: bool) -> bytes:
         for is_last in (False, True):
@@ -231,9 +242,9 @@ class Channels:
             return CtlError("unauthorized" if code == "UNAUTHENTICATED" else "forbidden", f"{url}: {message}", hint=_LOGIN)
         return CtlError("refused", f"{url}: {message}")
 
-    def _why_no_tls(self, url: str) -> CtlError | None:
-        """Send a request over HTTP, whose TLS errors say what is wrong with which certificate."""
-        http = Http(
+    @functools.cached_property
+    def _http(self) -> Http:
+        return Http(
             request_timeout_s=_PROBE_TIMEOUT_S,
             poll_timeout_s=_PROBE_TIMEOUT_S,
             deadline=self._deadline,
@@ -243,8 +254,11 @@ class Channels:
             verbose=self._verbose,
             changes=self._changes,
         )
+
+    def _why_no_tls(self, url: str) -> CtlError | None:
+        """Send a request over HTTP, whose TLS errors say what is wrong with which certificate."""
         try:
-            http.send("GET", f"{url}/version", within_s=_PROBE_TIMEOUT_S)
+            self._http.send("GET", f"{url}/version", within_s=_PROBE_TIMEOUT_S)
         except CtlError as error:
             if error.code != "certificate_refused":
                 return error

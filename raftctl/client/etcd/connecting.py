@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import re
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final, cast
+from collections.abc import Mapping, Sequence
+from typing import cast
 
 import msgspec
 
@@ -15,7 +14,6 @@ from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.polling import Poller
-from raftctl.client.http import Http
 from raftctl.client.http_types import Tls
 from raftctl.client.interface import ClusterClient
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
@@ -23,8 +21,6 @@ from raftctl.config.file import ContextEntry, NodeEntry, read_config
 from raftctl.config.settings import Settings
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
-
-_QUOTA: Final = re.compile(rb"^etcd_server_quota_backend_bytes ([0-9.e+]+)$", re.MULTILINE)
 
 
 def connect(
@@ -50,40 +46,15 @@ def connect(
     else:
         known = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
         numbering = Numbering(known, functools.partial(_keep, name))
-    quota_of = _quota_from_metrics(settings, tls, deadline, changes) if needs_quota else None
     is_of_context = settings.endpoints_are_of_context and tuple(endpoints) == settings.endpoints
     identity = Identity(name if is_of_context else None, entry.cluster_id)
-    poller = Poller(channels, [_with_port(url) for url in endpoints], numbering, name or "", identity, quota_of)
+    poller = Poller(
+        channels, [_with_port(url) for url in endpoints], numbering, name or "", identity, needs_quota=needs_quota
+    )
     client = EtcdClient(
         channels, poller, request_timeout_s=settings.request_timeout_s, poll_timeout_s=settings.poll_timeout_s
     )
     return cast("ClusterClient", client)
-
-
-def _quota_from_metrics(
-    settings: Settings, tls: Tls, deadline: Deadline, changes: UnconfirmedChanges
-) -> Callable[[str], int]:
-    http = Http(
-        request_timeout_s=settings.request_timeout_s,
-        poll_timeout_s=settings.poll_timeout_s,
-        deadline=deadline,
-        token=None,
-        tls=tls,
-        read_only=True,
-        verbose=settings.flags.verbose,
-        changes=changes,
-    )
-
-    def quota_of(url: str) -> int:
-        """Return 0 where the metrics are served elsewhere."""
-        try:
-            reply = http.send("GET", f"{url}/metrics", within_s=settings.poll_timeout_s)
-        except CtlError:
-            return 0
-        found = _QUOTA.search(reply.body)
-        return int(float(found[1])) if found is not None else 0
-
-    return quota_of
 
 
 def _with_port(url: str) -> str:

@@ -16,9 +16,11 @@ from raftctl.client.etcd.messages import Member, Status, hash_of, header_of, mem
 from raftctl.client.etcd.naming import node_named, options_to_join
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import blobs, decode, encode, number
+from raftctl.client.etcd.usage import usage_of
 from raftctl.client.parallel import call_all
 from raftctl.client.server_sent_events import RawEvent
 from raftctl.cluster import models
+from raftctl.cluster.etcd_vitals import Metrics, PrefixUsage
 from raftctl.cluster.models import ActionReply, DigestReply, Expect, NodeSettings, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.deadline import poll
@@ -168,6 +170,14 @@ class EtcdClient:
 
     def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, NodeSettings | CtlError]:  # noqa: ARG002
         return dict.fromkeys(nodes, CtlError("not_supported", "etcd does not report its settings"))
+
+    def metrics(self, node: int) -> Metrics | None:
+        return self._channels.metrics(self._poller.urls[node], self._poll_timeout_s)
+
+    @property
+    def peer_urls(self) -> dict[int, str]:
+        """The first peer URL of each member, as last listed."""
+        return {node: url for node, member in sorted(self._poller.members.items()) for url in member.peer_urls[:1]}
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:  # noqa: ARG002 (etcd reports no time)
         return {}
@@ -360,6 +370,11 @@ class EtcdClient:
         return now
 
     # -- space -------------------------------------------------------------------------------------
+
+    def usage(self, node: int, read_for_s: float) -> list[PrefixUsage]:
+        """Return keys and bytes by prefix, as one member has them; it needs no quorum."""
+        url = self._poller.urls[node]
+        return usage_of(lambda request: self._channels.read(url, "KV/Range", request, within_s=_CALL_S), read_for_s)
 
     def compact(self, upto: int) -> ActionReply:
         """Delete old revisions. After a lost reply it is asked again, and says if it was done.

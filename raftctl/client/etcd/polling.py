@@ -7,7 +7,7 @@ less what the follower itself has applied.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -56,13 +56,10 @@ class Poller:
         numbering: Numbering,
         cluster: str,
         identity: Identity,
-        quota_of: Callable[[str], int] | None = None,
+        *,
+        needs_quota: bool = False,
     ) -> None:
-        """
-        Args:
-            quota_of: returns the quota of a member that does not report it, 0 if it is unknown.
-        """
-        self._quota_of = quota_of
+        self._needs_quota = needs_quota
         self._channels = channels
         self._endpoints = tuple(dict.fromkeys(endpoints))
         self._numbering = numbering
@@ -136,8 +133,8 @@ class Poller:
         def ask(url: str) -> Reply | CtlError:
             try:
                 status = status_of(self._channels.read(url, "Maintenance/Status", within_s=within_s))
-                if self._quota_of is not None and not status.quota_bytes:
-                    status = msgspec.structs.replace(status, quota_bytes=self._quota_of(url))
+                if self._needs_quota and not status.quota_bytes and (metrics := self._channels.metrics(url, within_s)):
+                    status = msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
                 reply = b"" if status.is_learner else self._channels.read(url, "Cluster/MemberList", within_s=within_s)
                 members = members_of(reply)  # a learner does not answer that
             except CtlError as error:

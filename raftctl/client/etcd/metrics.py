@@ -1,0 +1,48 @@
+"""Reads a few values from what a member serves at `/metrics`.
+
+Source: etcd's documentation of its metrics; the quantile is that of Prometheus'
+`histogram_quantile`.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import Final
+
+from raftctl.cluster.etcd_vitals import Metrics
+
+_NUMBER: Final = r"\d+(?:\.\d+)?(?:e[+-]\d\d?)?"
+_SAMPLES_MIN: Final = 100
+"""With fewer, the 99th percentile is the slowest sample, which is usually the start."""
+
+
+def metrics_of(text: str, now: float) -> Metrics:
+    """Return the values in a page of metrics. `now`: seconds since 1970."""
+    started, leaders = _value(text, "process_start_time_seconds"), _value(text, "etcd_server_leader_changes_seen_total")
+    return Metrics(
+        quota_bytes=int(_value(text, "etcd_server_quota_backend_bytes") or 0),
+        uptime_s=None if started is None else round(max(0.0, now - started)),
+        leader_changes=None if leaders is None else max(0, int(leaders) - 1),  # it counts the first leader, too
+        wal_fsync_p99_s=_p99(text, "etcd_disk_wal_fsync_duration_seconds"),
+        commit_p99_s=_p99(text, "etcd_disk_backend_commit_duration_seconds"),
+    )
+
+
+def _value(text: str, name: str) -> float | None:
+    found = re.search(rf"^{name} ({_NUMBER})$", text, re.MULTILINE)
+    return float(found[1]) if found is not None and math.isfinite(float(found[1])) else None
+
+
+def _p99(text: str, name: str) -> float | None:
+    found = re.findall(rf'^{name}_bucket\{{le="({_NUMBER}|\+Inf)"\}} ({_NUMBER})$', text, re.MULTILINE)
+    buckets = sorted((float(bound), float(count)) for bound, count in found)
+    if not buckets or buckets[-1][1] < _SAMPLES_MIN:
+        return None
+    rank, low, below = 0.99 * buckets[-1][1], 0.0, 0.0
+    for bound, count in buckets:
+        if count >= rank and math.isfinite(bound):
+            return low + (bound - low) * (rank - below) / (count - below)
+        if math.isfinite(bound):
+            low, below = bound, count
+    return low

@@ -1,0 +1,90 @@
+"""Counts the keys of etcd and their bytes by prefix, in pages.
+
+Source: `RangeRequest` in etcd's rpc.proto; the layout of `/registry` in Kubernetes' API server.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+from raftctl.client.etcd.protobuf import blobs, decode, encode, number
+from raftctl.cluster.etcd_vitals import PrefixUsage
+
+_PREFIX: Final = re.compile(
+    rb"""/registry/ (?: [^/]*\.[^/]*/ | services/ )? [^/]*/   # a resource, below its API group if it has one
+       | /? [^/:_-]{0,64} [/:_-]                              # the first word
+       | .                                                    # the first byte, where keys have no words
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+_EVERY_KEY: Final = b"\0"
+"""As a key the first one; as the end of a range, no end."""
+_PAGE_KEYS_MIN: Final = 8
+_PAGE_KEYS_MAX: Final = 500
+"""As in kubectl's lists."""
+_PAGE_BYTES: Final = 4 << 20
+_ESTIMATING_S: Final = 2.0
+
+
+def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsage]:
+    """Return the prefixes, the largest first.
+
+    All values are read for as long as `read_for_s`. After that each prefix is counted, and its size
+    estimated from one page. Keys that this does not reach in 2 s are counted under the prefix "".
+
+    Args:
+        ask: Sends a range request, and returns the reply.
+        read_for_s: How long all values may be read.
+
+    Raises:
+        CtlError: A request failed.
+    """
+    keys: Counter[bytes] = Counter()
+    sizes: Counter[bytes] = Counter()
+    estimated: set[bytes] = set()
+    estimates_from, first, limit = time.monotonic() + read_for_s, _EVERY_KEY, _PAGE_KEYS_MIN
+
+    def count(end: bytes) -> int:
+        return number(decode(ask(encode({1: first, 2: end, 7: 1, 9: 1}))), 4)
+
+    rest: list[PrefixUsage] = []
+    while True:
+        page = ask(encode({1: first, 2: _EVERY_KEY, 3: limit, 7: 1}))
+        reply, prefix = decode(page), b""
+        for item in map(decode, blobs(reply, 2)):
+            key = b"".join(blobs(item, 1))
+            prefix, first = _prefix_of(key), key + b"\0"
+            keys[prefix] += 1
+            sizes[prefix] += len(key) + sum(map(len, blobs(item, 5)))
+        if not number(reply, 3) or not prefix:
+            break
+        limit = max(_PAGE_KEYS_MIN, min(_PAGE_KEYS_MAX, 2 * limit, limit * _PAGE_BYTES // len(page)))
+        if time.monotonic() >= estimates_from + _ESTIMATING_S:
+            rest = [PrefixUsage("", count(_EVERY_KEY), None, exact=False)]
+            break
+        if time.monotonic() >= estimates_from and (unread := count(end := _after(prefix))):
+            sizes[prefix] += unread * sizes[prefix] // keys[prefix]
+            keys[prefix] += unread
+            estimated.add(prefix)
+            if end == _EVERY_KEY:
+                break
+            first, limit = end, _PAGE_KEYS_MIN
+    return [
+        PrefixUsage(prefix.decode("utf-8", "backslashreplace"), keys[prefix], size, exact=prefix not in estimated)
+        for prefix, size in sizes.most_common()
+    ] + rest
+
+
+def _prefix_of(key: bytes) -> bytes:
+    found = _PREFIX.match(key)
+    return found[0] if found is not None else key
+
+
+def _after(prefix: bytes) -> bytes:
+    """Return the first key after all those with this prefix."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else _EVERY_KEY

@@ -1,0 +1,50 @@
+"""What `doctor` finds out about etcd beyond the status of its members."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class PrefixUsage(msgspec.Struct, frozen=True):
+    """The current keys with one prefix. `size_bytes`: of keys and values; None: none was read.
+    `exact`: all were read; otherwise the size is estimated from the first ones.
+    """
+
+    prefix: str
+    keys: int
+    size_bytes: int | None
+    exact: bool = True
+
+
+class Metrics(msgspec.Struct, frozen=True, kw_only=True):
+    """What a member has measured since it started. None: not reported, or too few samples."""
+
+    quota_bytes: int = 0
+    uptime_s: float | None = None
+    leader_changes: int | None = None
+    wal_fsync_p99_s: float | None = None
+    commit_p99_s: float | None = None
+
+
+class CertificateInUse(msgspec.Struct, frozen=True):
+    """`use`: `server` or `peer` for one that a member presents at the URL in `where`; `client` or
+    `authority` for a file of raftctl's. `not_after`: RFC 3339, empty if it could not be read.
+    """
+
+    node: int | None
+    use: str
+    where: str
+    issuer: str = ""
+    not_before: str = ""
+    not_after: str = ""
+
+
+class Vitals(msgspec.Struct, frozen=True, kw_only=True):
+    """`usage`: the largest first; `usage_error`: why it is unknown. `metrics`: by node, of the
+    members that serve them.
+    """
+
+    usage: list[PrefixUsage] = []
+    usage_error: str = ""
+    metrics: dict[int, Metrics] = {}
+    certificates: list[CertificateInUse] = []

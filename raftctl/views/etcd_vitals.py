@@ -1,0 +1,74 @@
+"""What fills the database of etcd, how its disks do, and when its certificates end, as tables."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from raftctl.cluster.etcd_vitals import CertificateInUse, PrefixUsage, Vitals
+from raftctl.cluster.observation import Observation
+from raftctl.output.tables import Column, Table
+from raftctl.text import human_bytes, human_ms, human_seconds, node_list, printable
+
+_PREFIXES: Final = 5
+
+
+def vitals_view(observed: Observation, vitals: Vitals, *, wide: bool) -> list[Table | str]:
+    """Return tables with an empty line after each."""
+    view: list[Table | str] = []
+    if vitals.usage_error:
+        view += [f"What fills the database is unknown: {printable(vitals.usage_error)}", ""] if observed.statuses else []
+    elif vitals.usage:
+        columns = [Column("PREFIX"), Column("KEYS", right=True), Column("SIZE", right=True)]
+        view += [Table(columns, list(_usage_rows(observed, vitals.usage, wide=wide))), ""]
+    titles = ("NODE", "UP", "NEW LEADERS", "SYNC P99", "COMMIT P99")
+    rows = [_member_row(vitals, node) for node in sorted(observed.membership.nodes)]
+    if vitals.metrics:
+        view += [Table([Column(title, right=True) for title in titles], rows), ""]
+    elif observed.statuses:
+        view += ["Disks and elections were not checked: the client URLs serve no /metrics.", ""]
+    if vitals.certificates:
+        view += [Table([Column("CERTIFICATE"), Column("ENDS")], _certificate_rows(vitals.certificates)), ""]
+    return view
+
+
+def _usage_rows(observed: Observation, usage: Sequence[PrefixUsage], *, wide: bool) -> Iterator[list[str]]:
+    def row(name: str, some: Sequence[PrefixUsage]) -> list[str]:
+        size = human_bytes(sum(one.size_bytes or 0 for one in some))
+        size = size if all(one.exact for one in some) else f"about {size}"
+        return [name, f"{sum(one.keys for one in some):,}", "-" if some[0].size_bytes is None else size]
+
+    read = [one for one in usage if one.size_bytes is not None]
+    shown = len(read) if wide else _PREFIXES
+    yield from (row(printable(one.prefix), [one]) for one in read[:shown])
+    if others := read[shown:]:
+        yield row(f"{len(others):,} more (-o wide lists them)", others)
+    if unread := usage[len(read) :]:
+        yield row("not read in time (use --timeout 5m)", unread)
+    elif all(one.exact for one in usage):
+        in_use = min(status.etcd.in_use_bytes for status in observed.statuses if status.etcd is not None)
+        rest = max(0, in_use - sum(one.size_bytes or 0 for one in usage))
+        yield ["old revisions and overhead", "", human_bytes(rest)]
+
+
+def _member_row(vitals: Vitals, node: int) -> list[str]:
+    one = vitals.metrics.get(node)
+    if one is None:
+        return [str(node), *"----"]
+    times = [human_ms(None if time_s is None else 1000 * time_s) for time_s in (one.wal_fsync_p99_s, one.commit_p99_s)]
+    changes = "-" if one.leader_changes is None else str(one.leader_changes)
+    return [str(node), "-" if one.uptime_s is None else human_seconds(one.uptime_s), changes, *times]
+
+
+def _certificate_rows(certificates: Sequence[CertificateInUse]) -> list[list[str]]:
+    """Certificates of one use that end on the same day share a row."""
+    groups: dict[tuple[str, str], list[CertificateInUse]] = {}
+    for one in certificates:
+        groups.setdefault((one.use, one.not_after[:10] or "unknown: no handshake"), []).append(one)
+    return [[f"{use} {_whose(some)}", day] for (use, day), some in groups.items()]
+
+
+def _whose(certificates: Sequence[CertificateInUse]) -> str:
+    nodes = [one.node for one in certificates if one.node is not None]
+    places = dict.fromkeys(printable(one.where) for one in certificates if one.node is None)
+    return ", ".join([*([f"of {node_list(nodes)}"] if nodes else []), *places])
