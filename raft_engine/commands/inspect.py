@@ -22,8 +22,10 @@ from typing import Any, Final
 from raft_engine.commands.entries import entry_range, entry_report
 from raft_engine.commands.exit_codes import DAMAGED, DONE, NOT_FOUND
 from raft_engine.commands.export import Exported, export
-from raft_engine.commands.path_arguments import file_or_pipe, written_path
+from raft_engine.commands.path_arguments import file_or_pipe
+from raft_engine.commands.serve import load
 from raft_engine.commands.text import entry_line, report_lines
+from raft_engine.commands.wipe import add_directory
 from raft_engine.common.progress import ProgressBar
 from raft_engine.errors import Damaged, NoSuchDirectory, WouldLose
 from raft_engine.kv.inspection import describe_state_machine
@@ -41,7 +43,7 @@ _STDOUT: Final = "-"
 
 
 def add_options(command: argparse.ArgumentParser) -> None:
-    command.add_argument("directory", type=written_path, metavar="DIR", help="the data directory of a node")
+    add_directory(command)
     command.add_argument("-o", "--output", default="text", choices=["text", "json"], help="default: text")
     command.add_argument(
         "--entries",
@@ -61,7 +63,7 @@ def run(options: argparse.Namespace) -> int:
     """Raises: StorageError, StorageFailed; BrokenPipeError: the reader of the report has closed its
     pipe.
     """
-    directory: Path = options.directory
+    directory: Path = options.directory or load(options.config).data_dir
     try:
         return _run(directory, options)
     except BrokenPipeError:

@@ -80,7 +80,7 @@ def make_parser() -> argparse.ArgumentParser:
 
     add("serve", serve.SUMMARY, serve.run, serve.add_options)
     add("check-config", serve.CHECK_SUMMARY, serve.run_check, serve.add_config)
-    add("inspect", inspect.SUMMARY, inspect.run, inspect.add_options)
+    add("inspect", inspect.SUMMARY, inspect.run, inspect.add_options, wipe.check_usage)
     add("backup", backup.SUMMARY, backup.run, backup.add_options)
     add("wipe", wipe.SUMMARY, wipe.run, wipe.add_options, wipe.check_usage)
     add("restore", wipe.RESTORE_SUMMARY, wipe.run_restore, wipe.add_restore_options, wipe.check_usage)

@@ -120,7 +120,7 @@ def run_check(options: argparse.Namespace) -> int:
         if unreached:
             print(f"warning: {unreached}", file=sys.stderr)
     for sentence in exposure(config):
-        print(f"without credentials: {sentence}")
+        print(sentence)
     for alarm in (*config.alarms, *alarms_of(loaded_tls, config.node_id)):
         print(f"warning: {alarm.code}: {alarm.detail}; {alarm.hint}", file=sys.stderr)
     elsewhere = why_not_new(config)

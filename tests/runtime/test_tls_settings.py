@@ -206,7 +206,8 @@ def test_check_config_says_what_strangers_could_do_and_tries_the_certificates(tm
     Authority(tmp_path).node(1)
     assert main(["check-config", "--config", str(path)]) == 0
     output = capsys.readouterr()
-    assert "is refused; it needs a node certificate" in output.out
+    assert "ok: listen.raft (127.0.0.1:9201) admits only nodes" in output.out
+    assert "without credentials" not in output.out
     assert "warning" not in output.err
     path = write(tmp_path, f'{FILES}[security]\n{TOKENS}[advertise]\nmanagement = "https://raft.example:9101"\n')
     assert main(["check-config", "--config", str(path)]) == 0
