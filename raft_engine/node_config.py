@@ -356,7 +356,7 @@ def _check_exposure(
         detail = f"every client that reaches listen.management ({listen_management}) has all permissions"
         if not accepts_anyone:
             raise ConfigError(
-                f"{detail}; name a file with tokens or certificates: security.tokens (raftctl token admin NAME writes a line), "
+                f"{detail}; name a file with tokens or certificates: security.tokens (raftctl token create admin NAME writes a line), "
                 "or accept that: security.insecure_allow_anyone = true"
             )
         alarms.append(Alarm("insecure_anyone", detail, "set security.tokens"))

@@ -282,8 +282,13 @@ class Invocation:
         self.session.command = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
         signals.allow_interrupts()
         session = self.session
-        known = {name: session.node_id(value) if isinstance(value, TypedNode) else value for name, value in values.items()}
-        function(session, **known)
+
+        def known(value: object) -> object:
+            if isinstance(value, list):
+                return list(map(known, value))
+            return session.node_id(value) if isinstance(value, TypedNode) else value
+
+        function(session, **{name: known(value) for name, value in values.items()})
         signals.ignore_all()
 
     def begin_json(self) -> None:

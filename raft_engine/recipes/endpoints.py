@@ -92,7 +92,7 @@ class Access(msgspec.Struct, frozen=True):
             return headers
         token = token.strip()
         if not (token and token.isascii() and token.isprintable()) or " " in token:
-            raise ConfigError(f"{self.token_file or 'token'} must hold one token, as raftctl token writes it")
+            raise ConfigError(f"{self.token_file or 'token'} must hold one token, as raftctl token create writes it")
         return headers | {"authorization": f"Bearer {token}"}
 
     def tls(self) -> ssl.SSLContext:

@@ -6,7 +6,9 @@ Source: dissertation 4.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping, Sequence
+
+from msgspec.structs import replace
 
 from raftctl.actions.action import Action, wait_s
 from raftctl.actions.triggers import leader_of
@@ -18,7 +20,7 @@ from raftctl.cluster.models import ActionReply, Address, Expect, Membership, Nod
 from raftctl.cluster.observation import Observation
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
-from raftctl.text import are, by_count
+from raftctl.text import are, by_count, node_list
 
 
 def add(session: Session, observed: Observation, node: int, address: Address) -> Action:
@@ -30,7 +32,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
     rule = finding(
         "not-a-member", not known or same, measured if known else "it is not a member", f"node {node} is not a member yet"
     )
-    return _change(
+    action = _change(
         session,
         observed,
         name="add_learner",
@@ -44,6 +46,30 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         ),
         done=f"node {node} is a member and has caught up",
         more=[f"node {node} ({address.raft}) receives all data and does not vote; next: raftctl member promote {node}"],
+    )
+    return replace(action, works=lambda after: (own := after.replication(node)) is not None and own.state == "snapshot")
+
+
+def add_all(session: Session, observed: Observation, members: Mapping[int, Address], *, as_voters: bool) -> Action:
+    """Return the plan of several additions, and of the promotion of all new nodes in one change."""
+    actions = [add(session, observed, node, address) for node, address in members.items()]
+    before = observed.membership.voters
+    after = {*before, *members} if as_voters else {*before}
+    findings = list(dict.fromkeys(rule for action in actions for rule in action.findings))
+    if as_voters:
+        findings += [_quorum("quorum-before", observed, before), *_even(after)]
+    then = "votes once it has caught up" if as_voters else "does not vote"
+    return replace(
+        actions[0],
+        what=f"adding {node_list(members)} to cluster {observed.cluster} as {by_count(len(members), 'a ', '')}"
+        f"{'voter' if as_voters else 'learner'}{by_count(len(members), '', 's')}",
+        findings=findings,
+        steps=[
+            f"before: {_words(_arithmetic(observed, before))}",
+            f"after:  {_words(_arithmetic(observed, after, joining=after - {*before}))}",
+            *(f"node {node} ({address.raft}) receives all data, and {then}" for node, address in members.items()),
+        ],
+        details={"members": [action.requested for action in actions], "voters": sorted(after)},
     )
 
 
@@ -66,47 +92,36 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
     )
 
 
-def promote(session: Session, observed: Observation, node: int) -> Action:
-    """Turn a learner into a voter."""
+def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Action:
+    """Turn learners into voters, in one change."""
     leader_of(session, observed)
-    check_member(observed, node)
+    for node in nodes:
+        check_member(observed, node)
     membership = observed.membership
-    lag = None if node in membership.voters else _caught_up(observed, node)
+    lags = [lag for node in nodes if node not in membership.voters and (lag := _caught_up(observed, node))]
     rules = [
         finding(
             "target-learner",
-            node in membership.learners or node in membership.voters,
+            {*nodes} <= {*membership.learners, *membership.voters},
             are("learner", membership.learners),
-            f"node {node} is a learner",
-            hint=f"raftctl member add {node}=RAFT,URL",
+            node_list(nodes, "is a learner", "are learners"),
+            hint="raftctl member add HOST",
         ),
         finding(
             "target-caught-up",
-            lag is None,
-            lag or f"node {node} has caught up",
+            not lags,
+            "; ".join(lags) or f"{node_list(nodes, 'has', 'have')} caught up",
             f"at most {LAG_MAX} entries behind, state replicate",
         ),
     ]
-    return _of_voters(
-        session, observed, "promoting", "to a voter", node, {*membership.voters, node}, rules, retain=False, role="voter"
-    )
+    return _of_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, role="voter")
 
 
 def demote(session: Session, observed: Observation, node: int) -> Action:
     """Turn a voter into a learner: it still receives all data, but no longer votes."""
     leader_of(session, observed)
     check_member(observed, node)
-    return _of_voters(
-        session,
-        observed,
-        "demoting",
-        "to a learner",
-        node,
-        {*observed.membership.voters} - {node},
-        [],
-        retain=True,
-        role="learner",
-    )
+    return _of_voters(session, observed, [node], {*observed.membership.voters} - {node}, [], role="learner")
 
 
 def remove(session: Session, observed: Observation, node: int) -> Action:
@@ -135,27 +150,28 @@ def remove(session: Session, observed: Observation, node: int) -> Action:
 def _of_voters(
     session: Session,
     observed: Observation,
-    verb: str,
-    to: str,
-    node: int,
+    nodes: Sequence[int],
     voters: Collection[int],
     rules: list[Finding],
     *,
-    retain: bool,
     role: str,
 ) -> Action:
+    retain = role == "learner"
+    roles = by_count(len(nodes), f"a {role}", f"{role}s")
     return _change(
         session,
         observed,
         name="change_voters",
-        what=f"{verb} node {node} of cluster {observed.cluster} {to}",
+        what=f"{'demoting' if retain else 'promoting'} {node_list(nodes)} of cluster {observed.cluster} to {roles}",
         requested={"voters": sorted(voters), "retain": retain},
         voters=voters,
         rules=rules,
         send=lambda expect: session.client.set_voters(sorted(voters), retain=retain, expect=expect, wait_s=wait_s(session)),
-        is_done=lambda after: after.role(node) == role and set(after.membership.voters) == set(voters),
-        done=f"node {node} is a {role}; {are('voter', sorted(voters))}",
-        more=_handover(observed, node) if role == "learner" else [],
+        is_done=lambda after: (
+            all(after.role(node) == role for node in nodes) and set(after.membership.voters) == set(voters)
+        ),
+        done=f"{node_list(nodes, 'is', 'are')} {roles}; {are('voter', sorted(voters))}",
+        more=_handover(observed, nodes[0]) if retain else [],
     )
 
 
@@ -206,9 +222,9 @@ def _expectation(leader: NodeStatus | None) -> Expect | None:
     return Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
 
 
-def _arithmetic(observed: Observation, voters: Collection[int]) -> tuple[int, int, int]:
+def _arithmetic(observed: Observation, voters: Collection[int], joining: Collection[int] = ()) -> tuple[int, int, int]:
     """Return the number of voters, the quorum, and how many more voters may fail at present."""
-    up = [node_id for node_id in voters if observed.is_up(node_id)]
+    up = [node_id for node_id in voters if node_id in joining or observed.is_up(node_id)]
     needed = len(voters) // 2 + 1
     return len(voters), needed, len(up) - needed
 

@@ -7,7 +7,7 @@ polled until the effect is observed or `--timeout` expires (exit 7).
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 import msgspec
@@ -79,6 +79,26 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
             _show_results(session, actions, results, [_not_done(actions[0], one) for one in left_out])
     if left_out:
         session.exit_code = ExitCode.DEGRADED
+
+
+def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[], Action]]) -> None:
+    """Confirm `whole` once, then plan and carry out each step when the one before was observed.
+
+    Raises: CtlError: the first step that was refused or not observed; those before it are printed.
+    """
+    if session.explains:
+        perform(session, [whole])
+    elif approve(session, whole):
+        results: list[ActionReply] = []
+        try:
+            for plan_step in steps:
+                action = plan_step()
+                if (error := refusal(action.findings, action.what)) is not None:
+                    raise error
+                _do(session, [action], results)
+        finally:
+            if results:
+                _show_results(session, [whole], results, [])
 
 
 def _not_done(action: Action, one: LeftOut) -> ActionReply:
@@ -202,7 +222,7 @@ def _result_line(reply: ActionReply) -> str:
     """Begin with the node that replied, unless the result names the new leader instead."""
     if reply.action == "transfer_leader" and reply.changed:
         return f"leadership transferred: {sentence(reply)}"
-    if reply.action in {"elect", "transfer_leader"}:
+    if reply.action in {"elect", "transfer_leader"} or (reply.action == "init" and "members" in reply.requested):
         return sentence(reply)
     return f"node {reply.node}: {sentence(reply)}"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from raftctl.actions.action import Action, LeftOut, expectation, wait_s
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import (
+    best_successor,
     check_member,
     elect_rules,
     has_leader,
@@ -150,8 +151,14 @@ def purge_log(session: Session, observed: Observation, node: int, upto: int, *, 
     )
 
 
-def transfer_leader(session: Session, observed: Observation, to: int) -> Action:
+def transfer_leader(session: Session, observed: Observation, to: int | None) -> Action:
+    """Transfer leadership. `to` None: to the best of the other voters that are up."""
     leader = leader_of(session, observed)
+    if to is None:
+        others = observed.up_without(leader.node_id if leader is not None else 0)
+        if not others:
+            raise CtlError("refused", "no other voter is up that could lead", hint="see: raftctl status")
+        to = best_successor(observed, others)
     check_member(observed, to)
     if leader is not None and leader.node_id == to:
         return _leads_already(observed, leader)

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 
 from raftctl.cluster.etcd_vitals import Vitals
-from raftctl.cluster.models import Certificate
+from raftctl.cluster.models import Certificate, NodeSettings
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import FOLDER
 
@@ -75,6 +75,10 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     etcd: Vitals = msgspec.field(default_factory=Vitals)
     backup_problem: str = ""
     """What is wrong with the last recorded backup; empty: nothing."""
+    settings: Mapping[int, NodeSettings | None] = {}
+    """Those of each node that answers; None: it does not report them."""
+    has_tokens_file: Mapping[int, bool] = {}
+    """Whether a node uses the tokens in `certificate_folder`, as far as that is known."""
 
 
 Rule = Callable[[DoctorInput], Iterator[Diagnosis]]

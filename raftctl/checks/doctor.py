@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_tls_rules
+from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_settings_rules, doctor_tls_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.etcd import doctor as etcd_rules
 from raftctl.errors import ExitCode
@@ -37,7 +37,12 @@ class Report(msgspec.Struct, frozen=True):
 
 def examine(facts: DoctorInput) -> Report:
     """Check every rule; the worst findings come first."""
-    rules: Mapping[str, Rule] = {**doctor_cluster_rules.RULES, **doctor_tls_rules.RULES, **doctor_node_rules.RULES}
+    rules: Mapping[str, Rule] = {
+        **doctor_cluster_rules.RULES,
+        **doctor_tls_rules.RULES,
+        **doctor_settings_rules.RULES,
+        **doctor_node_rules.RULES,
+    }
     if facts.now.is_etcd:
         rules = etcd_rules.RULES
     found = [msgspec.structs.replace(one, rule=name) for name, rule in rules.items() for one in rule(facts)]

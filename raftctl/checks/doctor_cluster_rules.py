@@ -17,7 +17,7 @@ from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import by_count, human_ms, listed, node_list
 
-_GROW: Final = "raftctl member add ID=RAFT,URL; then raftctl member promote ID"
+_GROW: Final = "start a new node, then: raftctl member add HOST --voter"
 _LOOPBACK: Final = re.compile(r"localhost|127\..*|::1")
 
 

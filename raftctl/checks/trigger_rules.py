@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
 
 from raftctl.checks.findings import Finding, Verdict, finding
@@ -32,6 +34,17 @@ def has_leader(observed: Observation) -> Finding:
         return finding("one-leader", True, f"node {leader.node_id} leads term {leader.term}", "a leader")
     measured, hint = no_leader(observed)
     return finding("one-leader", False, measured, "a leader", hint=hint)
+
+
+def best_successor(observed: Observation, voters: Iterable[int]) -> int:
+    """Return which of these voters should lead next: one that keeps up, is not drained, and lags least."""
+
+    def rank(node: int) -> tuple[bool, bool, int, int]:
+        status, replication = observed.status(node), observed.replication(node)
+        lags = replication is not None and (replication.state != "replicate" or replication.lag > LAG_MAX)
+        return lags, status is not None and not status.runtime_config.enable_elect, observed.lag(node) or 0, node
+
+    return min(voters, key=rank)
 
 
 def transfer_rules(observed: Observation, to: int) -> list[Finding]:

@@ -28,6 +28,7 @@ class LazyGroup(Group):
 
     def declare(self, path: str) -> None:
         """Add a placeholder for each command of the group at `path`."""
+        self._default = COMMANDS[path].default if path else ""
         self._unloaded = {one.rpartition(" ")[2]: one for one in subcommands(path)}
         for name, one in self._unloaded.items():
             self.add_command(Command(name, help=COMMANDS[one].summary, rich_help_panel=panel_of(one)))
@@ -51,6 +52,8 @@ class LazyGroup(Group):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Read `snapshot 2` as `snapshot --node 2`: an argument of a group would hide its commands."""
+        if self._default and args and args[0] not in {*self.commands, *ctx.help_option_names} and not ctx.resilient_parsing:
+            args = [self._default, *args]
         if any(NODE_OPTION in one.opts for one in self.params):
             _options, rest, _order = self.make_parser(ctx).parse_args(list(args))
             if rest and rest[0].isdecimal():

@@ -26,11 +26,13 @@ class Entry(NamedTuple):
         summary: the line in the list of commands. Groups need it, and so do top-level commands, so
             that `raftctl --help` imports none; for them it repeats the first line of the docstring.
         listed: how the help of its group shows it.
+        default: the command of a group that is meant if the next word names none.
     """
 
     function: str = ""
     summary: str = ""
     listed: Listed = Listed.WITH_SUMMARY
+    default: str = ""
 
 
 _MAIN: Final = {
@@ -128,6 +130,8 @@ _SET_UP: Final = {
     "dev up": Entry("dev.up"),
     "dev status": Entry("dev.status"),
     "dev down": Entry("dev.down"),
+    "cluster": Entry(summary="Write the files for the machines of a secure cluster."),
+    "cluster new": Entry("cluster_new.new"),
     "init": Entry("cluster_setup.init", "Form a new cluster from its first members."),
     "context": Entry(summary="Choose the cluster that raftctl works on."),
     "context list": Entry("context.list_contexts"),
@@ -141,7 +145,10 @@ _SET_UP: Final = {
     "cert node": Entry("cert.node"),
     "cert client": Entry("cert.client"),
     "cert show": Entry("cert.show"),
-    "token": Entry("token.token", "Create a token, and print its line for the tokens file.", listed=Listed.BY_NAME),
+    "token": Entry(summary="Create, list and revoke tokens.", listed=Listed.BY_NAME, default="create"),
+    "token create": Entry("token.create"),
+    "token list": Entry("token.list_tokens"),
+    "token revoke": Entry("token.revoke"),
     "config": Entry(summary="Show the configuration file.", listed=Listed.NEVER),
     "config path": Entry("context.show_path"),
     "config view": Entry("context.view"),

@@ -32,7 +32,7 @@ class Page(NamedTuple):
 
 _NODE: Final = "Name, number or id of the member."
 _DRIVER: Final = "How to stop and start a member: manual, command or local. Default: from the context, else manual."
-_MEMBER: Final = {"URL": "NAME=PEER-URL"}
+_MEMBER: Final = {"URL": "NAME=PEER-URL", "HOST...": "NAME=PEER-URL"}
 PAGES: Final[Mapping[str, Page]] = {
     "nodes": Page("List the members with their addresses; with -o wide also their ids.", "nodes -o wide"),
     "watch": Page(
@@ -49,7 +49,7 @@ PAGES: Final[Mapping[str, Page]] = {
     "transfer-leader": Page(
         "Transfer leadership to another voter.",
         "transfer-leader --to cp2 --yes",
-        options={"to": "Name, number or id of the new leader."},
+        options={"to": "Name, number or id of the new leader; default: the voter that lags least."},
     ),
     "snapshot": Page("Save a snapshot to a file."),
     "snapshot save": Page(
@@ -72,7 +72,7 @@ PAGES: Final[Mapping[str, Page]] = {
         "Add a member as a learner.\n\nStart it afterwards, with the options that are printed; then: raftctl member promote NODE",
         "member add cp4=https://10.0.0.4:2380",
         _MEMBER,
-        {"member": "Name and peer URL of the new member."},
+        {"member": "Name and peer URL of the new member.", "voter": None},
     ),
     "member promote": Page(
         "Turn a learner that has caught up into a voter.", "member promote cp4 --yes", options={"node": _NODE}

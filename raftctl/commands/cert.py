@@ -10,11 +10,10 @@ from typing import Annotated, Final
 import typer
 
 from raft_engine.common.certificates import Certificate, utc
-from raft_engine.common.hosts import host_named
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import inspect
 from raftctl.commands.options import CertDirOption, DaysOption, RenewOption
-from raftctl.config.endpoint_url import endpoint_url
+from raftctl.config.endpoint_url import endpoint_url, machine_host
 from raftctl.config.paths import path_of
 from raftctl.credentials.certificate_folder import (
     AUTHORITY_DAYS,
@@ -28,7 +27,7 @@ from raftctl.credentials.certificate_folder import (
     wanted_node,
 )
 from raftctl.credentials.renewal import FOLDER
-from raftctl.credentials.tokens import check_role
+from raftctl.credentials.tokens import check_role, has_admin
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -56,12 +55,12 @@ def ca(
     Copy ca.crt to every node and client. ca.key signs certificates: keep it where raftctl runs,
     never on a node.
     """
-    folder = _folder(session, directory)
+    folder = folder_at(session, directory)
     if drop_earlier:
         _drop_earlier(session, folder)
     else:
         made = folder.make_authority(domain, days or AUTHORITY_DAYS, renew=renew)
-        _show_made(session, [made])
+        show_made(session, [made])
         session.output.note(f"copy {made.certificate.name} to every node and client; keep {made.key.name} on none of them")
 
 
@@ -91,7 +90,7 @@ def node(
     """
     shared = [_host(text) for text in host or []]
     wanted = [wanted_node(node_id, [*own, *shared], days or NODE_DAYS) for node_id, own in map(_parse_node, nodes)]
-    _issue(session, _folder(session, directory), wanted, renew=renew)
+    show_made(session, _issue(folder_at(session, directory), wanted, renew=renew))
     session.output.note(
         "copy the two files of a node to its machine; it loads them without a restart"
         if renew
@@ -120,11 +119,15 @@ def client(
     """
     if role is not None:
         check_role(role)
-    folder = _folder(session, directory)
-    made = _issue(session, folder, [wanted_client(name, days or CLIENT_DAYS) for name in names], renew=renew)
+    folder = folder_at(session, directory)
+    with folder.together():
+        made = _issue(folder, [wanted_client(name, days or CLIENT_DAYS) for name in names], renew=renew)
+        if role is not None:
+            folder.admit(made, role)
+    show_made(session, made)
     if role is not None:
-        path = folder.admit(made, role)
-        session.output.note(f"{path} gives the role {role} to {', '.join(one.about.hosts[0] for one in made)}")
+        session.output.note(f"{folder.tokens_file} gives the role {role} to {', '.join(one.about.hosts[0] for one in made)}")
+        report_tokens(session, folder)
     elif not renew:
         line = f"ROLE {made[0].certificate.stem.removeprefix('client-')} cert:{made[0].about.hosts[0]}"
         session.output.note(f"to give it a role, add this line to the tokens file of the nodes: {line}")
@@ -143,7 +146,7 @@ def show(
     For a node, shows the certificate that it presents, and whether raftctl trusts it. HOST:PORT may
     be its raft address, too.
     """
-    folder = _folder(session, directory)
+    folder = folder_at(session, directory)
     if file is not None and _is_address(file):
         _show_node(session, file, folder.certificate("ca"))
         return
@@ -172,17 +175,25 @@ def _show_node(session: Session, text: str, authority: Path) -> None:
     session.output.show("certificates", {"items": [data]}, lines, items=[data], names=[url])
 
 
-def _issue(session: Session, folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> Sequence[Made]:
+def _issue(folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> Sequence[Made]:
     stems = [one.stem for one in wanted]
     twice = next((stem for stem in stems if stems.count(stem) > 1), None)
     if twice is not None:
         raise usage(f"{twice} is named twice", "name each one once")
-    made = folder.issue(wanted, renew=renew)
-    _show_made(session, made)
-    return made
+    return folder.issue(wanted, renew=renew)
 
 
-def _show_made(session: Session, made: Sequence[Made]) -> None:
+def report_tokens(session: Session, folder: CertificateFolder) -> None:
+    """Say what to do with a tokens file that has changed."""
+    if session.flags.dry_run:
+        return
+    if not has_admin(folder.tokens()):
+        session.output.warn(f"{folder.tokens_file} has no admin; with it nobody can change members or rebuild a node")
+    session.output.note(f"{folder.tokens_file} has changed: copy it to every node; raftctl doctor shows which lack it")
+
+
+def show_made(session: Session, made: Sequence[Made]) -> None:
+    """Print the certificates that were made."""
     kind, did = ("plan", "would make") if session.flags.dry_run else ("certificates", "made")
     items = [{"file": str(one.certificate), "key": str(one.key), **_data(one.about)} for one in made]
     lines = [f"{did} {one.certificate} and {one.key.name}, valid {_validity(one.about)}" for one in made]
@@ -251,7 +262,8 @@ def _data(about: Certificate) -> dict[str, object]:
     }
 
 
-def _folder(session: Session, directory: Path | None) -> CertificateFolder:
+def folder_at(session: Session, directory: Path | None) -> CertificateFolder:
+    """Return the folder that `--dir` names."""
     path = Path(FOLDER) if directory is None else path_of(str(directory), "--dir", code="usage")
     return CertificateFolder(path, dry_run=session.flags.dry_run)
 
@@ -265,11 +277,4 @@ def _parse_node(text: str) -> tuple[int, list[str]]:
 
 
 def _host(text: str) -> str:
-    hint = "write a name or an address, as in 10.0.0.1"
-    try:
-        host = host_named(text).strip("[]")
-    except ValueError as error:
-        raise usage(f"--host: {error}", hint) from error
-    if host in {"0.0.0.0", "::"}:  # noqa: S104 (refused)
-        raise usage(f"--host: {host} is not the address of one machine", hint)
-    return host
+    return machine_host(text, "--host").strip("[]")

@@ -19,7 +19,7 @@ from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
-from raftctl.text import node_list
+from raftctl.text import by_count, listed, node_list
 
 _FLAGS = ("enable_tick", "enable_heartbeat", "enable_elect", "enable_pre_vote")
 
@@ -45,6 +45,17 @@ def init(
         for node_id, address in sorted(members.items())
     ]
     formed = None if abort else _formed(observed, members)
+
+    def outcome(leader: int | None) -> str:
+        voters = f"{by_count(len(members), 'voter', 'voters')} {listed(sorted(members))}"
+        return f"Cluster {cluster} formed: {voters}" + (f"; node {leader} leads" if leader is not None else "")
+
+    def send() -> ActionReply:
+        if abort:
+            return session.client.abort_init()
+        reply = formed or session.client.init(members, wait_s=wait_s(session))
+        return msgspec.structs.replace(reply, detail=outcome(reply.leader)) if reply.observed and reply.changed else reply
+
     action = Action(
         name="init",
         what=f"aborting the init of cluster {cluster}"
@@ -54,14 +65,8 @@ def init(
         requested={"abort": True} if abort else {"members": sorted(members)},
         tier=Tier.MILD,
         cluster=cluster,
-        send=(lambda: formed)
-        if formed is not None
-        else session.client.abort_init
-        if abort
-        else lambda: session.client.init(members, wait_s=wait_s(session)),
-        seen=lambda after: (
-            f"node {after.leader.node_id} leads term {after.leader.term}" if after.leader is not None else None
-        ),
+        send=send,
+        seen=lambda after: None if after.leader is None else outcome(after.leader.node_id),
         steps=steps,
     )
     perform(session, [action])

@@ -9,6 +9,7 @@ import msgspec
 
 from raft_engine.common.certificates import utc
 from raft_engine.common.tls import read_credentials
+from raft_engine.common.token_lines import tag_of
 from raftctl import __version__
 from raftctl.actions import backup_save
 from raftctl.actions.etcd.vitals import vitals_of
@@ -26,6 +27,7 @@ from raftctl.commands.all_contexts import show_all
 from raftctl.commands.options import AllContextsOption
 from raftctl.config.known_clusters import recall
 from raftctl.credentials.renewal import folder_of
+from raftctl.credentials.tokens import TOKENS_FILE, read_lines
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
@@ -86,6 +88,7 @@ def _gather(session: Session) -> DoctorInput:
     path, mode = _token_file(session)
     again = _second_poll(session)
     now = before if again is None else again
+    settings = session.client.settings([status.node_id for status in now.statuses])
     entry = session.settings.context_or_none
     known = recall(session.settings.context_name or "") if session.settings.endpoints_are_of_context else None
     return DoctorInput(
@@ -106,7 +109,23 @@ def _gather(session: Session) -> DoctorInput:
         unfinished_runs=_unfinished(now.cluster),
         etcd=vitals_of(session, now) if now.is_etcd else Vitals(),
         backup_problem=_backup_problem(session, now),
+        settings={node: None if isinstance(one, CtlError) else one for node, one in settings.items()},
+        has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if not isinstance(one, CtlError)]),
     )
+
+
+def _has_tokens_file(session: Session, nodes: Sequence[int]) -> dict[int, bool]:
+    """Return whether each node uses the tokens file beside the authority's key; only an admin may ask."""
+    authority = session.settings.cacert
+    if authority is None or authority.parent != folder_of(authority):
+        return {}
+    try:
+        clients = [client for _text, client in read_lines(authority.parent / TOKENS_FILE) if client is not None]
+    except CtlError:
+        return {}
+    answers = session.client.settings(nodes, tag_of(clients))
+    codes = {node: one.code if isinstance(one, CtlError) else "" for node, one in answers.items()}
+    return {node: not code for node, code in codes.items() if code in {"", "precondition_failed"}}
 
 
 def _backup_problem(session: Session, observed: Observation) -> str:

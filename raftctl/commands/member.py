@@ -2,35 +2,62 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Annotated
 
 import typer
 
 from raftctl.actions import membership
+from raftctl.actions.action import Action
 from raftctl.actions.etcd import members as etcd_members
-from raftctl.actions.perform import perform
-from raftctl.cluster.observation import ALL_NODES
+from raftctl.actions.perform import perform, perform_in_turn
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.commands.completers import complete_nodes
 from raftctl.commands.etcd import client_of
-from raftctl.commands.member_addresses import ask_member
+from raftctl.commands.member_addresses import ask_member, ask_members
 from raftctl.commands.options import NodeArgument
 from raftctl.config.settings import Engine
+from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 
 
 def add(
     session: Session,
-    member: Annotated[str, typer.Argument(metavar="URL", help="Management URL of the node, or ID=RAFT,URL.")],
+    member: Annotated[
+        list[str], typer.Argument(metavar="HOST...", help="Host or management URL of a node, or ID=RAFT,URL.")
+    ],
+    voter: Annotated[bool, typer.Option("--voter", help="Promote the nodes once all have caught up.")] = False,
 ) -> None:
-    """Add a node as a learner, and wait until it has caught up.
+    """Add nodes as learners, and wait until they have caught up.
 
-    Its process must be running, with an empty data directory. On etcd: NAME=PEER-URL; start the
+    Their processes must be running, with empty data directories. On etcd: NAME=PEER-URL; start the
     member afterwards, with the options that are printed.
     """
     if session.settings.engine is Engine.ETCD:
-        perform(session, [etcd_members.add(client_of(session, ""), session.observe_with_leader(), member)])
+        if voter or len(member) > 1:
+            hint = "add one, start it, then: raftctl member promote NODE"
+            raise usage("etcd adds one learner at a time, which is started afterwards", hint)
+        perform(session, [etcd_members.add(client_of(session, ""), session.observe_with_leader(), member[0])])
         return
-    node, address = ask_member(session, member)
-    perform(session, [membership.add(session, session.observe_with_leader(), node, address)])
+    members = ask_members(session, member)
+    planned = session.observe_with_leader(full_timeout_for=ALL_NODES if voter else ())
+    if len(members) == 1 and not voter:
+        perform(session, [membership.add(session, planned, *members.popitem())])
+        return
+
+    def observe() -> Observation:
+        now = session.observe_with_leader(full_timeout_for=ALL_NODES if voter else ())
+        if now.membership.voters != planned.membership.voters:
+            raise CtlError("precondition_failed", "the voters have changed since the plan", hint="repeat the command")
+        return now
+
+    def adding(node: int) -> Callable[[], Action]:
+        return lambda: membership.add(session, observe(), node, members[node])
+
+    promoting = [lambda: membership.promote(session, observe(), list(members))] if voter else []
+    perform_in_turn(
+        session, membership.add_all(session, planned, members, as_voters=voter), [*map(adding, members), *promoting]
+    )
 
 
 def set_address(
@@ -46,9 +73,18 @@ def set_address(
     perform(session, [membership.set_address(session, session.observe_with_leader(), node, address)])
 
 
-def promote(session: Session, node: NodeArgument) -> None:
-    """Turn a learner that has caught up into a voter."""
-    perform(session, [membership.promote(session, session.observe_with_leader(full_timeout_for=ALL_NODES), node)])
+def promote(
+    session: Session,
+    node: Annotated[
+        list[int],
+        typer.Argument(
+            min=1, metavar="NODE...", help="Node id, or the name of an etcd member.", autocompletion=complete_nodes
+        ),
+    ],
+) -> None:
+    """Turn learners that have caught up into voters."""
+    observed = session.observe_with_leader(full_timeout_for=ALL_NODES)
+    perform(session, [membership.promote(session, observed, sorted({*node}))])
 
 
 def demote(session: Session, node: NodeArgument) -> None:

@@ -1,12 +1,13 @@
 """The id and addresses of a node that is to be a member: what was typed, and what the node says.
 
-A URL is enough, as the node knows the rest. `ID=RAFT,URL` is for a node that does not run yet, or
+A host or a URL is enough, as the node knows the rest. `ID=RAFT,URL` is for a node that does not run yet, or
 that others reach at addresses that it does not advertise.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -15,7 +16,7 @@ from raft_engine.common.tls import with_https
 from raftctl.actions.new_cluster import may_be_starting
 from raftctl.client.interface import ClusterClient
 from raftctl.cluster.models import Address, NodeStatus
-from raftctl.config.endpoint_url import endpoint_url
+from raftctl.config.endpoint_url import MANAGEMENT_PORT, endpoint_url, machine_host
 from raftctl.deadline import STARTED_WITHIN_S, Deadline
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
@@ -24,7 +25,7 @@ _OTHERWISE: Final = "name it with its id and addresses: ID=RAFT,URL"
 
 
 class _Named(msgspec.Struct, frozen=True):
-    """A node as it was typed. `url` may lack its scheme. `node` None: there is only the URL."""
+    """A node as it was typed. `url` may lack its scheme. `raft` empty: the node is asked."""
 
     url: str
     node: int | None = None
@@ -32,21 +33,28 @@ class _Named(msgspec.Struct, frozen=True):
 
 
 def _parse(text: str) -> _Named:
-    """Return the parts of `URL` or `ID=RAFT,URL`. Raises: CtlError: usage."""
+    """Return the parts of `HOST`, `ID=HOST`, `URL` or `ID=RAFT,URL`. Raises: CtlError: usage."""
     node, equals, addresses = (part.strip() for part in text.partition("="))
-    raft, _comma, url = (part.strip() for part in addresses.partition(","))
+    raft, comma, url = (part.strip() for part in addresses.partition(","))
     host, _colon, port = raft.rpartition(":")
-    try:
-        endpoint_url(url if equals else node)
-    except CtlError:
-        pass
-    else:
-        if not equals and ":" in node:
-            return _Named(node)
-        if node.isdecimal() and int(node) > 0 and host and port.isdecimal():
-            return _Named(url, int(node), raft)
-    hint = "write ID=RAFT,URL, as in 4=10.0.0.4:7101,https://10.0.0.4:9101, or the URL alone"
-    raise usage(f"{text!r} is not a member", hint)
+    with suppress(CtlError):
+        if not equals:
+            return _Named(_with_port(node))
+        if node.isdecimal() and int(node) > 0:
+            if comma and host and port.isdecimal() and endpoint_url(url):
+                return _Named(url, int(node), raft)
+            if not comma and (url := _with_port(raft)) != raft:  # a port could be either of the two
+                return _Named(url, int(node))
+    hint = "write its host or URL, as in 10.0.0.4, or ID=RAFT,URL, as in 4=10.0.0.4:7101,https://10.0.0.4:9101"
+    raise usage(f"{text!r} is not the address of a node", hint)
+
+
+def _with_port(text: str) -> str:
+    """Return a URL as it is, and a host alone with the usual port. Raises: CtlError."""
+    if "/" not in text and (text.count(":") != 1 and "]:" not in text):
+        return f"{machine_host(text, 'HOST')}:{MANAGEMENT_PORT}"
+    endpoint_url(text)
+    return text
 
 
 def urls_of(texts: Sequence[str]) -> list[str]:
@@ -82,8 +90,11 @@ def _ask(session: Session, named: _Named) -> tuple[int, Address]:
     url = endpoint_url(named.url, scheme=scheme)
     asked = with_https(url) if session.settings.always_tls else url
     client = session.client_of([asked])
-    if named.node is None:
-        return _advertised(_await_status(session, client, asked), asked)
+    if named.node is None or not named.raft:
+        node, address = _advertised(_await_status(session, client, asked), asked)
+        if named.node not in {None, node}:
+            raise usage(f"node {node} answers at {asked}, not node {named.node}", "name the host alone")
+        return node, address
     status = client.statuses_at([asked])[asked]
     if isinstance(status, NodeStatus) and status.node_id != named.node:
         session.output.warn(f"node {status.node_id} answers at {asked}, not node {named.node}")

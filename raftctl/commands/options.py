@@ -36,7 +36,14 @@ NodeArgument = Annotated[
     typer.Argument(min=1, metavar="NODE", help="Node id, or the name of an etcd member.", autocompletion=complete_nodes),
 ]
 ToOption = Annotated[
-    int, typer.Option("--to", min=1, metavar="N", help="Id of the new leader.", autocompletion=complete_nodes)
+    int | None,
+    typer.Option(
+        "--to",
+        min=1,
+        metavar="N",
+        help="Id of the new leader; default: the voter that lags least.",
+        autocompletion=complete_nodes,
+    ),
 ]
 ContextArgument = Annotated[str, typer.Argument(metavar="NAME", autocompletion=complete_contexts)]
 AllOption = Annotated[bool, typer.Option("--all", help="Every node that answers; exit 10 if a member does not answer.")]

@@ -80,9 +80,9 @@ def purge_log(
     )
 
 
-def transfer_leader(session: Session, to: ToOption) -> None:
+def transfer_leader(session: Session, to: ToOption = None) -> None:
     """Transfer leadership to another voter."""
-    observed = session.observe_with_leader(full_timeout_for=[to])
+    observed = session.observe_with_leader(full_timeout_for=() if to is None else [to])
     perform(session, [triggers.transfer_leader(session, observed, to)])
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from typing import Final
 
 from raft_engine.common.hosts import host_named
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, usage
 
+MANAGEMENT_PORT: Final = 9101
+"""Of a machine that is named without a port."""
 ENDPOINT_HINT: Final = (
     "an endpoint is a node's management URL, as http://127.0.0.1:9101 (HOST alone means port 80); "
     "a context is named with -c NAME"
@@ -40,6 +43,26 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
             "usage" if where.startswith("--") else "config", f"{where}: {text!r} is not the URL of an endpoint", hint=hint
         )
     return _ROUTE.sub("", whole).rstrip("/")
+
+
+def machine_host(text: str, where: str) -> str:
+    """Return the name or address of one machine; an IPv6 address in brackets.
+
+    Args:
+        where: the option or argument that holds it.
+    Raises: CtlError: usage.
+    """
+    hint = "write a name or an address, as in 10.0.0.1"
+    try:
+        host = host_named(f"[{text}]" if text.count(":") > 1 and not {*"[/"} & {*text} else text)
+        if re.fullmatch(r"\[.*|[0-9.]+", host):
+            address = ipaddress.ip_address(host.strip("[]"))
+            if address.is_unspecified or "%" in host:
+                raise usage(f"{where}: {address} is not the address of one machine", hint)
+            return f"[{address}]" if address.version == 6 else host
+    except ValueError as error:
+        raise usage(f"{where}: {error}", hint) from error
+    return host
 
 
 def _as_sent(url: str) -> str:

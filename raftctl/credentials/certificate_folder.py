@@ -1,7 +1,9 @@
 """The folder of a cluster's certificates: an authority, and two files for each node and client.
 
-    ca.crt  ca.key  node-1.crt  node-1.key  client-alice.crt  client-alice.key
+    ca.crt  ca.key  node-1.crt  node-1.key  client-alice.crt  client-alice.key  tokens
 
+`raftctl cluster new` puts a folder for each machine beside it, `DOMAIN-ID`. That folder has the only
+key of its node, and copies of the node's certificate, `ca.crt` and `tokens`, which are kept equal.
 A new authority is listed in `ca.crt` before the earlier one, which stays trusted until it is
 dropped.
 Source: docs/security.md.
@@ -10,17 +12,21 @@ Source: docs/security.md.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from functools import cached_property
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificates
 from raft_engine.common.tls import TlsFileError, is_domain, read_credentials
+from raft_engine.common.token_lines import TokenLine
 from raftctl.config.locking import exclusive
 from raftctl.credentials.certificates import Pair, UnusableError, first_of, new_authority, new_certificate
+from raftctl.credentials.machine_folder import SETTINGS_FILE
 from raftctl.credentials.renewal import cert_command, renewing
 from raftctl.credentials.secret_files import PUBLIC, NewFile, check_absent, write
-from raftctl.credentials.tokens import admitting
+from raftctl.credentials.tokens import TOKENS_FILE, read_lines
 from raftctl.errors import CtlError, usage
 from raftctl.text import for_shell, listed
 
@@ -74,13 +80,16 @@ class CertificateFolder:
 
     def __init__(self, path: Path, *, dry_run: bool = False) -> None:
         self.path = path
+        self.tokens_file = path / TOKENS_FILE
         self._dry_run = dry_run
+        self._pending: dict[Path, NewFile] | None = None
+        """The files of a `together` block."""
 
     def certificate(self, stem: str) -> Path:
         return self.path / f"{stem}.crt"
 
     def key(self, stem: str) -> Path:
-        return self.path / f"{stem}.key"
+        return self.machines.get(stem, self.path) / f"{stem}.key"
 
     def command(self, words: str) -> str:
         """Return a command of `raftctl cert` that works on this folder."""
@@ -99,7 +108,7 @@ class CertificateFolder:
             raise usage("--domain is missing", "write --domain NAME, with the name of the cluster in node.toml")
         pair = new_authority(self.domain if domain is None else checked_domain(domain), days)
         files = [NewFile(key, pair.key), NewFile(certificate, pair.certificate + earlier, PUBLIC)]
-        self._write(files, renew=renew, hint=hint)
+        self.write(files, replaces=renew, hint=hint)
         return Made(certificate, key, read_certificates(pair.certificate)[0])
 
     def drop_earlier_authorities(self) -> Sequence[Certificate]:
@@ -114,14 +123,14 @@ class CertificateFolder:
             message = f"{listed(late)}: signed by an earlier authority; nothing was changed"
             raise CtlError("refused", message, hint=f"first: {self.renewing(late[0])}")
         if earlier:
-            self._write([NewFile(path, first_of(_read(path)), PUBLIC)], renew=True)
+            self.write([NewFile(path, first_of(_read(path)), PUBLIC)], replaces=True)
         return earlier
 
     @property
     def domain(self) -> str:
         """The domain of the authority."""
         path = self.certificate(_AUTHORITY)
-        about = certificates_in(path)[0]
+        about = (read_certificates(self._content(path)) if path in (self._pending or ()) else certificates_in(path))[0]
         if not about.is_authority or len(about.hosts) != 1:
             hint = "let the program that made it sign, or choose another --dir"
             raise CtlError("config", f"{path} was not made by raftctl cert ca", hint=hint)
@@ -142,21 +151,39 @@ class CertificateFolder:
         for one, (certificate, key) in zip(wanted, paths, strict=True):
             pair = self._signed(authority, one, domain)
             files += [NewFile(key, pair.key), NewFile(certificate, pair.certificate, PUBLIC)]
-            made.append(Made(certificate, key, read_certificates(pair.certificate)[0]))
-        self._write(files, renew=renew, hint=hint)
+            made.append(Made(key.with_suffix(".crt"), key, read_certificates(pair.certificate)[0]))
+        self.write(files, replaces=renew, hint=hint)
         return made
 
-    def admit(self, clients: Sequence[Made], role: str) -> Path:
-        """Give clients a role in the folder's tokens file, which every node needs; return its
-        path.
-        """
-        path = self.path / "tokens"
-        with exclusive(path):
-            text = _read(path).decode("utf-8", "surrogateescape") if path.exists() else ""
-            for client in clients:
-                text = admitting(text, role, client.certificate.stem.removeprefix("client-"), client.about.hosts[0])
-            self._write([NewFile(path, text.encode("utf-8", "surrogateescape"))], renew=True)
-        return path
+    def add_machine(self, node: Wanted, settings: str) -> Path:
+        """Make the folder of a machine, and return it. `settings`: the text of its node.toml."""
+        place = self._place_of(node.stem)
+        check_absent([place, self.certificate(node.stem), self.key(node.stem)], "choose another id, as in 7=HOST")
+        self.machines[node.stem] = place
+        self.issue([node])
+        authority = self.certificate(_AUTHORITY)
+        copies = [
+            NewFile(place / authority.name, self._content(authority), PUBLIC),
+            NewFile(place / TOKENS_FILE, self._content(self.tokens_file)),
+        ]
+        self.write([NewFile(place / SETTINGS_FILE, settings.encode(), PUBLIC), *copies])
+        return place
+
+    @cached_property
+    def machines(self) -> dict[str, Path]:
+        """The folders of machines that are still beside this one, by `node-ID`."""
+        found = {}
+        for stem in (f"node-{node_id}" for node_id in self.node_ids()):
+            with suppress(OSError, CtlError):
+                place = self._place_of(stem)
+                if not (self.path / f"{stem}.key").exists() and _read(place / f"{stem}.crt") == _read(
+                    self.certificate(stem)
+                ):
+                    found[stem] = place
+        return found
+
+    def _place_of(self, stem: str) -> Path:
+        return self.path.parent / f"{self.domain}{stem.removeprefix('node')}"
 
     def _signed(self, authority: Pair, wanted: Wanted, domain: str) -> Pair:
         own = f"{wanted.stem}.{domain}"
@@ -194,16 +221,81 @@ class CertificateFolder:
 
     def _authority(self) -> Pair:
         certificate, key = self.certificate(_AUTHORITY), self.key(_AUTHORITY)
-        if not certificate.exists() and not key.exists():
+        if not self.has(certificate) and not self.has(key):
             hint = f"first make one: {self.command('ca --domain NAME')}"
             raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
-        return Pair(_read(certificate), _read(key))
+        return Pair(self._content(certificate), self._content(key))
 
-    def _write(self, files: Sequence[NewFile], *, renew: bool, hint: str = "") -> None:
-        if not self._dry_run:
-            write(files, replaces=renew, hint=hint)
+    # -- tokens ------------------------------------------------------------------------------------
+
+    def tokens(self, *, must_exist: bool = False) -> list[TokenLine]:
+        """Return the clients in the tokens file."""
+        lines = read_lines(self.tokens_file) if must_exist or self.tokens_file.exists() else []
+        return [client for _text, client in lines if client is not None]
+
+    def admit(self, clients: Sequence[Made], role: str) -> Path:
+        """Give clients this role and no other in the tokens file; return its path."""
+        new = [TokenLine(role, one.certificate.stem.removeprefix("client-"), host=one.about.hosts[0]) for one in clients]
+        self.change_tokens(add=new, drop=[line for line in self.tokens() if line.host in {one.host for one in new}])
+        return self.tokens_file
+
+    def change_tokens(self, *, add: Sequence[TokenLine] = (), drop: Sequence[TokenLine] = ()) -> None:
+        """Rewrite the tokens file, once in a `together` block. Its other lines stay as they are."""
+        lines = read_lines(self.tokens_file) if self.tokens_file.exists() else []
+        texts = [*(text for text, client in lines if client not in drop), *map(str, add), ""]
+        self.write([NewFile(self.tokens_file, "\n".join(texts).encode())], replaces=True)
+
+    # -- writing -----------------------------------------------------------------------------------
+
+    @contextmanager
+    def together(self) -> Iterator[list[Callable[[], None]]]:
+        """Write the files of the block at its end, all or none; other commands wait meanwhile.
+
+        Yields:
+            A list for calls that must succeed before any file gets its name.
+        """
+        first: list[Callable[[], None]] = []
+        is_new = not self.path.exists()
+        with nullcontext() if self._dry_run else exclusive(self.tokens_file):
+            self._pending = {}
+            try:
+                yield first
+                if not self._dry_run:
+                    write(list(self._pending.values()), replaces=True, first=first)
+            finally:
+                self._pending = None
+                if is_new:
+                    with suppress(OSError):
+                        self.path.rmdir()  # only if it is empty, after a failure
+
+    def write(self, files: Sequence[NewFile], *, replaces: bool = False, hint: str = "") -> None:
+        """Write files, and their copies in the folders of machines."""
+        files = [*files, *(copy for file in files if file.path.parent == self.path for copy in self._copies(file))]
+        if not replaces:
+            check_absent([file.path for file in files], hint)
+        if self._pending is not None:
+            self._pending |= {file.path: file for file in files}
+        elif not self._dry_run:
+            write(files, replaces=replaces, hint=hint)
+
+    def _copies(self, file: NewFile) -> list[NewFile]:
+        name = file.path.name
+        places = [place for stem, place in self.machines.items() if name in {f"{stem}.crt", "ca.crt", TOKENS_FILE}]
+        return [file._replace(path=place / name) for place in places]
+
+    def _content(self, path: Path) -> bytes:
+        pending = (self._pending or {}).get(path)
+        return _read(path) if pending is None else pending.contents
 
     # -- what is there -----------------------------------------------------------------------------
+
+    def has(self, path: Path) -> bool:
+        """Return whether a file exists, or is about to be written."""
+        return path in (self._pending or ()) or path.exists()
+
+    def node_ids(self) -> list[int]:
+        """Return the nodes that have a certificate."""
+        return sorted(int(file.stem[5:]) for file in self.files() if re.fullmatch("node-[0-9]+", file.stem))
 
     def files(self) -> list[Path]:
         """Return the files with certificates, the authority first."""

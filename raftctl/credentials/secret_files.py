@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -39,21 +39,27 @@ def check_absent(paths: Sequence[Path], hint: str) -> None:
         raise CtlError("refused", message, hint=hint)
 
 
-def write(files: Sequence[NewFile], *, replaces: bool = False, hint: str = "") -> None:
+def write(
+    files: Sequence[NewFile], *, replaces: bool = False, hint: str = "", first: Sequence[Callable[[], None]] = ()
+) -> None:
     """Write the files; their directories are made for this user alone.
 
     Args:
         hint: for files that exist.
+        first: called when everything is on the disk; if one fails, no file is written.
     Raises: CtlError: refused, a file exists; target_failed, it cannot be written.
     """
     if not replaces:
         check_absent([file.path for file in files], hint)
     drafts = [(file.path.with_name(f".{file.path.name}.{os.getpid()}"), file) for file in files]
+    new_directories = {file.path.parent for file in files if not os.path.lexists(file.path.parent)}
     try:
         for draft, file in drafts:
             file.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             _write_one(draft, file)
         with signals.deferred():
+            for call in first:
+                call()
             for draft, file in drafts:
                 _put(draft, file.path, replaces=replaces)
             for directory in {file.path.parent for file in files}:
@@ -67,6 +73,9 @@ def write(files: Sequence[NewFile], *, replaces: bool = False, hint: str = "") -
         for draft, _file in drafts:
             with contextlib.suppress(OSError):
                 draft.unlink()
+        for directory in new_directories:
+            with contextlib.suppress(OSError):
+                directory.rmdir()  # only an empty one, after a failure
 
 
 def _write_one(path: Path, file: NewFile) -> None:

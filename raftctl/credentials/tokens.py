@@ -1,4 +1,4 @@
-"""Generates bearer tokens, and writes the line by which a node knows one.
+"""Generates bearer tokens, and reads the file by which nodes know them.
 
 Nodes keep the hash alone. A token has 256 random bits, so a fast hash is sufficient.
 Source: docs/security.md (tokens).
@@ -9,11 +9,15 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
+from collections.abc import Iterable
+from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftctl.errors import usage
+from raft_engine.common.text import UnreadableTextError, read_text
+from raft_engine.common.token_lines import ROLES, TokenLine, parse_line
+from raftctl.errors import CtlError, usage
 
-ROLES: Final = ("monitor", "read", "write", "operate", "admin")
+TOKENS_FILE: Final = "tokens"
 _BYTES: Final = 32
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 
@@ -22,7 +26,7 @@ class Token(NamedTuple):
     """`line`: for the tokens file of the nodes."""
 
     secret: str
-    line: str
+    line: TokenLine
 
 
 def check_role(role: str) -> None:
@@ -31,15 +35,25 @@ def check_role(role: str) -> None:
         raise usage(f"there is no role {role!r}", f"roles: {', '.join(ROLES)}, each with the rights of those before it")
 
 
-def admitting(tokens: str, role: str, name: str, host: str) -> str:
-    """Return the text of a tokens file that gives a certificate this role, and no other.
+def has_admin(lines: Iterable[TokenLine]) -> bool:
+    return any(line.role == "admin" for line in lines)
 
-    Args:
-        host: the DNS name in the certificate.
+
+def read_lines(path: Path) -> list[tuple[str, TokenLine | None]]:
+    """Return each line of a tokens file as it is written, and its client if it has one.
+
+    Raises: CtlError: config, nodes would refuse the file.
     """
-    credential = f"cert:{host}"
-    kept = [line for line in tokens.splitlines() if line.split()[2:3] != [credential]]
-    return "\n".join([*kept, f"{role} {name} {credential}", ""])
+    lines = []
+    try:
+        for text in read_text(path).splitlines():
+            lines.append((text, parse_line(text)))  # noqa: PERF401 (the error needs the count)
+    except (OSError, UnreadableTextError) as error:
+        message = f"{path} cannot be read: {getattr(error, 'strerror', error)}"
+        raise CtlError("config", message, hint="work where the directory certs is, or name it with --dir") from error
+    except ValueError as error:
+        raise CtlError("config", f"{path} line {len(lines) + 1}: {error}", hint="correct or delete that line") from None
+    return lines
 
 
 def new_token(role: str, name: str) -> Token:
@@ -50,4 +64,4 @@ def new_token(role: str, name: str) -> Token:
             f"the name {name!r} does not fit into the tokens file", "use letters, digits and . _ @ -, without spaces"
         )
     secret = secrets.token_urlsafe(_BYTES)
-    return Token(secret, f"{role} {name} sha256:{hashlib.sha256(secret.encode()).hexdigest()}")
+    return Token(secret, TokenLine(role, name, hashlib.sha256(secret.encode()).digest()))

@@ -76,6 +76,8 @@ class FakeCluster:
         self.learners: list[int] = []
         self.moved: dict[int, Json] = {}
         """Addresses that were changed."""
+        self.settings: dict[int, Json] = {}
+        """What nodes reply to /v1/settings, if it is not empty."""
         self.nodes = {node: self._status(node) for node in self.voters}
         self.lead(1)
 
@@ -290,6 +292,9 @@ class FakeCluster:
     def _runtime_config(self, node: int, body: Json) -> httpx.Response:
         self.nodes[node]["runtime_config"] |= body
         return self.done(node, "runtime_config", "", **self.nodes[node]["runtime_config"])
+
+    def _settings(self, node: int, _body: Json) -> httpx.Response:
+        return httpx.Response(200, json={"settings": {}, "clients": [], **self.settings.get(node, {})})
 
     def _init(self, node: int, _body: Json) -> httpx.Response:
         return self.done(node, "init", "the cluster has a leader")

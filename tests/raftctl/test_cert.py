@@ -236,10 +236,15 @@ def test_a_client_name_always_makes_a_dns_name():
 
 
 def test_a_client_has_one_role_in_the_tokens_file_and_other_lines_stay(raftctl, folder):
-    (folder / "tokens").write_text("# ours\nread shop sha256:aa", "ascii")
+    (folder / "tokens").write_text(f"# ours\nread  shop sha256:{'a' * 64}", "ascii")
     raftctl("cert client alice bob --role admin")
     raftctl("cert client alice --role read --renew")
-    lines = ["# ours", "read shop sha256:aa", "admin bob cert:client-bob.orders", "read alice cert:client-alice.orders"]
+    lines = [
+        "# ours",
+        f"read  shop sha256:{'a' * 64}",
+        "admin bob cert:client-bob.orders",
+        "read alice cert:client-alice.orders",
+    ]
     assert lines == (folder / "tokens").read_text("ascii").splitlines()
     assert 0o600 == stat.S_IMODE((folder / "tokens").stat().st_mode)
     assert "no role 'root'" in raftctl("cert client carl --role root", code=2).err

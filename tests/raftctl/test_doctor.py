@@ -32,7 +32,7 @@ def found(raftctl, code=10):
 
 def test_a_cluster_that_is_well_has_no_findings_and_exits_with_0(cluster, raftctl):
     data = raftctl("doctor -o json").data
-    assert (data["findings"], data["worst"], len(data["rules"])) == ([], None, 36)
+    assert (data["findings"], data["worst"], len(data["rules"])) == ([], None, 39)
     assert "no problems" in raftctl("doctor").out
     assert [] == cluster.mutations
 
@@ -527,3 +527,31 @@ def test_a_run_that_is_at_work_is_not_unfinished(cluster, raftctl):
     assert "is unfinished" not in raftctl("doctor").out
     journal.close()
     assert "is unfinished" in raftctl("doctor", code=10).out
+
+
+ADMIN, SHOP = {"role": "admin", "name": "ann"}, {"role": "write", "name": "shop"}
+
+
+def test_a_node_that_lacks_a_token_is_named(cluster, raftctl):
+    cluster.settings = {1: {"clients": [ADMIN, SHOP]}, 2: {"clients": [ADMIN]}, 3: {"clients": [SHOP, ADMIN]}}
+    [one] = found(raftctl).values()
+    assert (one["node"], one["evidence"]) == (2, "lacks shop (write), which other nodes admit")
+
+
+def test_nodes_without_an_admin_are_a_warning(cluster, raftctl):
+    cluster.settings = {node: {"clients": [SHOP]} for node in cluster.nodes}
+    assert "nodes 1, 2 and 3 admit no admin" in found(raftctl)["admin"]["evidence"]
+
+
+@pytest.mark.parametrize(("name", "code"), [("raft.heartbeat_interval_ms", 0), ("tls.refuse", 10)])
+def test_settings_that_differ_are_named(cluster, raftctl, name, code):
+    cluster.settings = {node: {"settings": {name: node // 3, "node_id": node}} for node in cluster.nodes}
+    [one] = raftctl("doctor -o json", code=code).data["findings"]
+    assert one["evidence"] == f"{name} differs: 0 on nodes 1 and 2; 1 on node 3"
+
+
+def test_the_settings_of_an_earlier_version_are_unknown(cluster, raftctl):
+    cluster.settings = {node: {"clients": [ADMIN]} for node in cluster.nodes}
+    cluster.answers("/v1/settings", problem(404, "not_found"), method="GET", node=2)
+    [one] = found(raftctl, code=0).values()
+    assert "node 2 are unknown" in one["evidence"]

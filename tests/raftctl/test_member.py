@@ -124,3 +124,39 @@ def test_a_new_address_is_named_once_the_cluster_has_it():
     members = {"voters": [1, 2, 3], "learners": []}
     reply = ActionReply(action="set_address", node=1, requested=moved, effective=members, changed=True)
     assert "the cluster finds node 3 at h:7103 and https://h:9103" == sentence(reply)
+
+
+def with_new_nodes(cluster: FakeCluster) -> str:
+    cluster.nodes |= {node: cluster._status(node) for node in (4, 5)}
+    return "127.0.0.1:9104 127.0.0.1:9105"
+
+
+def test_several_nodes_become_voters_in_one_change(cluster, raftctl):
+    raftctl(f"member add {with_new_nodes(cluster)} --voter --yes")
+    assert [body.get("id") or body["voters"] for *_, body in cluster.mutations] == [4, 5, [1, 2, 3, 4, 5]]
+
+
+@pytest.mark.parametrize("form", ["member add {} --voter --dry-run", "explain member add {} --voter"])
+def test_the_plan_shows_the_voters_afterwards(cluster, raftctl, form):
+    assert "5 voters, 3 needed; 2 more may fail" in raftctl(form.format(with_new_nodes(cluster))).out
+    assert cluster.mutations == []
+
+
+def test_no_node_is_promoted_after_the_voters_changed(cluster, raftctl):
+    def demote(request):
+        if request.url.path.endswith("/learners"):
+            cluster.voters = [1, 2]
+
+    cluster.hooks.append(demote)
+    assert "learner is 4" in raftctl(f"member add {with_new_nodes(cluster)} --voter --yes", code=6).out
+    assert cluster.paths == ["/v1/membership/learners"]
+
+
+@pytest.mark.parametrize(("lag", "code", "voters"), [(0, 0, [1, 2, 3, 4, 5]), (6000, 5, [1, 2, 3])])
+def test_several_learners_are_promoted_together_or_not_at_all(cluster, raftctl, lag, code, voters):
+    with_new_nodes(cluster)
+    cluster.learners = [4, 5]
+    cluster.lead(1)
+    cluster.target(5).update(lag=lag)
+    raftctl("member promote 4 5 --yes", code=code)
+    assert cluster.voters == voters

@@ -6,6 +6,7 @@ import copy
 
 import pytest
 
+from raftctl.commands.member_addresses import urls_of
 from tests.raftctl.fake_cluster import url
 
 ADVERTISED = {"raft": "n4.internal:7101", "management": "http://127.0.0.1:9104/raft"}
@@ -39,3 +40,21 @@ def test_the_url_of_another_node_is_a_warning(cluster, raftctl):
 def test_a_node_that_cannot_be_asked_changes_nothing(cluster, raftctl, command):
     assert "ID=RAFT,URL" in raftctl(f"{command} {url(4)} --yes --timeout 1s", code=4).err
     assert cluster.mutations == []
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("n4", "n4:9101"),
+        ("4=10.0.0.4", "10.0.0.4:9101"),
+        ("fd00::4", "[fd00::4]:9101"),
+        ("[::1]:80", "[::1]:80"),
+        ("https://n4", "https://n4"),
+    ],
+)
+def test_a_host_alone_has_the_usual_port(typed, meant):
+    assert urls_of([typed]) == [meant]
+
+
+def test_a_host_with_another_id_is_refused(cluster, raftctl):
+    assert "node 1 answers" in raftctl("member add 4=127.0.0.1 --yes", code=2).err

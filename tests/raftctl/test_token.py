@@ -12,8 +12,8 @@ import sys
 
 import pytest
 
+from raft_engine.common.token_lines import ROLES
 from raft_engine.management.access import Security, load_tokens
-from raftctl.credentials.tokens import ROLES
 
 
 @pytest.fixture
@@ -59,3 +59,62 @@ def test_a_pipe_gets_the_token_alone(here):
 def test_a_line_that_nodes_would_refuse_is_not_made(raftctl, here, line, message):
     assert message in raftctl(line, code=2).err
     assert [] == list(here.glob("*.token"))
+
+
+@pytest.fixture
+def tokens(here):
+    (here / "certs").mkdir()
+    (here / "certs/tokens").write_text("# people\nadmin ann cert:client-ann.orders  # on call")
+    return here / "certs/tokens"
+
+
+@pytest.mark.parametrize("line", ["token create write shop", "token write shop", "token --to shop.token write shop"])
+def test_a_new_token_joins_the_others(raftctl, tokens, line):
+    printed = raftctl(line)
+    assert tokens.read_text() == f"# people\nadmin ann cert:client-ann.orders  # on call\n{printed.out}"
+    assert "certs/tokens has changed" in printed.err
+
+
+def test_appending_the_output_does_not_repeat_the_line(tokens):
+    with tokens.open("a") as file:
+        subprocess.run([sys.executable, "-m", "raftctl", "token", "read", "shop"], stdout=file, check=True)
+    assert [token.name for token in load_tokens(tokens)] == ["ann", "shop"]
+
+
+def test_an_invalid_file_is_not_changed(raftctl, here, tokens):
+    tokens.write_text("admin ann hunter2\n")
+    error = raftctl("token create write shop", code=3).err
+    assert "line 1" in error
+    assert "hunter2" not in error
+    assert not (here / "shop.token").exists()
+
+
+def test_the_list_has_no_hash(raftctl, tokens):
+    raftctl("token create write shop")
+    rows = [line.split() for line in raftctl("token list").out.splitlines()[1:]]
+    assert rows == [["ann", "admin", "certificate", "client-ann.orders"], ["shop", "write", "token"]]
+
+
+def test_without_a_file_the_nodes_are_asked(cluster, raftctl, here):
+    cluster.settings = {node: {"clients": [{"role": "read", "name": "shop"}]} for node in (1, 3)}
+    assert raftctl("token list -o json").data["items"] == [
+        {"name": "shop", "role": "read", "certificate": None, "nodes": [1, 3]}
+    ]
+
+
+def test_revoking_removes_every_token_of_a_name(raftctl, tokens):
+    before = tokens.read_text()
+    raftctl("token create write shop")
+    raftctl("token create read shop --to second")
+    raftctl("token revoke shop nobody", code=13)
+    raftctl("token revoke shop --dry-run")
+    assert len(load_tokens(tokens)) == 3
+    raftctl("token revoke shop")
+    assert tokens.read_text() == before + "\n"
+
+
+def test_the_last_admin_is_revoked_only_with_an_override(raftctl, tokens):
+    assert "token-left" in raftctl("token revoke ann --override admin-left", code=5).err
+    raftctl("token create write shop")
+    assert "no admin would be left" in raftctl("token revoke ann", code=5).err
+    assert "has no admin" in raftctl("token revoke ann --override admin-left").err

@@ -489,3 +489,24 @@ def test_a_leader_without_a_quorum_is_warned_of(cluster, raftctl, line):
 def test_a_second_permission_to_revert_is_warned_of(cluster, raftctl):
     assert "may revert" not in raftctl("allow-next-revert --to 2 --yes --confirm demo").err
     assert "node 2 may revert" in raftctl("allow-next-revert --to 3 --yes --confirm demo").err
+
+
+@pytest.mark.parametrize(
+    "prepare",
+    [
+        lambda c: c.target(2).update(lag=3),
+        lambda c: c.target(2).update(state="probe"),
+        lambda c: c.nodes[2]["runtime_config"].update(enable_elect=False),
+        lambda c: c.down.update({2: httpx.ConnectError("refused")}),
+    ],
+)
+def test_a_transfer_without_a_target_picks_the_best_voter(cluster, raftctl, prepare):
+    prepare(cluster)
+    raftctl("transfer-leader --yes")
+    assert cluster.leader == 3
+
+
+def test_a_transfer_needs_another_voter(cluster, raftctl):
+    cluster.voters, cluster.learners = [1], [2, 3]
+    cluster.lead(1)
+    assert "no other voter" in raftctl("transfer-leader --yes", code=5).err

@@ -56,7 +56,7 @@ def test_the_documented_driver_wipes_as_the_user_of_the_unit(page):
 
 def test_the_documented_data_directory_is_that_of_the_unit():
     [name] = re.findall(r"^StateDirectory=(.*)", (SYSTEMD / "raft-engine.service").read_text(), re.MULTILINE)
-    assert f'data_dir = "/var/lib/{name}"' in (ROOT / "docs" / "operating.md").read_text()
+    assert f"ln -s /var/lib/{name} /etc/raft/data" in (ROOT / "docs" / "services.md").read_text()
 
 
 def test_alerts_and_dashboard_use_metrics_that_exist():

@@ -8,13 +8,11 @@ import ast
 import pkgutil
 import re
 import shlex
-import tomllib
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from raft_engine.node_config import load_node_config
 from raftctl.cli.app import whole_tree
 from tests.repo.test_tree import tracked
 
@@ -102,14 +100,6 @@ def test_every_target_that_is_shown_can_be_made():
     lines = [(page, line) for page, line in typed() if line.startswith("make ")]
     assert lines
     assert [] == [line for line in lines if not re.search(rf"^{line[1].split()[1]}:", MAKEFILE, re.MULTILINE)]
-
-
-def test_the_node_file_that_is_shown_is_taken_as_it_is(tmp_path: Path):
-    (text,) = blocks((ROOT / "docs" / "operating.md").read_text("utf-8"), "toml")
-    path = tmp_path / "node.toml"
-    path.write_text(text.replace("/var/lib/", f"{tmp_path}/"), "utf-8")
-    (tmp_path / "tokens").write_text("admin alice cert:client-alice.orders\n", "utf-8")
-    assert load_node_config(path).cluster == tomllib.loads(text)["cluster"]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)

@@ -11,7 +11,7 @@ from raftctl.checks.findings import finding
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError, usage
+from raftctl.errors import usage
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import listed, node_list
@@ -84,13 +84,4 @@ def drain(session: Session, observed: Observation, node: int) -> Action:
     check_member(observed, node)
     if leader is None or leader.node_id != node:
         return transfer_leader(session, observed, leader.node_id if leader is not None else node)
-    return transfer_leader(session, observed, successor(observed))
-
-
-def successor(observed: Observation) -> int:
-    """Return the voter that should lead next. Raises: CtlError: refused, there is none."""
-    leader = observed.leader
-    others = observed.up_without(leader.node_id) if leader is not None else []
-    if not others:
-        raise CtlError("refused", "no other voter is up that could lead", hint="see: raftctl status")
-    return min(others, key=lambda node: (observed.lag(node) or 0, node))
+    return transfer_leader(session, observed, None)

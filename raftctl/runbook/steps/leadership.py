@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from raftctl.checks.trigger_rules import best_successor
 from raftctl.cluster.models import BarrierReply, Expect, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -80,14 +81,13 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> Facts
     if leader is None or leader.node_id != target:
         return {"summary": f"node {target} does not lead"}
     heirs = [
-        (node_id, progress)
+        node_id
         for node_id, progress in (leader.replication or {}).items()
         if node_id in observed.membership.voters and progress.state == "replicate"
     ]
     if not heirs:
         raise CtlError("target_unreachable", "no other voter can take over leadership")
-    drained = {status.node_id for status in observed.statuses if not status.runtime_config.enable_elect}
-    heir = min(heirs, key=lambda item: (item[0] in drained, item[1].lag))[0]
+    heir = best_successor(observed, heirs)
     try:
         run.client.transfer_leader(heir, expect=Expect(term=leader.term, leader=leader.node_id), wait_s=BARRIER_WAIT_S)
     except CtlError as error:

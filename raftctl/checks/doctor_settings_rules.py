@@ -1,0 +1,74 @@
+"""Rules of `raftctl doctor` about tokens and settings, which each node reads from its own files."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from shlex import quote
+from typing import Final
+
+from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.cluster.models import NodeSettings
+from raftctl.credentials.renewal import FOLDER
+from raftctl.credentials.tokens import TOKENS_FILE
+from raftctl.text import listed, node_list
+
+_OF_ACCESS: Final = ("tls.refuse", "tls.accept_expired", "tls.domain")
+"""Settings that decide who is admitted."""
+_SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "security.trusted_proxies")
+"""The others name the node or its files, may differ, or have a rule of their own."""
+
+
+def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
+    known, fix = _known(facts), _copy(facts)
+    everyone = {client for one in known.values() for client in one.clients}
+    lacking = {node: sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}) for node, own in known.items()}
+    for node, names in lacking.items():
+        if names and known[node].clients:
+            evidence = f"lacks {listed(names)}, which other nodes admit"
+            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
+        elif names:
+            evidence = "admits every client, but other nodes have tokens"
+            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=f"set security.tokens; {fix}")
+    others = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
+    if others and not any(lacking.values()):
+        severity = Severity.WARN if any(facts.has_tokens_file.values()) else Severity.INFO
+        evidence = f"{node_list(others, 'has', 'have')} other tokens than {facts.certificate_folder / TOKENS_FILE}"
+        yield Diagnosis(severity=severity, evidence=evidence, fix=fix)
+
+
+def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
+    roles = {node: {client.role for client in one.clients} for node, one in _known(facts).items()}
+    if without := [node for node, own in roles.items() if own and "admin" not in own]:
+        evidence = f"{node_list(without, 'admits', 'admit')} no admin, so nobody can change members or rebuild a node"
+        folder = "" if str(facts.certificate_folder) == FOLDER else f" --dir {quote(str(facts.certificate_folder))}"
+        fix = f"{_copy(facts)}; if it has no admin, first: raftctl token create admin NAME{folder}"
+        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
+
+
+def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
+    known = _known(facts)
+    if silent := [node for node in facts.settings if node not in known]:
+        evidence = f"the tokens and settings of {node_list(silent)} are unknown, so they were not compared"
+        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix="nodes report them from version 0.3.0 on")
+    for name in sorted({name for one in known.values() for name in one.settings if name.startswith(_SHARED)}):
+        values: dict[str, list[int]] = {}
+        for node, one in known.items():
+            if name in one.settings:
+                values.setdefault(json.dumps(one.settings[name]), []).append(node)
+        if len(values) > 1:
+            evidence = f"{name} differs: {'; '.join(f'{value} on {node_list(nodes)}' for value, nodes in values.items())}"
+            then = "send SIGHUP to each process" if name.startswith(("tls.", "security.")) else "run raftctl rolling-restart"
+            fix = f"unless that is meant, write the same value into every node.toml, then {then}"
+            yield Diagnosis(severity=Severity.WARN if name in _OF_ACCESS else Severity.INFO, evidence=evidence, fix=fix)
+
+
+def _known(facts: DoctorInput) -> dict[int, NodeSettings]:
+    return {node: one for node, one in facts.settings.items() if one is not None}
+
+
+def _copy(facts: DoctorInput) -> str:
+    return f"copy {quote(str(facts.certificate_folder / TOKENS_FILE))} to every node"
+
+
+RULES: Final[Mapping[str, Rule]] = {"tokens": _tokens, "admin": _admin, "settings": _settings}

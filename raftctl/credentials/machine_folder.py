@@ -1,0 +1,91 @@
+"""The addresses and the node.toml of one machine of `raftctl cluster new`."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raft_engine.common.text import parse_toml, read_text
+from raftctl.config.endpoint_url import MANAGEMENT_PORT, machine_host
+from raftctl.errors import usage
+
+SETTINGS_FILE: Final = "node.toml"
+_RAFT_BELOW: Final = 2000
+"""The raft port is this much below the management port, unless that would be a privileged one."""
+_UNPRIVILEGED: Final = 1024
+_TYPED: Final = re.compile(
+    r"(?:([0-9]{1,18})=)?(\[[^\]]+\]|[^:/=]+|[^/=]*::[^/=]*|(?:\w+:){7}\w+)(?::([0-9]{1,5})(?::([0-9]{1,5}))?)?"
+)
+
+
+class Machine(NamedTuple):
+    """One node. `node_id` 0: none was chosen yet. `host`: an IPv6 address is in brackets."""
+
+    node_id: int
+    host: str
+    management_port: int
+    raft_port: int
+
+    @property
+    def management(self) -> str:
+        return f"{self.host}:{self.management_port}"
+
+    @property
+    def raft(self) -> str:
+        return f"{self.host}:{self.raft_port}"
+
+    @property
+    def url(self) -> str:
+        return f"https://{self.management}"
+
+    @property
+    def has_usual_port(self) -> bool:
+        return self.management_port == MANAGEMENT_PORT
+
+    @property
+    def is_local(self) -> bool:
+        return self.host == "localhost" or (_is_address(self.host) and self.host.startswith(("127.", "[::1]")))
+
+
+def parse_machine(text: str) -> Machine:
+    """Return the parts of `[ID=]HOST[:PORT[:RAFT-PORT]]`. Raises: CtlError: usage."""
+    found = _TYPED.fullmatch(text.strip().removeprefix("https://").rstrip("/"))
+    if found is not None:
+        node_id, host, written, raft = found.groups()
+        port = int(written or MANAGEMENT_PORT)
+        raft_port = int(raft or (port if port - _RAFT_BELOW >= _UNPRIVILEGED else MANAGEMENT_PORT) - _RAFT_BELOW)
+        if 0 < port < 65536 and 0 < raft_port < 65536 and int(node_id or 1):
+            return Machine(int(node_id or 0), machine_host(host, "HOST"), port, raft_port)
+    hint = "write 10.0.0.1, n1.example.com or [fd00::1]; other ports: HOST:9102 or HOST:9102:7102; another id: 7=HOST"
+    raise usage(f"{text!r} does not name a machine", hint)
+
+
+def settings_of(cluster: str, machine: Machine) -> str:
+    """Return the text of node.toml. Its paths are relative, so that the folder can be moved."""
+    listen, advertise = machine, ""
+    if not _is_address(machine.host):  # on its own machine, a name often resolves to a loopback address
+        listen = machine._replace(host="0.0.0.0")  # noqa: S104 (TLS is required)
+        advertise = f'\n[advertise]\nraft = "{machine.raft}"\nmanagement = "{machine.url}"\n'
+    return (
+        "# Start it with: raft-engine serve --config node.toml\n"
+        f'cluster = "{cluster}"\nnode_id = {machine.node_id}\ndata_dir = "data"\n\n'
+        f'[listen]\nraft = "{listen.raft}"\nmanagement = "{listen.management}"\n{advertise}\n'
+        f'[tls]\ncert = "node-{machine.node_id}.crt"\nkey = "node-{machine.node_id}.key"\nca = "ca.crt"\n\n'
+        '[security]\ntokens = "tokens"\n'
+    )
+
+
+def addresses_in(folder: Path) -> list[str]:
+    """Return the two addresses in a machine's node.toml; none if it cannot be read."""
+    try:
+        settings = parse_toml(read_text(folder / SETTINGS_FILE), SETTINGS_FILE)
+        return [
+            address.removeprefix("https://") for address in (settings["listen"] | settings.get("advertise", {})).values()
+        ]
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        return []
+
+
+def _is_address(host: str) -> bool:
+    return re.fullmatch(r"\[.*|[0-9.]+|localhost", host) is not None
