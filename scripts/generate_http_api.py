@@ -46,6 +46,10 @@ EXAMPLES: Final = {
     '"recover_until": {"term": 4, "node_id": 1, "index": 3731}}\' $NODE/v1/node/wipe',
     "POST /v1/node/restore": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
     '"retired": "retired-20260101T000000Z"}\' $NODE/v1/node/restore',
+    "GET /v1/node/retired": "$NODE/v1/node/retired",
+    "POST /v1/node/remove-retired": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
+    '"retired": "retired-20260101T000000Z"}\' $NODE/v1/node/remove-retired',
+    "GET /v1/history": "$NODE/v1/history",
     "POST /v1/shutdown": "-X POST $NODE/v1/shutdown",
     "POST /v1/membership/learners": '--json \'{"id": 4, "raft": "10.0.0.4:7101", '
     '"management": "http://10.0.0.4:9101"}\' $NODE/v1/membership/learners',

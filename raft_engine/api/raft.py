@@ -472,6 +472,12 @@ class Raft(Writes, EngineView):
         """Register `close` to be called in a thread when the engine has stopped."""
         self._owned.append(close)
 
+    def record_with(self, record: Callable[[str, dict[str, object]], None]) -> None:
+        """Call `record` on the engine's loop with the name and the facts of each election and each
+        change of members. It must not block.
+        """
+        self._loop.record_with(record)
+
     async def _close_when_over(self) -> None:
         await self._over.wait()
         try:

@@ -21,6 +21,8 @@ class CandidateState:
     leadership_transfer: bool
     started_at: Millis
     deadline: Millis
+    is_requested: bool = False
+    """An operator has asked for it."""
     ask_at: Millis | None = None
     """When to send the requests; None: they are sent. A candidate whose own promise to a leader is
     still valid sends them when that lease ends."""

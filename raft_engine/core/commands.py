@@ -168,12 +168,16 @@ class RespondReads(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """An event for the operator's log. `event` is snake_case; never issued per entry."""
+    """An event for the operator's log. `event` is snake_case; never issued per entry.
+
+    `facts`: its line in the history of the cluster; None: it has none.
+    """
 
     event: str
     detail: str
     node: NodeId | None = None
     warning: bool = False
+    facts: dict[str, object] | None = None
 
 
 Command = (

@@ -26,7 +26,7 @@ def commit_upto(state: RaftState, index: int, out: Outbox) -> bool:
     if state.commit_waiters:
         _answer_committed(state, out)
     if len(state.memberships) > 1:
-        forget_superseded(state)
+        forget_superseded(state, out)
     apply_ready(state, out)
     if state.recovery is not None:
         end_recovery(state, out)

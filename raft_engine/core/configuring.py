@@ -16,7 +16,7 @@ from raft_engine.core.commands import SetPeers
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.state import RaftState
 from raft_engine.types.entry import Entry, EntryKind
-from raft_engine.types.membership import StoredMembership, decode_membership
+from raft_engine.types.membership import Membership, StoredMembership, decode_membership
 
 _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 """A plain number, compared with every entry: this takes half as long as comparing enumeration
@@ -55,10 +55,30 @@ def take_back(state: RaftState, after: int, out: Outbox) -> None:
         out.report("membership_taken_back", f"{state.effective.log_id} {state.membership} is in force again")
 
 
-def forget_superseded(state: RaftState) -> None:
+def forget_superseded(state: RaftState, out: Outbox) -> None:
     """Drop configurations that a newer committed one has replaced."""
     while len(state.memberships) > 1 and state.memberships[1].log_id.index <= state.committed:
-        del state.memberships[0]
+        old, new = state.memberships.pop(0).membership, state.memberships[0]
+        if not old.is_empty and not new.membership.is_joint:
+            out.report("membership_committed", f"{new.log_id} {new.membership}", facts=_change(old, new))
+
+
+def _change(old: Membership, stored: StoredMembership) -> dict[str, object]:
+    """Return a completed change of members. `old` may be its joint configuration."""
+    new = stored.membership
+    before = {**old.learners, **old.configs[0]}
+    now = {**new.learners, **new.configs[0]}
+    return {
+        "term": stored.log_id.term,
+        "index": stored.log_id.index,
+        "leader": stored.log_id.node_id,
+        "voters": new.voter_ids(),
+        "learners": sorted(new.learners),
+        "voters_before": sorted(old.configs[0]),
+        "learners_before": sorted(set(before) - set(old.configs[0])),
+        "moved": [node for node in sorted(now) if node in before and old.nodes.get(node) != new.nodes.get(node)],
+        "readmitted": [node for node in sorted(now) if before.get(node, now[node]) != now[node]],
+    }
 
 
 def set_peers(state: RaftState, out: Outbox) -> None:

@@ -71,11 +71,14 @@ def why_not_campaign(state: RaftState) -> Refusal | None:
     return None
 
 
-def campaign(state: RaftState, now: Millis, out: Outbox, *, pre_vote: bool, transfer: bool = False) -> None:
+def campaign(
+    state: RaftState, now: Millis, out: Outbox, *, pre_vote: bool, transfer: bool = False, requested: bool = False
+) -> None:
     """Start a round. The caller has checked `why_not_campaign`."""
     assert state.leader is None
     term = Term(max(state.term, state.refused_term) + 1)
     candidate = CandidateState(term, pre_vote, transfer, started_at=now, deadline=now + state.election_timeout())
+    candidate.is_requested = requested
     state.candidate = candidate
     if pre_vote:
         candidate.granted.add(state.me)
@@ -158,7 +161,7 @@ def on_elect_requested(state: RaftState, event: ElectRequested, now: Millis, out
         return
     drop_candidacy(state, RefusalCode.ELECTION_LOST, "a new election was requested", out)
     state.elect_waiter = ElectWaiter(event.ticket, now + event.wait_ms)
-    campaign(state, now, out, pre_vote=event.pre_vote)
+    campaign(state, now, out, pre_vote=event.pre_vote, requested=True)
 
 
 # -- voting ----------------------------------------------------------------------------------------
@@ -225,7 +228,7 @@ def _count(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox
     refused = candidate.refused.keys() if candidate.pre_vote else candidate.refused_for_good()
     if state.me in candidate.granted and has_quorum(configs, candidate.granted):
         if candidate.pre_vote:
-            campaign(state, now, out, pre_vote=False)
+            campaign(state, now, out, pre_vote=False, requested=candidate.is_requested)
         else:
             _establish(state, candidate, now, out)
     elif is_lost(configs, refused):
@@ -256,6 +259,24 @@ def _ask_again(state: RaftState, candidate: CandidateState, now: Millis) -> None
         candidate.ask_at = now + heartbeat
 
 
+def _cause(state: RaftState, candidate: CandidateState) -> str:
+    """Return why an election took place, as far as its winner knows. The leader before it is the one
+    that wrote the last entry.
+    """
+    before = state.log.last.node_id
+    if candidate.leadership_transfer:
+        return "transfer"
+    if candidate.is_requested:
+        return "requested"
+    if state.log.last.term == 0:
+        return "first"
+    if before == state.me.node_id:
+        return "reelected"
+    if before not in state.membership.voter_ids():
+        return "leader_removed"
+    return "leader_silent" if any(peer.node_id == before for peer in state.connected) else "leader_unreachable"
+
+
 def _establish(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
     state.candidate = state.outgoing_leader = None
     state.vote = Vote(candidate.term, state.me.node_id, committed=True)
@@ -269,7 +290,9 @@ def _establish(state: RaftState, candidate: CandidateState, now: Millis, out: Ou
     )
     state.leader = leader
     state.read_question = 0
-    out.report("leader_elected", f"node {state.me.node_id} leads term {candidate.term}", state.me.node_id)
+    me, before = state.me.node_id, state.log.last.node_id
+    facts: dict[str, object] = {"term": candidate.term, "leader": me, "before": before, "cause": _cause(state, candidate)}
+    out.report("leader_elected", f"node {me} leads term {candidate.term}", me, facts=facts)
     sync_targets(state, leader)
     start_round(state, leader, now, out)
     append_as_leader(state, EntryKind.BLANK, [b""], now, out)

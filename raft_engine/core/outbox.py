@@ -24,8 +24,16 @@ class Outbox:
     def respond_reads(self, tickets: list[Ticket], outcome: ReadOutcome | Refusal) -> None:
         self.commands.append(RespondReads(tickets, outcome))
 
-    def report(self, event: str, detail: str, node: NodeId | None = None, *, warning: bool = False) -> None:
-        self.commands.append(Report(event, detail, node, warning))
+    def report(
+        self,
+        event: str,
+        detail: str,
+        node: NodeId | None = None,
+        *,
+        warning: bool = False,
+        facts: dict[str, object] | None = None,
+    ) -> None:
+        self.commands.append(Report(event, detail, node, warning, facts))
 
     def take(self) -> list[Command]:
         """Return the collected commands and clear them."""

@@ -42,6 +42,10 @@ def adopt_higher_term(state: RaftState, term: Term, now: Millis, out: Outbox) ->
         state.known_leader = state.outgoing_leader = None
 
 
+def _led_by(vote: Vote) -> dict[str, object]:
+    return {"term": vote.term, "leader": vote.node_id}
+
+
 def adopt_leader(state: RaftState, vote: Vote, now: Millis, out: Outbox) -> None:
     """Follow the leader elected with `vote`, and renew its lease."""
     assert vote.term >= state.vote.term
@@ -64,7 +68,7 @@ def adopt_leader(state: RaftState, vote: Vote, now: Millis, out: Outbox) -> None
         state.known_leader = leader
         fail_reads(state, out)
         forward_held_writes(state, out)
-        out.report("leader_changed", f"node {leader} leads term {vote.term}", leader)
+        out.report("leader_changed", f"node {leader} leads term {vote.term}", leader, facts=_led_by(vote))
     state.outgoing_leader = None
     state.promised_to = leader
     state.promised_until = now + state.config.leader_lease_ms

@@ -1,4 +1,5 @@
-"""The audit log: which client changed what at this node, and whose tokens were refused.
+"""The audit log: which client changed what at this node, whose tokens were refused, and the
+elections and changes of members that the node saw.
 
 One line before each change and one after it, with the same `id`; a change without its second line
 was interrupted. Refused tokens are counted, so that guessing cannot fill the disk. The lines have
@@ -90,6 +91,8 @@ class AuditLog:
             asked=_shown(asked),
             reason=_text(fields.x_raft_reason) or getattr(asked, "reason", "") or None,
             run=_text(fields.x_raft_run) or None,
+            operator=_text(fields.x_raft_operator) or None,
+            command=_text(fields.x_raft_command) or None,
         )
         return change
 
@@ -138,18 +141,51 @@ class AuditLog:
             granted, revoked = (sorted(f"{one.role} {one.name}" for one in some) for some in (new - old, old - new))
             self._start(self._write(event="access", granted=granted, revoked=revoked, refuse=refuse))
 
+    def note(self, event: str, **facts: object) -> None:
+        """Write a line about an event that the node's log reports, too. Nobody waits for it, and
+        its loss raises no alarm.
+        """
+        if len(self._writing) < _WAITING_MAX // 2:
+            self._start(self._append(self._line({"event": event, **facts}).encode(), warns=False))
+
+    async def newest(self, limit: int) -> tuple[list[dict[str, Any]], bool]:
+        """Return the last lines, oldest first and without refused clients, and whether that is all.
+
+        May raise OSError.
+        """
+
+        def read() -> list[dict[str, Any]]:
+            found: list[dict[str, Any]] = []
+            for line in self._file.newest_first():
+                with suppress(*UNREADABLE):  # a full disk may have cut it off
+                    if b'"event":"refused"' not in line:
+                        found.append(msgspec.json.decode(line, type=dict))
+                if len(found) > limit:
+                    break
+            return found
+
+        await self._written()
+        lines = await in_daemon_thread(read, "raft-history")
+        return lines[:limit][::-1], len(lines) <= limit
+
     async def close(self) -> None:
         """Write what was counted, and wait a moment for the disk."""
         for client in list(self._timers):
             self._log_refused(client)
+        await self._written()
+
+    async def _written(self) -> None:
         if self._writing:
             await asyncio.wait(self._writing, timeout=WRITE_S)
 
-    async def _write(self, **facts: object) -> None:
-        """Write one line; return when it is written, or after a second. Never raises."""
+    def _line(self, facts: dict[str, object]) -> str:
         at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         known = {name: fact for name, fact in facts.items() if fact is not None}
-        text = printable_json(msgspec.json.encode({"at": at, "node": self._node_id} | known).decode())
+        return printable_json(msgspec.json.encode({"at": at, "node": self._node_id} | known).decode())
+
+    async def _write(self, **facts: object) -> None:
+        """Write one line; return when it is written, or after a second. Never raises."""
+        text = self._line(facts)
         line = text.encode()
         summary = " ".join(str(facts[name]) for name in ("event", "method", "path") if facts.get(name))
         extra = {"detail": summary, "audit": msgspec.Raw(line)}
@@ -169,13 +205,14 @@ class AuditLog:
         self._warn("the disk has not answered for a second")
         return False
 
-    async def _append(self, line: bytes) -> bool:
+    async def _append(self, line: bytes, *, warns: bool = True) -> bool:
         async with self._in_order:
             try:
                 await in_daemon_thread(lambda: self._file.append(line), "raft-audit")
             except OSError as error:
                 self.dropped += 1
-                self._warn(error.strerror or str(error))
+                if warns:
+                    self._warn(error.strerror or str(error))
                 return False
             self.alarms = ()
             return True

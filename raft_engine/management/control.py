@@ -15,6 +15,7 @@ from raft_engine.kv.store import KeyValueStore
 from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
+from raft_engine.storage.directory.retired import Retired
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.ids import Incarnation, NodeId, PeerId
@@ -149,6 +150,12 @@ class NodeControl(Protocol):
 
         Raises: StorageError: there is no such data, or the node has continued since.
         """
+
+    async def retired(self) -> list[Retired]:
+        """Return the directories with retired data, oldest first. May raise StorageFailed."""
+
+    async def remove_retired(self, name: str) -> None:
+        """Delete one of them. May raise StorageFailed."""
 
     async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
         """Form the cluster with these first members.

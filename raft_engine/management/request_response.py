@@ -96,6 +96,8 @@ class Fields(msgspec.Struct):
     x_raft_node: bytes | None = None
     x_raft_reason: bytes | None = None
     x_raft_run: bytes | None = None
+    x_raft_operator: bytes | None = None
+    x_raft_command: bytes | None = None
 
 
 _FIELD_OF: Final = {name.replace("_", "-").encode(): name for name in Fields.__struct_fields__}

@@ -314,6 +314,10 @@ class RestoreRequest(Mutation, frozen=True, kw_only=True):
     retired: Name
 
 
+class RemoveRetiredRequest(RestoreRequest, frozen=True, kw_only=True):
+    """A request to delete the directory `retired`."""
+
+
 class PutOperation(msgspec.Struct, frozen=True, kw_only=True, tag_field="op", tag="put", forbid_unknown_fields=True):
     """An operation that writes a value. A key that is not UTF-8 is given as `key_base64`."""
 
@@ -512,6 +516,26 @@ class RestoreReply(msgspec.Struct, frozen=True):
     """The directory with the data that was replaced."""
 
     set_aside_to: str
+
+
+class RetiredBody(msgspec.Struct, frozen=True):
+    """A directory with retired data. `kept`: why it must not be removed; null: it may."""
+
+    name: str
+    size_bytes: int
+    reason: str
+    kept: str | None
+
+
+class RetiredList(msgspec.Struct, frozen=True):
+    items: list[RetiredBody]
+
+
+class History(msgspec.Struct, frozen=True):
+    """The last lines of the audit log, oldest first. `complete`: it has no older ones."""
+
+    items: list[dict[str, Any]]
+    complete: bool
 
 
 class ProbeReply(msgspec.Struct, frozen=True):

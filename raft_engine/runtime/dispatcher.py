@@ -102,6 +102,8 @@ class Dispatcher:
         counters: Counters | None = None,
         clock: Callable[[], Millis] = now_ms,
     ) -> None:
+        self.record: Callable[[str, dict[str, object]], None] | None = None
+        """Takes the events for the history of the cluster."""
         self._clock = clock
         self._counters = counters or Counters()
         self._config = config
@@ -176,10 +178,15 @@ class Dispatcher:
                 self._notices = {peer: notice for peer, notice in self._notices.items() if peer in command.peers}
                 self._transport.set_peers(command.peers)
             case Report():
-                self._counters.reports[command.event] += 1
-                _report(command)
+                self._take_report(command)
             case _:
                 assert_never(command)
+
+    def _take_report(self, report: Report) -> None:
+        self._counters.reports[report.event] += 1
+        _report(report)
+        if report.facts is not None and self.record is not None:
+            self.record(report.event, report.facts)
 
     def flush(self) -> None:
         """Start the dispatched work. The network comes first, so that messages travel while the own

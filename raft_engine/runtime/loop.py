@@ -190,6 +190,10 @@ class EngineLoop:
         self._ticker = Ticker(self.config.tick_interval_ms, lambda: self._engine.is_leader, self._tick)
         self._loop.call_soon(self._drain)
 
+    def record_with(self, record: Callable[[str, dict[str, object]], None]) -> None:
+        """Pass elections and changes of members to `record`, which must not block."""
+        self._dispatcher.record = record
+
     # -- input -------------------------------------------------------------------------------------
 
     def post(self, event: Event) -> None:

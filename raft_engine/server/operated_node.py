@@ -27,6 +27,8 @@ from raft_engine.server.token_file import TokenFile
 from raft_engine.storage.directory.audit_file import AuditFile
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.new_cluster import StateKind
+from raft_engine.storage.directory.retired import Retired, list_retired, remove_retired
+from raft_engine.storage.files import Files
 from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.forwarding import Submit
@@ -85,7 +87,7 @@ class OperatedNode(ABC):
             address=config.advertise,
             make_state_machine=self._open_state_machine,
             release_state_machine=self._close_state_machine,
-            started=self._engine_started,
+            started=self._take_engine,
             on_failure=on_failure,
             forwarded=self._forwarded,
             status=self._status,
@@ -102,6 +104,19 @@ class OperatedNode(ABC):
     @abstractmethod
     def _open_state_machine(self) -> StateMachine:
         """Return the state machine for an engine that will start."""
+
+    def _take_engine(self, raft: Raft) -> None:
+        known = raft.metrics().membership.log_id.index
+
+        def record(event: str, facts: dict[str, object]) -> None:
+            # the changes of members in the log are committed again after every start
+            if not (isinstance(index := facts.get("index"), int) and index <= known):
+                self.audit.note(event, cluster_id=self.cluster_id or None, **facts)
+
+        raft.record_with(record)
+        if self.engine_starts == 1:
+            self.audit.note("started", version=self.version)
+        self._engine_started(raft)
 
     def _engine_started(self, raft: Raft) -> None:  # noqa: B027 (optional)
         """Take an engine that has started."""
@@ -227,6 +242,12 @@ class OperatedNode(ABC):
 
     async def restore(self, retired: str) -> str:
         return await self._member.restore(retired)
+
+    async def retired(self) -> list[Retired]:
+        return await asyncio.to_thread(list_retired, self._data_dir.path, self.continues, Files())
+
+    async def remove_retired(self, name: str) -> None:
+        await asyncio.to_thread(remove_retired, self._data_dir.path, name, Files())
 
     async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
         await self._member.init(members)

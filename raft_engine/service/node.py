@@ -110,6 +110,7 @@ class ServiceNode(ApplicationNode):
             await self._server.stop()
         if self._app is not None:
             await self._app.close()
+        await self.audit.close()
         await self._member.close()
 
     def _management_app(self) -> Any:

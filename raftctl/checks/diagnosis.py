@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 
 from raftctl.cluster.etcd_vitals import Vitals
-from raftctl.cluster.models import Certificate, NodeSettings
+from raftctl.cluster.models import Certificate, NodeSettings, RetiredList
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import FOLDER
 
@@ -79,6 +79,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """Those of each node that answers; None: it does not report them."""
     has_tokens_file: Mapping[int, bool] = {}
     """Whether a node uses the tokens in `certificate_folder`, as far as that is known."""
+    retired: Mapping[int, RetiredList] = {}
 
 
 Rule = Callable[[DoctorInput], Iterator[Diagnosis]]

@@ -281,6 +281,16 @@ def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(severity=severity, node=status.node_id, evidence=evidence, fix=_free_space_hint(status))
 
 
+def _retired(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Data that a run may still need, or that must stay, is not reported."""
+    for node, found in facts.retired.items():
+        if sizes := [one.size_bytes for one in found.items if one.kept is None and not facts.unfinished_runs]:
+            evidence = f"keeps {human_bytes(sum(sizes))} of old data that the cluster does not need"
+            yield Diagnosis(
+                severity=Severity.INFO, node=node, evidence=evidence, fix=f"raftctl retired remove --node {node}"
+            )
+
+
 def _free_space_hint(status: NodeStatus) -> str:
     """Return how to free space. A purge is suggested only if it would delete something."""
     end = index_of(status.snapshot)
@@ -324,4 +334,5 @@ RULES: Final[Mapping[str, Rule]] = {
     "armed": _armed,
     "timers": _timers,
     "disk": _disk,
+    "retired": _retired,
 }

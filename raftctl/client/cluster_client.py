@@ -83,6 +83,15 @@ class HttpClusterClient:
             return self._get_each(nodes, "/v1/settings/compare", models.NodeSettings, {"if-match": f'"{tokens_tag}"'})
         return self._get_each(nodes, "/v1/settings", models.NodeSettings)
 
+    def audit_lines(self, nodes: Sequence[int]) -> Mapping[int, models.AuditLines | CtlError]:
+        return self._get_each(nodes, "/v1/history?limit=10000", models.AuditLines)
+
+    def retired(self, nodes: Sequence[int]) -> Mapping[int, models.RetiredList | CtlError]:
+        return self._get_each(nodes, "/v1/node/retired", models.RetiredList)
+
+    def metrics(self, nodes: Sequence[int]) -> Mapping[int, bytes | CtlError]:
+        return self._get_each(nodes, "/metrics", bytes)
+
     def _get_each(
         self, nodes: Sequence[int], path: str, kind: type[T], headers: Mapping[str, str] | None = None, wait_s: float = 0.0
     ) -> Mapping[int, T | CtlError]:
@@ -210,6 +219,10 @@ class HttpClusterClient:
     def restore(self, node: int, *, cluster: str, retired: str) -> models.RestoreReply:
         body = {"confirm_node": node, "confirm_cluster": cluster, "retired": retired}
         return self._call(node, "POST", "/v1/node/restore", models.RestoreReply, body, wait_s=_DISK_WAIT_S)
+
+    def remove_retired(self, node: int, *, cluster: str, retired: str) -> models.ActionReply:
+        body = {"confirm_node": node, "confirm_cluster": cluster, "retired": retired}
+        return self._call(node, "POST", "/v1/node/remove-retired", models.ActionReply, body, wait_s=_PART_WITHIN_S)
 
     # -- backups -----------------------------------------------------------------------------------
 

@@ -18,7 +18,7 @@ from urllib.parse import quote
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
 from raftctl.client.tls import context_of, explained, stamps_of
 from raftctl.client.transport import NO_CONNECTION, NO_HOST, NoReplyError, NotSentError, StatusError, Transport
-from raftctl.client.unconfirmed_changes import UnconfirmedChanges
+from raftctl.client.unconfirmed_changes import UnconfirmedChanges, operator_and_host
 from raftctl.config.endpoint_url import ENDPOINT_HINT
 from raftctl.deadline import Deadline
 from raftctl.errors import IS_IT_THERE, CtlError
@@ -170,10 +170,11 @@ class Http:
 
     def _audit_headers(self) -> dict[str, str]:
         """Return what the node writes into its audit log besides the change."""
-        fields = {"x-raft-reason": self._changes.reason[:REASON_CHARACTERS_MAX], "x-raft-run": self._changes.run}
-        if not any(fields.values()):
-            return {}
-        return {name: quote(text) for name, text in fields.items() if text}
+        changes = self._changes
+        fields = {"reason": changes.reason, "run": changes.run, "operator": operator_and_host(), "command": changes.command}
+        return {
+            f"x-raft-{name}": quote(text[:REASON_CHARACTERS_MAX], errors="replace") for name, text in fields.items() if text
+        }
 
     def pieces(self, url: str, *, headers: Mapping[str, str], silent_s: float) -> Iterator[bytes]:
         """Yield the body of an endless stream as it arrives. Thread-safe.

@@ -15,6 +15,7 @@ from raftctl.client.server_sent_events import RawEvent
 from raftctl.cluster.models import (
     ActionReply,
     Address,
+    AuditLines,
     BackupPart,
     BackupReply,
     BarrierReply,
@@ -27,6 +28,7 @@ from raftctl.cluster.models import (
     NodeSettings,
     NodeStatus,
     RestoreReply,
+    RetiredList,
     Value,
     WipeReply,
     WriteReply,
@@ -95,6 +97,15 @@ class ClusterClient(Protocol):
             tokens_tag: for an admin; a node with other tokens has the error `precondition_failed`.
         """
 
+    def audit_lines(self, nodes: Sequence[int]) -> Mapping[int, AuditLines | CtlError]:
+        """Return the end of the audit log of each node, or its error."""
+
+    def retired(self, nodes: Sequence[int]) -> Mapping[int, RetiredList | CtlError]:
+        """Return the directories with retired data of each node, or its error."""
+
+    def metrics(self, nodes: Sequence[int]) -> Mapping[int, bytes | CtlError]:
+        """Return the text that Prometheus reads of each node, or its error."""
+
     def statuses_at(self, urls: Sequence[str]) -> Mapping[str, NodeStatus | CtlError]:
         """Return the status at each URL, of whichever cluster, or why there is none."""
 
@@ -117,6 +128,8 @@ class ClusterClient(Protocol):
 
     def restore(self, node: int, *, cluster: str, retired: str) -> RestoreReply:
         """Undo a wipe, as long as the node has not received new entries."""
+
+    def remove_retired(self, node: int, *, cluster: str, retired: str) -> ActionReply: ...
 
     def begin_backup(self, node: int, *, stale: bool, wait_s: float) -> BackupReply:
         """Have a node make a backup. `stale`: without asking a quorum."""

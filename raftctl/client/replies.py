@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
@@ -28,7 +28,10 @@ with signals.deferred():
 
 
 def decoded(reply: Reply, kind: type[T], where: str) -> T:
+    """Return the JSON of a successful reply as `kind`; for `bytes` its body as it is."""
     require_success(reply, where)
+    if kind is bytes:
+        return cast("T", reply.body)
     try:
         decoded: Any = msgspec.json.decode(reply.body)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

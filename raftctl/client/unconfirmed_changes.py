@@ -5,6 +5,8 @@ A runbook is undone by Ctrl-C. A single request cannot be taken back once it was
 
 from __future__ import annotations
 
+import getpass
+import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -23,12 +25,12 @@ _OPEN: Final = frozenset({_ACCEPTED, _FAILED, _FAILED_BEHIND, _TIMED_OUT})
 class UnconfirmedChanges:
     """The changes that one command has sent. `check_with`: the command that shows whether they took
     effect. `reason`, `run`: the value of `--reason` and the id of the run, for the audit logs of
-    the nodes.
+    the nodes. `command`: describes the next write of keys, which they do not record otherwise.
     """
 
     def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
         self.check_with = "raftctl status"
-        self.reason = self.run = ""
+        self.reason = self.run = self.command = ""
         self._on_change = on_change
         self._open: dict[str, None] = {}
         """Requests with an unknown outcome, in order."""
@@ -72,6 +74,17 @@ class UnconfirmedChanges:
         were = "was" if len(self._open) == 1 else "were"
         message = f"interrupted; {listed(self._open)} {were} sent and may have been carried out"
         return CtlError("interrupted", message, hint=f"check with: {self.check_with}")
+
+
+def operator() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):
+        return "unknown"
+
+
+def operator_and_host() -> str:
+    return f"{operator()}@{socket.gethostname()}"
 
 
 def _ignore(_status: int) -> None:

@@ -332,6 +332,26 @@ class RestoreReply(msgspec.Struct, frozen=True):
     set_aside_to: str
 
 
+class Retired(msgspec.Struct, frozen=True):
+    """A directory with retired data. `kept`: why it must not be removed; None: it may."""
+
+    name: str
+    size_bytes: int = 0
+    reason: str = ""
+    kept: str | None = None
+
+
+class RetiredList(msgspec.Struct, frozen=True):
+    items: tuple[Retired, ...]
+
+
+class AuditLines(msgspec.Struct, frozen=True):
+    """The last lines of a node's audit log, oldest first. `complete`: it has no older ones."""
+
+    items: tuple[dict[str, object], ...]
+    complete: bool = True
+
+
 class WriteReply(msgspec.Struct, frozen=True):
     log_id: LogId | None = None
     revision: int = 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -13,6 +14,7 @@ from raft_engine.common.token_lines import tag_of
 from raftctl import __version__
 from raftctl.actions import backup_save
 from raftctl.actions.etcd.vitals import vitals_of
+from raftctl.actions.node_reports import Reports
 from raftctl.checks.backup_rules import age_check, dated_ahead
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
@@ -53,22 +55,31 @@ def doctor(session: Session, all_contexts: AllContextsOption = False) -> None:
         return
     facts = _gather(session)
     report = examine(facts)
-    findings = [_item(one) for one in report.found]
-    data = {
-        "cluster": facts.now.cluster or None,
-        "worst": report.worst.value if report.worst is not None else None,
-        "findings": findings,
-        "rules": list(report.rules),
-        **({"etcd": msgspec.to_builtins(facts.etcd, str_keys=True)} if facts.now.is_etcd else {}),
-    }
+    data = _data(facts, report)
     session.output.show(
         "diagnosis",
         data,
         _view(session, facts, report),
-        items=findings,
+        items=data["findings"],
         names=list(dict.fromkeys(one.rule for one in report.found)),
     )
     session.exit_code = exit_code(facts, report)
+
+
+def diagnosis(session: Session) -> dict[str, Any]:
+    """Examine the cluster, and return what `doctor -o json` prints."""
+    facts = _gather(session)
+    return _data(facts, examine(facts))
+
+
+def _data(facts: DoctorInput, report: Report) -> dict[str, Any]:
+    return {
+        "cluster": facts.now.cluster or None,
+        "worst": report.worst.value if report.worst is not None else None,
+        "findings": [_item(one) for one in report.found],
+        "rules": list(report.rules),
+        **({"etcd": msgspec.to_builtins(facts.etcd, str_keys=True)} if facts.now.is_etcd else {}),
+    }
 
 
 def _judge(session: Session) -> tuple[Observation, Health]:
@@ -111,6 +122,7 @@ def _gather(session: Session) -> DoctorInput:
         backup_problem=_backup_problem(session, now),
         settings={node: None if isinstance(one, CtlError) else one for node, one in settings.items()},
         has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if not isinstance(one, CtlError)]),
+        retired={} if now.is_etcd else Reports(now, "retired data", session.client.retired).found,
     )
 
 

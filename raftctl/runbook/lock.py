@@ -17,7 +17,6 @@ Source: docs/runbooks.md; Gray and Cheriton 1989 (leases).
 from __future__ import annotations
 
 import datetime as dt
-import getpass
 import os
 import secrets
 import socket
@@ -30,6 +29,7 @@ import msgspec
 from raftctl import signals
 from raftctl.checks.findings import LockHolder
 from raftctl.client.interface import ClusterClient
+from raftctl.client.unconfirmed_changes import operator
 from raftctl.errors import CtlError
 from raftctl.runbook.journal import RESUMABLE, find_run, now_text
 from raftctl.text import human_seconds, printable
@@ -105,17 +105,6 @@ class ClusterClock:
             self._measured = dt.datetime.now(dt.UTC) + dt.timedelta(seconds=offset_s), time.monotonic()
         then, at = self._measured
         return then + dt.timedelta(seconds=time.monotonic() - at)
-
-
-def operator() -> str:
-    try:
-        return getpass.getuser()
-    except (KeyError, OSError):
-        return "unknown"
-
-
-def operator_and_host() -> str:
-    return f"{operator()}@{socket.gethostname()}"
 
 
 def read_lock(client: ClusterClient, clock: ClusterClock | None = None) -> HeldLock | None:

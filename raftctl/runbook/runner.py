@@ -17,6 +17,7 @@ from raftctl import __version__, signals
 from raftctl.actions.perform import warn_of
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal, with_overrides
 from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import STARTED_WITHIN_S, Deadline, poll
 from raftctl.errors import CtlError
@@ -24,7 +25,7 @@ from raftctl.output.tables import Table, Tone
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import Plan, Run, Runbook, RunProgress
 from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, unfinished_run
-from raftctl.runbook.lock import ClusterLock, blocking_run, operator_and_host
+from raftctl.runbook.lock import ClusterLock, blocking_run
 from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, write_receipt
 from raftctl.runbook.registry import runbook_of
 from raftctl.session import Session

@@ -18,6 +18,7 @@ from raft_engine.lifecycle.uploaded_backup import Received
 from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
 from raft_engine.storage.backup_format import BackupDescription
+from raft_engine.storage.directory.retired import Retired
 from raft_engine.storage.memory import MemorySnapshots
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapState
@@ -252,7 +253,11 @@ class FakeNode:
         self.tls = NodeTls()
         self.audited = []
         self.audit = AuditLog(
-            SimpleNamespace(append=lambda line: self.audited.append(msgspec.json.decode(line))), self.node_id
+            SimpleNamespace(
+                append=lambda line: self.audited.append(msgspec.json.decode(line)),
+                newest_first=lambda: map(msgspec.json.encode, self.audited[::-1]),
+            ),
+            self.node_id,
         )
         self.ask: Callable[[NodeId], Awaitable[bytes]] = _unreachable
         """Returns the status of another member."""
@@ -287,6 +292,12 @@ class FakeNode:
         await self._record("take_backup", part)
         is_whole = part.offset + len(part.data) == part.size_bytes
         return Received(part.offset + len(part.data), "e" * 32 if is_whole else "")
+
+    async def retired(self) -> list[Retired]:
+        return [Retired("retired-1", 10, "rejoin", None), Retired("retired-2", 10, "recovery", "it is the only copy")]
+
+    async def remove_retired(self, name) -> None:
+        await self._record("remove_retired", name)
 
     async def restore(self, retired) -> str:
         await self._record("restore", retired)

@@ -55,6 +55,7 @@ async def test_the_roles_are_those_of_the_contract():
         assert Role.ADMIN is role_of["POST", path]
     assert Role.OPERATE is role_of.pop(("GET", "/v1/backup/{id}"))
     assert Role.ADMIN is role_of.pop(("GET", "/v1/settings/compare"))
+    assert Role.OPERATE is role_of.pop(("GET", "/v1/history"))
     assert all(role <= Role.READ for (method, _), role in role_of.items() if method == "GET")
     keys = {role_of.pop((method, path)) for method, path in list(role_of) if method != "GET" and path.startswith("/v1/kv")}
     assert {Role.WRITE} == keys
@@ -64,7 +65,7 @@ async def test_the_roles_are_those_of_the_contract():
 
 def test_a_token_for_monitoring_reads_no_data():
     rows = (*ENDPOINTS, DESCRIPTION, *KV_ENDPOINTS)
-    monitored = {"/metrics", "/v1/status", "/v1/cluster", "/v1/events", "/v1/settings", "/openapi.json"}
+    monitored = {"/metrics", "/v1/status", "/v1/cluster", "/v1/events", "/v1/settings", "/v1/node/retired", "/openapi.json"}
     assert monitored == {row.path for row in rows if row.role is Role.MONITOR}
 
 

@@ -56,6 +56,7 @@ async def test_every_change_is_logged_and_no_token(node, client, row, caplog):
     node.security = secured()
     node.raft.trigger.outcome = InitializeError("not_in_members", "no")
     bodies = {"/v1/node/wipe": WIPE, "/v1/node/restore": {**WIPE, "retired": "retired-1"}, "/v1/init": {"abort": True}}
+    bodies["/v1/node/remove-retired"] = bodies["/v1/node/restore"]
     body = bodies.get(row.path, {"upto": 1, "to": 2, "id": 3, "raft": "127.0.0.1:1", "management": "http://a:1"})
     known = set(row.request.__struct_fields__)
     body = {name: value for name, value in body.items() if name in known}
@@ -165,3 +166,20 @@ async def test_control_characters_of_a_reason_are_escaped(node, client):
     node.audit._file.append = lines.append
     await client.post("/v1/trigger/snapshot", json={}, headers={"x-raft-reason": "a%C2%9B%E2%80%AE"})
     assert rb'"reason":"a\u009b\u202e"' in lines[0]
+
+
+async def test_the_history_has_the_last_lines_without_refused_clients(node, client):
+    node.audited += [{"event": "started"}, {"event": "refused"}]
+    node.audit.note("leader_elected", term=3)
+    for limit, events, complete in ((1, ["leader_elected"], False), (2, ["started", "leader_elected"], True)):
+        found = (await client.get("/v1/history", params={"limit": limit})).json()
+        assert (events, complete) == ([line["event"] for line in found["items"]], found["complete"])
+
+
+@pytest.mark.parametrize(("role", "commands"), [(Role.WRITE, []), (Role.OPERATE, ["kv import"])])
+async def test_only_an_operator_has_a_write_of_keys_recorded(node, client, role, commands):
+    node.security = secured()
+    headers = {"authorization": f"Bearer {TOKENS[role]}", "x-raft-command": "kv%20import"}
+    assert 200 == (await client.put("/v1/kv/a", content=b"planted", headers=headers)).status_code
+    assert commands == [line["command"] for line in node.audited if line["event"] == "begin"]
+    assert "planted" not in str(node.audited)

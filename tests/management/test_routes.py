@@ -953,3 +953,16 @@ async def test_a_request_for_another_node_is_refused(node, client, method, path)
     refused = await client.request(method, path, headers={"X-Raft-Node": "77"})
     assert (refused.status_code, refused.json()["code"]) == (409, "other_node")
     assert (await client.request(method, path, headers={"X-Raft-Node": str(node.node_id)})).status_code < 300
+
+
+@pytest.mark.parametrize(
+    ("name", "runs", "status"), [("retired-2", True, 409), ("retired-1", False, 409), ("log", True, 200)]
+)
+async def test_only_retired_data_that_nothing_needs_is_removed(node, client, name, runs, status):
+    if not runs:
+        await node.stop_raft()
+    reply = await client.post(
+        "/v1/node/remove-retired", json={"confirm_node": 1, "confirm_cluster": "demo", "retired": name}
+    )
+    assert status == reply.status_code
+    assert ("remove_retired", name) not in node.calls

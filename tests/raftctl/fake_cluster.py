@@ -72,6 +72,7 @@ class FakeCluster:
         """Each is called with every request first; it may take time, or raise an error of httpx."""
         self.down: dict[int, Exception] = {}
         self.keys: dict[bytes, tuple[bytes, int]] = {}
+        self.retired: dict[int, list[Json]] = {}
         self.voters = list(ids)
         self.learners: list[int] = []
         self.moved: dict[int, Json] = {}
@@ -335,6 +336,13 @@ class FakeCluster:
     def _wipe(self, node: int, _body: Json) -> httpx.Response:
         self.target(node)["revert_armed"] = False
         return httpx.Response(200, json={"retired_to": f"retired-of-{node}"})
+
+    def _retired(self, node: int, _body: Json) -> httpx.Response:
+        return httpx.Response(200, json={"items": self.retired.get(node, [])})
+
+    def _remove_retired(self, node: int, body: Json) -> httpx.Response:
+        self.retired[node] = [one for one in self.retired[node] if one["name"] != body["retired"]]
+        return self.done(node, "remove_retired")
 
     def _digest(self, _node: int, _body: Json) -> httpx.Response:
         return httpx.Response(200, json={"index": 101, "digest": DIGEST, "algorithm": "sha256"})

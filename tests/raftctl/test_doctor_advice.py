@@ -372,6 +372,7 @@ CASES = {
         "a drained node": lambda w: w.nodes[3]["runtime_config"].update(enable_elect=False),
     },
     "disk": {"full": lambda w: w.nodes[2].update(free_bytes=10**6, purged=log_id(50))},
+    "retired": {"after a rejoin": lambda w: w.retired.update({2: [{"name": "retired-1", "size_bytes": 2048}]})},
 }
 """Per rule: what it is for."""
 

@@ -58,3 +58,12 @@ def test_a_directory_with_nothing_else_is_blank(tmp_path):
     data_dir = DataDir(directory, "demo", 1)
     data_dir.close()
     assert 1 == data_dir.identity.boot_count
+
+
+def test_lines_are_read_backwards_across_files_and_blocks(tmp_path, monkeypatch):
+    monkeypatch.setattr("raft_engine.storage.directory.audit_file._READ_BYTES", 7)
+    file = AuditFile(tmp_path, file_bytes=100)
+    lines = [b"line %d" % number + b"." * number for number in range(20)]
+    for line in lines:
+        file.append(line)
+    assert lines[::-1] == list(file.newest_first())

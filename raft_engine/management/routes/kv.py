@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
@@ -28,6 +29,7 @@ from raft_engine.kv.commands import (
 from raft_engine.kv.operator_keys import MARK, is_operators
 from raft_engine.management import schema
 from raft_engine.management.access import Role
+from raft_engine.management.authentication import check_again
 from raft_engine.management.conditions import Preconditions, check_untagged, read_preconditions
 from raft_engine.management.context import Context
 from raft_engine.management.problems import ProblemError, malformed, refusal_problem
@@ -111,12 +113,16 @@ class KeyValueRoutes:
             )
         if role is Role.WRITE and is_operators(unescape(scope["raw_path"][len(_ITEM_PREFIX) :], "the key")):
             role = Role.OPERATE
-        self._context.admit(scope, role)
+        caller = self._context.admit(scope, role)
         if not self._context.node.has_store and not is_operators(
             unescape(scope["raw_path"][len(_ITEM_PREFIX) :], "the key")
         ):
             detail = "this service has its own state machine instead of the key-value store"
             raise ProblemError("not_supported", detail, hint="use the service's own interface")
+        if fields.x_raft_command is not None and role >= Role.WRITE:
+            with suppress(ProblemError):  # an application's token must not be able to flood the audit log
+                check_again(self._context.node.security, fields.authorization, Role.OPERATE, scope.get("certificate"))
+                scope["change"] = await self._context.node.audit.begin(scope, caller, None)
         if method == "PUT":
             return await self._put(scope, receive, fields)
         if method == "DELETE":

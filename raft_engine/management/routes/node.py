@@ -1,4 +1,6 @@
-"""Routes that stop, start, wipe or restore the engine of this node, or end its process."""
+"""Routes that stop, start, wipe or restore the engine of this node, list and remove its retired data,
+or end its process.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +9,7 @@ from typing import Final
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.context import Context
-from raft_engine.management.convert import log_id_of
+from raft_engine.management.convert import log_id_of, metrics_of
 from raft_engine.management.endpoint import ACTED, Call, Endpoint, acted
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Reply, json_reply
@@ -57,6 +59,36 @@ async def restore(call: Call) -> Reply:
         _check_stopped(context, "restored")
         context.check_expectation(body.expect)
         return json_reply(schema.RestoreReply(await context.node.restore(body.retired)))
+
+
+async def list_retired(call: Call) -> Reply:
+    return json_reply(schema.RetiredList(await _retired(call.context)))
+
+
+async def remove_retired(call: Call) -> Reply:
+    body: schema.RemoveRetiredRequest = call.body
+    context = call.context
+    async with context.lifecycle_lock:
+        _check_confirmation(context, body.confirm_node, body.confirm_cluster)
+        context.check_expectation(body.expect)
+        found = next((one for one in await _retired(context) if one.name == body.retired), None)
+        if found is not None and found.kept is not None:
+            raise ProblemError("would_lose", f"{found.name} is kept: {found.kept}")
+        if found is not None:
+            await context.node.remove_retired(found.name)
+    detail = "there is no such retired data" if found is None else f"{found.name} is removed"
+    return acted(call, "remove_retired", {"retired": body.retired}, TriggerOutcome(found is not None, True, detail))
+
+
+async def _retired(context: Context) -> list[schema.RetiredBody]:
+    found = await context.node.retired()
+    metrics = metrics_of(context.node)
+    needed = None
+    if metrics.recovery is not None:
+        needed = "the node has not caught up, so its wipe may still be undone"
+    elif metrics.leader is None or not metrics.committed_membership.membership.is_member(metrics.me):
+        needed = "the node is not a running member with a leader"
+    return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept or needed) for one in found]
 
 
 def _check_confirmation(context: Context, node_id: int, cluster_name: str) -> None:
@@ -138,6 +170,26 @@ NODE_ENDPOINTS: Final = (
         query=("forward",),
         replies={200: schema.RestoreReply},
         codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/node/retired",
+        role=Role.MONITOR,
+        summary="The directories with retired data, oldest first.",
+        handle=list_retired,
+        replies={200: schema.RetiredList},
+        codes=("storage_failed",),
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/node/remove-retired",
+        role=Role.ADMIN,
+        summary="Delete retired data, unless an undo may need it or it may be the only copy of a write.",
+        handle=remove_retired,
+        request=schema.RemoveRetiredRequest,
+        query=("forward",),
+        replies={200: schema.ActionReply},
+        codes=("confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
     ),
     Endpoint(
         method="POST",

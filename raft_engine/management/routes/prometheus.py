@@ -237,6 +237,7 @@ _EVENTS = (
     "leader_changed",
     "leader_elected",
     "log_truncated",
+    "membership_committed",
     "membership_proposed",
     "membership_taken_back",
     "node_reverted",

@@ -1,4 +1,4 @@
-"""Routes that report the state of a node or of the cluster: probes, metrics, status, events."""
+"""Routes that report the state of a node or of the cluster: probes, metrics, status, events, history."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.endpoint import Call, Endpoint
 from raft_engine.management.problems import ProblemError, malformed
-from raft_engine.management.request_response import EVENT_STREAM, Reply, json_reply, parse_text
+from raft_engine.management.request_response import EVENT_STREAM, Reply, json_reply, parse_count, parse_text
 from raft_engine.management.routes.cluster_status import poll_members
 from raft_engine.management.routes.prometheus import exposition
 from raft_engine.management.store_reads import count_keys, last_backup
 from raft_engine.types.outcomes import RefusalCode
+
+HISTORY_LINES_MAX: Final = 10_000
 
 
 async def livez(_call: Call) -> Reply:
@@ -76,6 +78,14 @@ async def events(call: Call) -> Reply:
     return Reply(200, content_type=EVENT_STREAM, headers=((b"cache-control", b"no-cache"),), stream=stream)
 
 
+async def history(call: Call) -> Reply:
+    limit = parse_count(call.query.get("limit", b"100"), "limit", 1, HISTORY_LINES_MAX)
+    try:
+        return json_reply(schema.History(*await call.context.node.audit.newest(limit)))
+    except OSError as error:
+        raise ProblemError("storage_failed", f"the audit log cannot be read: {error.strerror}") from error
+
+
 STATUS_ENDPOINTS: Final = (
     Endpoint(
         method="GET",
@@ -128,5 +138,15 @@ STATUS_ENDPOINTS: Final = (
         summary="Server-sent events: leader, term, membership, replication, snapshot, purge, revert, alarm; first the status.",
         handle=events,
         replies={200: "text/event-stream"},
+    ),
+    Endpoint(
+        method="GET",
+        path="/v1/history",
+        role=Role.OPERATE,
+        summary="The last lines of the audit log, at most 10,000: elections, changes of members and operators' actions.",
+        handle=history,
+        query=("limit",),
+        replies={200: schema.History},
+        codes=("storage_failed",),
     ),
 )

@@ -9,6 +9,7 @@ Described in docs/formats.md.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +19,7 @@ FILE_NAME: Final = "audit.jsonl"
 FILE_BYTES: Final = 16 * 1024 * 1024
 FILES_KEPT: Final = 8
 """With the current one."""
+_READ_BYTES: Final = 256 * 1024
 _NAME: Final = re.compile(rf"{re.escape(FILE_NAME)}(\.[1-9])?")
 
 
@@ -47,6 +49,20 @@ class AuditFile:
             self._files.pwrite(file, b"\n" * is_torn + line + b"\n", size)
         finally:
             self._files.close(file)
+
+    def newest_first(self) -> Iterator[bytes]:
+        """Yield the lines of all files, backwards. May raise OSError."""
+        for path in filter(self._files.exists, map(self._numbered, range(FILES_KEPT))):
+            file = self._files.open(path, write=False)
+            try:
+                end, rest = self._files.size(file), b""
+                while end:
+                    start = max(0, end - _READ_BYTES)
+                    rest, *lines = (self._files.pread(file, end - start, start) + rest).split(b"\n")
+                    yield from filter(None, reversed(lines if start else [rest, *lines]))
+                    end = start
+            finally:
+                self._files.close(file)
 
     def _move_older(self) -> None:
         """Rename each file to the next number; the oldest one is replaced."""

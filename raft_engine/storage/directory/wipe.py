@@ -27,7 +27,7 @@ from raft_engine.storage.directory.wipe_plans import (
     WIPE_NAME,
     Restore,
     Wipe,
-    by_age,
+    age_of,
     is_name,
     load_plan,
     new_name,
@@ -237,7 +237,8 @@ def _name_older_wipes(path: Path, files: Files) -> None:
     if stored.generation:
         return
     retired, recovery = "", hard_state.recovery
-    newest = max((note for note in notes_in(path, files) if note.recovery == recovery), key=by_age, default=None)
+    notes = (note for note in notes_in(path, files) if note.recovery == recovery)
+    newest = max(notes, key=lambda note: age_of(note.retired), default=None)
     if newest is not None and files.exists(path / newest.retired / LOG_DIRECTORY / MARKS_NAME):
         # it is unknown whether a damaged log continued beyond the barrier
         with suppress(StorageError):

@@ -95,9 +95,9 @@ def notes_in(path: Path, files: Files) -> Iterator[Wipe]:
             yield msgspec.structs.replace(note, retired=name)
 
 
-def by_age(note: Wipe) -> tuple[str, int]:
+def age_of(name: str) -> tuple[str, int]:
     """Return a sort key from the time in a directory's name, and the number after it."""
-    stamp, _, number = note.retired.removeprefix("retired-").partition("-")
+    stamp, _, number = name.removeprefix("retired-").partition("-")
     return stamp, int(number) if number.isdecimal() else 0
 
 

@@ -14,6 +14,7 @@ SUPPORTED: Final = frozenset(
         *("member.add", "member.promote", "member.remove", "explain.add", "explain.promote", "explain.remove"),
         *("etcd.compact", "etcd.defragment", "etcd.clear_alarms", "etcd.save_snapshot", "backup.save"),
         "backup.verify",
+        "support_bundle.support_bundle",
         *("rejoin.rejoin_node", "explain.rejoin_node", "runs.resume", "runs.abort"),
         *(
             "maintenance.drain",
@@ -42,6 +43,8 @@ _INSTEAD: Final[Mapping[str, str]] = {
     "runtime_config_set": _SWITCHES,
 }
 _BY_MODULE: Final[Mapping[str, str]] = {
+    "history": "etcd keeps its history in the logs of its members; from now on: raftctl watch",
+    "retired": "remove retired-TIME in the member's data directory once it is healthy; see docs/etcd.md",
     "kv": "etcdctl get, put and del",
     "backup": "raftctl backup verify FILE checks a snapshot; to restore: etcdutl snapshot restore, with the options in docs/etcd.md",
 }

@@ -1,0 +1,91 @@
+"""Lists and deletes the directories `retired-<time>`, which wipes and new clusters leave behind.
+
+The cluster holds every write that a wipe has retired, as the wipe followed a barrier. That is not
+so for the data of an earlier cluster, which the present one may continue only in part, or not at all.
+A directory that an operator has renamed or replaced by a link is left alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raft_engine.errors import StorageError
+from raft_engine.storage.directory.replacement import INCOMING_NAME, is_replaced, remove_tree, why_replaced
+from raft_engine.storage.directory.wipe_plans import RETIRED_PATTERN, age_of, read_note
+from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
+from raft_engine.storage.identity import load_identity
+from raft_engine.storage.log_reading import last_log_id
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+
+_ONLY_COPY: Final = "it may be the only copy of writes to an earlier cluster"
+
+
+class Retired(NamedTuple):
+    """One directory. `reason`: why it was retired. `kept`: why it must stay; None: it need not."""
+
+    name: str
+    size_bytes: int
+    reason: str
+    kept: str | None
+
+
+def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> list[Retired]:
+    """Return the retired data in a data directory, oldest first. May raise StorageFailed.
+
+    Args:
+        continues: The last entry that the node's cluster has taken over from each earlier one.
+    """
+    try:
+        names = sorted(filter(RETIRED_PATTERN.fullmatch, files.names(path)), key=age_of)
+        found: list[Retired] = []
+        held: LogId | None = None  # up to which the cluster of the directories so far is continued; None: it is this one
+        for directory in (path / name for name in reversed(names)):
+            if directory.is_symlink() or not directory.is_dir():
+                continue
+            kept: str | None = "it does not say why it was retired"
+            reason = why_replaced(directory, files) or ""
+            if is_replaced(directory, files):
+                held, kept = BEFORE_LOG, _ONLY_COPY
+                with suppress(StorageError, FileNotFoundError):
+                    if (identity := load_identity(directory, files)) is not None:
+                        held = continues.get(identity.cluster_id, BEFORE_LOG)
+                        kept = _ONLY_COPY if identity.log_created and last_log_id(directory, files) > held else None
+            elif (note := read_note(directory, files)) is not None:
+                reason = note.recovery.reason
+                kept = _ONLY_COPY if held is not None and note.recovery.until > held else None
+                if kept is not None:  # only the newer directories show that it is of an earlier cluster
+                    found = [_kept_if_replaced(path, one, files) for one in found]
+            size_bytes = sum(file.lstat().st_size for file in directory.rglob("*"))
+            found.append(Retired(directory.name, size_bytes, reason, kept))
+    except OSError as error:
+        raise storage_failed(error, "listing retired data", path) from error
+    return found[::-1]
+
+
+def _kept_if_replaced(path: Path, one: Retired, files: Files) -> Retired:
+    return one._replace(kept=_ONLY_COPY) if is_replaced(path / one.name, files) else one
+
+
+def remove_retired(path: Path, name: str, files: Files) -> None:
+    """Delete a directory that `list_retired` has returned. May raise StorageFailed.
+
+    It is renamed first, so that no part of it is taken for the whole; the next start removes what a
+    crash leaves.
+    """
+    doomed = path / INCOMING_NAME
+    try:
+        remove_tree(doomed, files)
+        files.rename(path / name, doomed)
+        files.fsync_dir(path)
+        for file in list(doomed.rglob("*")):
+            if file.is_symlink():
+                files.unlink(file)
+            elif file.is_file() and file.stat().st_size > STEP_BYTES:
+                free(files, unname(files, file))
+        remove_tree(doomed, files)
+    except OSError as error:
+        raise storage_failed(error, "removing retired data", path) from error

@@ -1,0 +1,49 @@
+"""Asks all nodes for a report, and says why some of them gave none."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Generic, TypeVar
+
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError
+from raftctl.session import Session
+
+T = TypeVar("T")
+
+
+class Reports(Generic[T]):
+    """The replies of all nodes that give one.
+
+    Args:
+        what: Names the report in messages.
+
+    Attributes:
+        found: By node.
+        missing: A sentence for every other node. Silent endpoints of former members are left out.
+    """
+
+    def __init__(self, observed: Observation, what: str, ask: Callable[[Sequence[int]], Mapping[int, T | CtlError]]) -> None:
+        self.found: dict[int, T] = {}
+        self.missing = [
+            f"no {what} of {f'node {node.node_id}' if node.node_id else node.management}, which {node.silence}"
+            for node in observed.nodes
+            if node.status is None and (node.node_id or not observed.knows_members)
+        ]
+        self._error: CtlError | None = None
+        versions = {status.node_id: status.version for status in observed.statuses}
+        for node, reply in ask(list(versions)).items():
+            if not isinstance(reply, CtlError):
+                self.found[node] = reply
+            elif reply.code == "not_found":
+                self.missing.append(f"no {what} of node {node}, as its version {versions[node]} does not report it")
+            else:
+                self._error = reply
+                self.missing.append(f"no {what} of node {node}: {reply.message}")
+
+    def require_any(self, session: Session) -> None:
+        """Warn of the missing reports. Raises: CtlError: there is none at all."""
+        if not self.found:
+            raise self._error or CtlError("not_supported", "; ".join(self.missing), hint="upgrade the nodes")
+        for sentence in self.missing:
+            session.output.warn(sentence)

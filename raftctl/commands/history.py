@@ -1,0 +1,83 @@
+"""history: elections, changes of members and operators' actions of the whole cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Annotated
+
+import typer
+
+from raftctl.actions.node_reports import Reports
+from raftctl.cluster.history import KINDS, Event, merged
+from raftctl.config.durations import parse_duration
+from raftctl.errors import usage
+from raftctl.output.tables import Cell, Column, Table, Tone
+from raftctl.session import Session
+from raftctl.text import counted
+
+_SHOWN = 30
+_SECONDS = len("2026-01-01T00:00:00")
+
+
+def history(
+    session: Session,
+    since: Annotated[str | None, typer.Option("--since", metavar="TIME", help="Only the last 30m, 12h, 7d, …")] = None,
+    kind: Annotated[
+        list[str] | None, typer.Option("--kind", metavar="KIND", help="Only election, members, action or start; repeatable.")
+    ] = None,
+    limit: Annotated[
+        int | None, typer.Option("--limit", min=1, metavar="N", help=f"The last N events; default: {_SHOWN} in a table.")
+    ] = None,
+) -> None:
+    """List elections, changes of members and operators' actions.
+
+    The list is merged from the audit logs of all nodes that answer, and needs no leader. A run of a
+    runbook is one line; -o wide shows its steps. Needs the role operate.
+    """
+    if wrong := sorted(set(kind or ()) - set(KINDS)):
+        raise usage(f"--kind {wrong[0]} is none of {', '.join(KINDS)}")
+    now = datetime.now(UTC)
+    begin = (
+        ""
+        if since is None
+        else (now - timedelta(seconds=min(parse_duration(since, "--since"), now.timestamp()))).isoformat()
+    )
+    logs = Reports(session.observe(), "history", session.client.audit_lines)
+    logs.require_any(session)
+    for node, log in logs.found.items():
+        if not log.complete and str(log.items[0].get("at")) > begin:
+            session.output.warn(f"what node {node} recorded before {log.items[0].get('at')} is only in its audit.jsonl")
+    events = [
+        one for one in merged(log.items for log in logs.found.values()) if one.at >= begin and one.kind in (kind or KINDS)
+    ]
+    if session.output.for_people and not session.output.wide:
+        events = _runs_folded(events)
+    count = limit or (_SHOWN if session.output.for_people and since is None else len(events))
+    if len(events) > count:
+        session.output.note(f"{counted(len(events) - count, 'earlier event')} left out; see --limit and --since")
+    events = events[-count:]
+    columns = [Column("TIME (UTC)", least=_SECONDS), Column("WHO"), Column("WHAT AND WHY")]
+    rows: list[list[Cell | str]] = [[one.at[:_SECONDS].replace("T", " "), one.who or "-", _sentence(one)] for one in events]
+    data = {"items": events, "nodes": sorted(logs.found), "complete": not session.output.warnings}
+    session.output.show("history", data, [Table(columns, rows)], items=events, names=[one.what for one in events])
+
+
+def _runs_folded(events: Sequence[Event]) -> list[Event]:
+    """Return the events with one for all actions of a run."""
+    folded: dict[object, Event] = {}
+    for place, one in enumerate(events):
+        if one.kind == "action" and one.run:
+            run = Event(at=one.at, kind=one.kind, node=one.node, what=f"run {one.run}", who=one.who, reason=one.reason)
+            folded.setdefault((one.run, one.who), run)
+        else:
+            folded[place] = one
+    return list(folded.values())
+
+
+def _sentence(event: Event) -> Cell:
+    has_failed = event.outcome not in {None, "done", "accepted"}
+    text = event.what + (f": {event.cause}" if event.cause else "")
+    if has_failed:
+        text += " (no result recorded)" if event.outcome == "unfinished" else f" (failed: {event.outcome})"
+    return Cell(text + (f' "{event.reason}"' if event.reason else ""), Tone.WARN if has_failed else Tone.PLAIN)

@@ -1,0 +1,123 @@
+"""retired list, retired remove: the old data that wipes and recoveries leave in data directories."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+import typer
+
+from raftctl.actions.action import Effect, Plan
+from raftctl.actions.node_reports import Reports
+from raftctl.actions.perform import approve
+from raftctl.checks.findings import Finding, finding, unknown
+from raftctl.cluster.models import Retired
+from raftctl.cluster.observation import Observation
+from raftctl.commands.completers import complete_nodes
+from raftctl.deadline import timeout_means
+from raftctl.errors import CtlError, ExitCode
+from raftctl.output.tables import Column, Table
+from raftctl.runbook.journal import unfinished_run
+from raftctl.runbook.lock import read_lock
+from raftctl.session import Session
+from raftctl.text import by_count, human_bytes, printable
+
+_Node = Annotated[
+    int | None,
+    typer.Option("--node", min=1, metavar="N", help="Only this node; default: all.", autocompletion=complete_nodes),
+]
+
+
+def list_retired(session: Session, node: _Node = None) -> None:
+    """List the retired data of all nodes, and why some of it must stay."""
+    found, _ = _found(session, session.observe(), node)
+    columns = [Column("NODE", right=True), Column("NAME"), Column("SIZE", right=True), Column("REASON", spare=1)]
+    rows = [[str(at), one.name, human_bytes(one.size_bytes), one.reason] for at, one in found]
+    view: list[Table | str] = [Table(columns, rows)] if rows else ["No retired data."]
+    view += [session.output.prose(_kept(at, one)) for at, one in found if one.kept]
+    items = _items(found)
+    session.output.show("retired", {"items": items}, view, items=items, names=[one.name for _, one in found])
+
+
+@timeout_means(60.0, "Time for each directory")
+def remove(
+    session: Session,
+    names: Annotated[
+        list[str] | None, typer.Argument(metavar="[NAME]...", help="Directories; default: all that need not stay.")
+    ] = None,
+    node: _Node = None,
+) -> None:
+    """Delete retired data.
+
+    Refused while a run is unfinished, or a voter is not up. Data that may be the only copy of a
+    write is never deleted. Exit code 10 if a node was left out.
+    """
+    observed = session.observe_with_leader()
+    found, is_whole = _found(session, observed, node)
+    if absent := sorted(set(names or ()) - {one.name for _, one in found}):
+        raise CtlError("not_found_here", f"there is no retired data {absent[0]}", hint="see: raftctl retired list")
+    chosen = [(at, one) for at, one in found if (one.name in names if names else one.kept is None)]
+    kept = [_kept(at, one) for at, one in found if one.kept and (not names or one.name in names)]
+    size = human_bytes(sum(one.size_bytes for _, one in chosen))
+    amount = f"{len(chosen)} retired {by_count(len(chosen), 'directory', 'directories')} ({size})"
+    rules = [
+        *_rules(session, observed),
+        finding("not-needed", not (names and kept), "; ".join(kept if names else ()) or "not needed", "nothing needs it"),
+    ]
+    plan = Plan(
+        name="remove_retired",
+        what=f"delete {amount} in cluster {printable(observed.cluster)}",
+        cluster=observed.cluster,
+        tier=Effect(deleted=len(chosen)).tier,
+        findings=rules if chosen else (),
+        steps=[*(f"node {at}: delete {printable(one.name)}" for at, one in chosen), *kept],
+        details={"items": _items(chosen)},
+    )
+    if not approve(session, plan):
+        return
+    session.changes.check_with = "raftctl retired list"
+    for at, one in chosen:
+        session.deadline.restart()
+        session.client.remove_retired(at, cluster=observed.cluster, retired=one.name)
+        session.output.note(f"node {at}: {printable(one.name)} deleted")
+    view = [f"deleted: {amount}" if chosen else "nothing to delete", *map(session.output.prose, kept)]
+    session.output.show("retired-removed", plan.details, view, names=[one.name for _, one in chosen])
+    if not is_whole:
+        session.exit_code = ExitCode.DEGRADED
+
+
+def _rules(session: Session, observed: Observation) -> list[Finding]:
+    """Return the rules for the cluster. Each node knows whether its own undo needs a directory."""
+    absent = [f"node {at} {why}" for at, why in observed.absences.items() if at in observed.membership.voters]
+    absent += ["there is no leader"] * (observed.leader is None)
+    up = finding(
+        "voters-up", not absent, "; ".join(absent) or "all are up", "a leader, and every voter", hint="raftctl doctor"
+    )
+    try:
+        held = read_lock(session.client)  # also if it has expired: that run may be resumed
+    except CtlError as error:
+        return [up, unknown("no-run", error.message, "no unfinished run")]
+    run = held.holder.run if held is not None else unfinished_run(observed.cluster)
+    measured = f"run {printable(run)} is not over" if run else "there is none"
+    return [up, finding("no-run", run is None, measured, "no unfinished run", hint="see: raftctl runs list")]
+
+
+def _found(session: Session, observed: Observation, node: int | None) -> tuple[list[tuple[int, Retired]], bool]:
+    """Return the directories with their nodes, and whether every chosen node has listed its own."""
+    if node is not None:
+        if (report := observed.report(node)) is None:
+            raise CtlError("node_not_found", f"there is no node {node}", hint="see: raftctl status")
+        if report.status is None:
+            raise CtlError("unreachable", f"node {node} {report.silence}")
+        observed = Observation(nodes=(report,))
+    reports = Reports(observed, "retired data", session.client.retired)
+    reports.require_any(session)
+    return [(at, one) for at, reply in reports.found.items() for one in reply.items], not reports.missing
+
+
+def _kept(node: int, one: Retired) -> str:
+    return printable(f"node {node}: {one.name} stays: {one.kept}")
+
+
+def _items(found: list[tuple[int, Retired]]) -> list[dict[str, object]]:
+    return [{"node": at, **msgspec.structs.asdict(one)} for at, one in found]

@@ -1,0 +1,98 @@
+"""support-bundle: one archive with what somebody else needs to understand the state of a cluster.
+
+It holds only replies that have no secrets and no values. Of raftctl's own configuration it has
+nothing, as the commands of a driver may contain passwords.
+"""
+
+from __future__ import annotations
+
+import io
+import tarfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+import typer
+
+from raftctl import __version__
+from raftctl.actions.node_reports import Reports
+from raftctl.cluster.history import merged
+from raftctl.cluster.observation import Observation
+from raftctl.commands.doctor import diagnosis
+from raftctl.config.paths import path_of
+from raftctl.credentials.secret_files import NewFile, check_absent, write
+from raftctl.deadline import timeout_means
+from raftctl.output.document import as_text, now
+from raftctl.session import Session
+from raftctl.text import counted, human_bytes, node_list, printable
+from raftctl.views.cluster import cluster_data
+
+_OTHER_NAME = "name another file"
+
+
+@timeout_means(10.0, "Time for each part")
+def support_bundle(
+    session: Session,
+    file: Annotated[
+        Path | None, typer.Argument(metavar="[FILE]", help="The archive; default: raftctl-support-TIME.tar.gz.")
+    ] = None,
+) -> None:
+    """Collect status, doctor, history, settings and metrics in an archive.
+
+    It has no token, private key or stored value, but it has addresses, the names of clients, and
+    what was given as --reason. What cannot be collected is named, here and in manifest.json.
+    """
+    folder = f"raftctl-support-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
+    path = Path(f"{folder}.tar.gz") if file is None else path_of(str(file), "FILE", code="usage")
+    check_absent([path], _OTHER_NAME)
+    session.warns_of_credentials = False  # the diagnosis has them
+    observed = session.client.observe()
+    missing: list[str] = []
+    parts = dict(_parts(session, observed, missing))
+    nodes = [status.node_id for status in observed.statuses]
+    manifest = {"raftctl": __version__, "taken_at": now(), "nodes": nodes, "files": sorted(parts), "missing": missing}
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w:gz") as archive:
+        for name, part in {"manifest.json": manifest, **parts}.items():
+            data = part if isinstance(part, bytes) else f"{as_text(msgspec.to_builtins(part, str_keys=True))}\n".encode()
+            member = tarfile.TarInfo(f"{folder}/{name}")
+            member.size, member.mtime = len(data), int(time.time())
+            archive.addfile(member, io.BytesIO(data))
+    if not session.flags.dry_run:
+        write([NewFile(path, packed.getvalue())], hint=_OTHER_NAME)
+    for sentence in missing:
+        session.output.warn(sentence)
+    contents = f"{counted(len(parts) + 1, 'file')}, {human_bytes(packed.tell())}, from {node_list(nodes)}"
+    line = f"{'would write' if session.flags.dry_run else 'written:'} {printable(str(path))} ({contents})"
+    session.output.show("support-bundle", {"file": str(path), **manifest}, [session.output.prose(line)], names=[path])
+
+
+def _parts(session: Session, observed: Observation, missing: list[str]) -> Iterator[tuple[str, object]]:
+    """Yield the name and content of each file, and add a sentence to `missing` for every gap."""
+    client = session.client
+    yield "status.json", cluster_data(observed)
+    session.deadline.restart()
+    yield "doctor.json", diagnosis(session)
+    missing += Reports(observed, "report", lambda _nodes: {}).missing
+    if observed.is_etcd:
+        missing.append("etcd reports no history and no settings; its metrics are at /metrics of each member")
+        return
+
+    answering = Observation(nodes=tuple(node for node in observed.nodes if node.status is not None))
+    session.deadline.restart()
+    logs = Reports(answering, "history", client.audit_lines)
+    missing += logs.missing
+    yield "history.json", merged(log.items for log in logs.found.values())
+    yield from ((f"node-{node}/audit.json", log) for node, log in logs.found.items())
+    asks: dict[str, Callable[[Sequence[int]], Mapping[int, object]]] = {
+        "settings.json": client.settings,
+        "retired.json": client.retired,
+        "metrics.txt": client.metrics,
+    }
+    for name, ask in asks.items():
+        session.deadline.restart()
+        reports = Reports(answering, name, ask)
+        missing += reports.missing
+        yield from ((f"node-{node}/{name}", report) for node, report in reports.found.items())

@@ -1,0 +1,80 @@
+"""History, support bundle, retired data and keys in bulk, on a cluster with a past."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import tarfile
+
+from tests.acceptance.cluster import wait_until
+from tests.acceptance.lived_in import KEYS
+
+CONFIRMED = ("--yes", "--confirm", "orders")
+
+
+def events(cluster, *options):
+    return cluster.raftctl("history", *options, "-o", "json").data["items"]
+
+
+def test_history_says_who_and_why_after_all_nodes_have_restarted(lived_in):
+    old, new = lived_in.leader().node_id, lived_in.followers()[0].node_id
+    lived_in.raftctl("transfer-leader", "--to", str(new), "--reason", "patch night", "--yes")
+    lived_in[new].kill()
+    third = lived_in.leader(among=[node.node_id for node in lived_in if node.alive]).node_id
+    warnings = lived_in.raftctl("history", "-o", "json").document["warnings"]
+    assert [f"no history of node {new}"] == [warning.partition(",")[0] for warning in warnings]
+    lived_in[new].start()
+    for node in lived_in:
+        node.terminate()
+    for node in lived_in:
+        node.start()
+    lived_in.settled()
+    elections = events(lived_in, "--kind", "election")
+    terms = [one["term"] for one in elections]
+    assert sorted(set(terms)) == terms
+    place = next(place for place, one in enumerate(elections) if one["reason"] == "patch night")
+    assert (new, "alice", f"node {old} handed over") == tuple(elections[place][name] for name in ("node", "who", "cause"))
+    assert third == elections[place + 1]["node"]
+    assert f"node {new}, the leader before, could not be reached" == elections[place + 1]["cause"]
+    members = events(lived_in, "--kind", "members")
+    assert ("node 7 removed; voters are 1, 2 and 3", "alice") in [(one["what"], one["who"]) for one in members]
+    assert len(members) == len({one["index"] for one in members})
+
+
+def test_retired_data_is_reported_and_removed(lived_in):
+    node = lived_in.followers()[0]
+    lived_in.raftctl("rejoin-node", str(node.node_id), *CONFIRMED)
+    [directory] = node.data.glob("retired-*")
+    assert directory.name in lived_in.raftctl("retired", "list").stdout
+    findings = lived_in.raftctl("doctor", "-o", "json", code=None).data["findings"]
+    [fix] = [one["fix"] for one in findings if one["rule"] == "retired"]
+    lived_in.raftctl(*fix.split()[1:], "--dry-run")
+    assert directory.exists()
+    lived_in.raftctl(*fix.split()[1:], *CONFIRMED)
+    assert not directory.exists()
+    assert any(one["what"].startswith(f"remove-retired retired={directory.name}") for one in events(lived_in))
+    lived_in.raftctl("verify", "digest")
+
+
+def test_a_bundle_has_all_nodes_that_answer_and_no_secret(lived_in):
+    value = b"planted-value-8c1f0d"
+    lived_in.raftctl("kv", "put", "planted-key", value.decode(), "--reason", "a test")
+    down = lived_in.followers()[0]
+    down.kill()
+    manifest = lived_in.raftctl("support-bundle", "bundle.tar.gz", "-o", "json").data
+    down.start()
+    wait_until(lived_in.is_whole, "the node is back")
+    assert [f"no report of node {down.node_id}"] == [gap.partition(",")[0] for gap in manifest["missing"]]
+    with tarfile.open(lived_in.directory / "bundle.tar.gz") as archive:
+        files = {member.name.partition("/")[2]: archive.extractfile(member).read() for member in archive}
+    for node in set(lived_in.nodes) - {down.node_id}:
+        assert b"raft_term" in files[f"node-{node}/metrics.txt"]
+        assert node == json.loads(files[f"node-{node}/settings.json"])["settings"]["node_id"]
+    assert all(json.loads(files[name]) for name in ("status.json", "doctor.json", "history.json"))
+    token = lived_in.token.read_bytes().strip()
+    keys = [path.read_bytes().splitlines()[1] for path in lived_in.ca.parent.glob("*.key")]
+    secrets = [value, b"planted-key", *KEYS.values(), token, hashlib.sha256(token).hexdigest().encode(), *keys]
+    whole = b"".join(files.values())
+    assert [] == [secret for secret in secrets if secret in whole or base64.b64encode(secret).rstrip(b"=") in whole]
+    assert 0o600 == (lived_in.directory / "bundle.tar.gz").stat().st_mode & 0o777

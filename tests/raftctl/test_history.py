@@ -1,0 +1,117 @@
+"""history, retired and support-bundle."""
+
+from __future__ import annotations
+
+import json
+import tarfile
+
+import httpx
+import pytest
+
+from raftctl.cluster.history import merged
+from raftctl.runbook.lock import KEY
+from tests.raftctl.fake_cluster import problem
+
+CONFIRMED = "--yes --confirm demo"
+
+
+def line(second: int, node: int, event: str, **facts):
+    return {"at": f"2026-01-01T00:00:{second:02}.000Z", "node": node, "event": event, **facts}
+
+
+def action(second: int, node: int, path: str, end: dict | None, **facts):
+    name = f"{node}-{second}"
+    begin = line(second, node, "begin", id=name, method="POST", path=path, **facts)
+    return [begin] if end is None else [begin, line(second + 1, node, "end", id=name, **{"status": 200, **end})]
+
+
+def recorded(cluster, **logs):
+    for name, lines in logs.items():
+        cluster.answers("/v1/history", httpx.Response(200, json={"items": lines}), method="GET", node=int(name[1]))
+
+
+def test_an_election_is_listed_once_with_the_cause_that_its_winner_knows():
+    seen = line(1, 1, "leader_changed", term=2, leader=2)
+    won = line(2, 2, "leader_elected", term=2, leader=2, before=3, cause="leader_unreachable")
+    [event] = merged([[seen, line(50, 1, "leader_changed", term=2, leader=2)], [won]])
+    assert (won["at"], "node 3, the leader before, could not be reached") == (event.at, event.cause)
+
+
+def test_terms_are_in_order_whatever_the_clocks_say():
+    logs = [[line(60 - 10 * term, term, "leader_elected", term=term, leader=term)] for term in (2, 1, 3)]
+    assert [1, 2, 3] == [event.term for event in merged(logs)]
+
+
+def test_a_change_of_members_names_the_operator_whose_request_caused_it():
+    facts = {"term": 2, "index": 9, "leader": 1, "voters": [1, 2], "voters_before": [1], "learners_before": [2]}
+    asked = action(3, 1, "/v1/membership/voters", {}, operator="ann@desk", reason="growth")
+    events = merged([[*asked, line(3, 1, "membership_committed", **facts)], [line(40, 2, "membership_committed", **facts)]])
+    assert [("set voters on node 1", "ann@desk"), ("node 2 promoted; voters are 1 and 2", "ann@desk")] == [
+        (event.what, event.who) for event in events
+    ]
+
+
+def test_failed_and_interrupted_actions_say_so(cluster, raftctl):
+    failed = action(1, 1, "/v1/trigger/purge-log", {"status": 409, "code": "no_snapshot"}, who="ann", reason="\x1b[2J")
+    recorded(cluster, n1=[*failed, {"at": 1}, *action(5, 1, "/v1/node/stop-raft", None)])
+    out = raftctl("history").out
+    assert 'purge-log on node 1 (failed: no_snapshot) "\\x1b[2J"' in out
+    assert "stop-raft on node 1 (no result recorded)" in out
+
+
+def test_a_run_is_one_line_unless_the_output_is_wide(cluster, raftctl):
+    steps = [*action(1, 1, "/v1/barrier", {}, run="r-1"), *action(3, 1, "/v1/node/wipe", {}, run="r-1")]
+    for options, count in (("", 1), ("-o wide", 2)):
+        recorded(cluster, n1=steps)
+        assert count == len(raftctl(f"history {options}").out.splitlines()) - 1
+
+
+def test_silent_and_older_nodes_are_named(cluster, raftctl):
+    recorded(cluster, n1=[])
+    cluster.down[3] = httpx.ConnectError("refused")
+    result = raftctl("history -o json")
+    assert ([1], False) == (result.data["nodes"], result.data["complete"])
+    silent, older = result.document["warnings"]
+    assert "node 3, which does not answer" in silent
+    assert "node 2, as its version" in older
+
+
+def test_a_history_that_no_node_gives_is_an_error(cluster, raftctl):
+    raftctl("history", code=5)
+    cluster.answers("/v1/history", *[problem(403, "forbidden")] * 3, method="GET")
+    raftctl("history", code=12)
+
+
+@pytest.fixture
+def retired(cluster):
+    cluster.retired[2] = [{"name": "retired-1", "size_bytes": 2048}, {"name": "retired-2", "kept": "it is the only copy"}]
+    return cluster
+
+
+def test_only_retired_data_that_need_not_stay_is_removed(retired, raftctl):
+    raftctl("retired remove --yes", code=2)
+    assert ["not-needed"] == raftctl(f"retired remove retired-2 {CONFIRMED} -o json", code=5).error["rule_ids"]
+    raftctl(f"retired remove retired-3 {CONFIRMED}", code=13)
+    assert "retired-2 stays: it is the only copy" in raftctl(f"retired remove {CONFIRMED}").out
+    assert [(2, "retired-1")] == [(node, body["retired"]) for _, node, _, body in retired.mutations]
+
+
+def test_retired_data_stays_while_a_run_is_not_over(retired, raftctl):
+    retired.keys[KEY] = (b"{}", 5)
+    assert ["no-run"] == raftctl(f"retired remove {CONFIRMED} -o json", code=5).error["rule_ids"]
+
+
+def test_retired_data_stays_while_a_voter_is_down(retired, raftctl):
+    retired.down[3] = httpx.ConnectError("refused")
+    assert ["voters-up"] == raftctl(f"retired remove {CONFIRMED} -o json", code=5).error["rule_ids"]
+
+
+def test_a_bundle_is_written_when_no_node_answers(cluster, raftctl, clock, tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTCTL_TOKEN", "planted-token-0123456789")
+    cluster.down |= dict.fromkeys((1, 2, 3), httpx.ConnectError("refused"))
+    raftctl("support-bundle", str(tmp_path / "b.tar.gz"))
+    with tarfile.open(tmp_path / "b.tar.gz") as archive:
+        files = [archive.extractfile(member).read() for member in archive]
+    assert 3 == len(json.loads(files[0])["missing"])
+    assert b"planted" not in b"".join(files)
+    raftctl("support-bundle", str(tmp_path / "b.tar.gz"), code=5)
