@@ -247,7 +247,14 @@ class Session:
             if typed.isdigit():
                 return node_number(typed)  # the command may wait longer for an answer
             raise
-        number = cast("EtcdClient", self.client).node_named(typed)
+        try:
+            number = cast("EtcdClient", self.client).node_named(typed)
+        except CtlError as error:  # a member that is being rebuilt is in the context alone
+            nodes = self.settings.context_or_none.nodes if self.settings.context_or_none is not None else {}
+            named = [node for node, entry in nodes.items() if entry.member == typed]
+            if error.code != "not_found_here" or not named:
+                raise
+            number = named[0]
         if typed != str(number):
             self.output.note(f"{printable(typed)} is node {number}")
         return number

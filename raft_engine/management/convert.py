@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import math
 import time
 
+import msgspec
 from msgspec import UNSET
 
 from raft_engine.common.certificates import Certificate, utc
@@ -121,12 +123,18 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         fatal=node.fatal or metrics.fatal,
         fatal_code=_fatal_code(node.fatal or metrics.fatal),
         free_bytes=node.free_bytes(),
-        kv=schema.KeyValueCounts(*counts),
+        kv=schema.KeyValueCounts(counts.keys, counts.data_bytes),
+        run=_run_body(counts, node.cluster_id),
         tls=_tls_body(node.tls, metrics.membership.membership),
         replication=UNSET
         if metrics.replication is None
         else {node_id: _replication_body(target) for node_id, target in sorted(metrics.replication.items())},
     )
+
+
+def _run_body(counts: Counts, cluster_id: str) -> schema.RunBody | None:
+    run = counts.lock.summary(cluster_id, dt.datetime.now(dt.UTC)) if counts.lock is not None else None
+    return None if run is None else schema.RunBody(**msgspec.structs.asdict(run))
 
 
 def _tls_body(tls: NodeTls, membership: Membership) -> schema.TlsBody | None:

@@ -355,13 +355,31 @@ class OperationsRequest(Mutation, frozen=True, kw_only=True):
 # --- replies --------------------------------------------------------------------------------------
 
 
+class RunBody(msgspec.Struct, frozen=True, kw_only=True):
+    """A runbook that is at work (`running`), or that stopped before its end.
+
+    `text`: which one, by whom, and at which step. `nodes`: those that it works on at present.
+    `command`: what to type to finish it if it has stopped.
+    """
+
+    id: str
+    running: bool
+    operator: str
+    step: int
+    steps: int
+    nodes: list[int]
+    text: str
+    command: str
+
+
 class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The status of one node. Only a leader has `replication`.
 
     `bootstrap_state`: `blank`, `prepared` or `started`. `fatal_code`: the kind of failure in
     `fatal`: `directory_gone` or `engine_failed`; null without one. `birth`: the deprecated name of
     `bootstrap_state`, the only one that nodes of version 0.1 send. `continues`: after a recovery,
-    the last entry that was kept of each replaced cluster, by cluster id.
+    the last entry that was kept of each replaced cluster, by cluster id. `run`: the runbook that
+    is at work or has stopped, as far as this node has applied the log.
     """
 
     cluster: str
@@ -397,6 +415,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     free_bytes: int
     kv: KeyValueCounts
     tls: TlsBody | None = None
+    run: RunBody | None = None
     continues: dict[str, LogIdBody | None] | UnsetType = UNSET
     replication: dict[int, ReplicationBody] | UnsetType = UNSET
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
 from raft_engine.common.backup_record import RECORD_KEY, decode_record
+from raft_engine.common.run_record import LOCK_KEY, Holder, decode_holder
 from raft_engine.errors import RaftError
 from raft_engine.kv.store import KeyValueStore
 
@@ -17,8 +18,11 @@ T = TypeVar("T")
 
 
 class Counts(NamedTuple):
+    """What a status says of the store. `lock`: that of the runbooks."""
+
     keys: int
     data_bytes: int
+    lock: Holder | None = None
 
 
 async def ask(store: KeyValueStore, read: Callable[[], T]) -> T:
@@ -27,7 +31,15 @@ async def ask(store: KeyValueStore, read: Callable[[], T]) -> T:
 
 
 async def count_keys(store: KeyValueStore) -> Counts:
-    return await ask(store, lambda: Counts(store.key_count, store.data_bytes))
+    return await ask(store, lambda: Counts(store.key_count, store.data_bytes, _lock(store)))
+
+
+def _lock(store: KeyValueStore) -> Holder | None:
+    try:
+        item = store.get(LOCK_KEY)
+    except RaftError:
+        return None  # the status itself reports the problem
+    return None if item is None else decode_holder(item[0])
 
 
 async def last_backup(store: KeyValueStore, cluster_id: str) -> float | None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from raft_engine.common.run_record import RunSummary
 from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.models import Certificate, NodeSettings, RetiredList
 from raftctl.cluster.observation import Observation
@@ -73,6 +74,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """The id of the context's earlier cluster, if the present one began empty in its place."""
     unfinished_runs: Mapping[str, Sequence[str]] = {}
     etcd: Vitals = msgspec.field(default_factory=Vitals)
+    run: RunSummary | None = None
+    """The runbook that the cluster knows to be at work, or to have stopped."""
     backup_problem: str = ""
     """What is wrong with the last recorded backup; empty: nothing."""
     settings: Mapping[int, NodeSettings | None] = {}

@@ -66,6 +66,8 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> str:
     """A node that moved is found once its new address is named."""
     start = "start its process (raftctl dev up)" if facts.is_local else "start its process"
     fix = f"{start}, restart it if it hangs, or unblock {node.management}"
+    if not facts.is_local and facts.now.role(node.node_id) == "voter" and facts.now.quorum.reached:
+        fix += f"; if its machine is gone for good: raftctl replace-node {node.node_id} --with URL"
     others = [f" -e {quote(other.management)}" for other in facts.now.nodes if other.status is not None]
     scheme = "https" if node.management.startswith("https:") else "http"
     return (

@@ -51,16 +51,10 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LockHolder(msgspec.Struct, frozen=True):
-    """The run that holds the lock of the cluster: its id, whether it started on this machine, and a
-    description.
-    """
+    """The run that holds the lock of the cluster, and what to do about it."""
 
-    run: str
-    is_of_this_machine: bool
     text: str
-
-    def __str__(self) -> str:
-        return self.text
+    hint: str
 
 
 def finding(rule: str, holds: bool, measured: str, threshold: str, *, hint: str = "", overridable: bool = False) -> Finding:

@@ -123,11 +123,7 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None) 
     hint = ""
     if lock_holder is not None:
         found.append(lock_holder.text)
-        where = "" if lock_holder.is_of_this_machine else ", run on that machine"
-        hint = (
-            f"wait for it; if its process is gone{where}: raftctl runs resume {lock_holder.run}, "
-            f"or raftctl runs abort {lock_holder.run}"
-        )
+        hint = lock_holder.hint
     replication = observed.replication(target)
     if replication is not None and replication.revert_armed:
         found.append(

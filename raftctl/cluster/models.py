@@ -11,6 +11,8 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.run_record import RunSummary
+
 
 class LogId(msgspec.Struct, frozen=True, order=True):
     """Identifies a log entry: term, leader that proposed it, index. Ordered by term, then index."""
@@ -214,6 +216,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     replication: dict[int, Replication] | None = None
     etcd: EtcdStatus | None = None
     continues: dict[str, LogId | None] = {}
+    run: RunSummary | None = None
 
     @property
     def data_bytes(self) -> int | None:

@@ -140,6 +140,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         view = self.view
         return view.cluster if view is not None else ""
 
+    @property
+    def cluster_id(self) -> str:
+        return self.view.cluster_id if self.view is not None else ""
+
     @functools.cached_property
     def leader(self) -> NodeStatus | None:
         """The leader of the latest term. A deposed leader that does not know it yet does not

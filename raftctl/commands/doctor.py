@@ -34,6 +34,7 @@ from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
 from raftctl.runbook.journal import RESUMABLE, is_running, read_runs
+from raftctl.runbook.takeover import current_run
 from raftctl.session import Session
 from raftctl.text import printable
 from raftctl.views import cluster
@@ -119,6 +120,7 @@ def _gather(session: Session) -> DoctorInput:
         lost_cluster=known.lost if known is not None else "",
         unfinished_runs=_unfinished(now.cluster),
         etcd=vitals_of(session, now) if now.is_etcd else Vitals(),
+        run=current_run(session, now),
         backup_problem=_backup_problem(session, now),
         settings={node: None if isinstance(one, CtlError) else one for node, one in settings.items()},
         has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if not isinstance(one, CtlError)]),

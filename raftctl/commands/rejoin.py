@@ -70,7 +70,7 @@ def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, back
     if session.settings.context is None:
         hint = "raftctl context add NAME --engine etcd --endpoint URL"
         raise CtlError("config", "rebuilding a member of etcd needs a context, which keeps its number", hint=hint)
-    _check_known(session.observe(), node)
+    session.observe()  # numbers the members
     name = member_driver(session, node, driver, wipes=True)
     path = None if backup is None else str(snapshot_path(backup))
     start(session, EtcdRejoin(EtcdRejoinParams(node=node, driver=name, timeout_s=session.timeout_s, backup=path)))

@@ -7,6 +7,7 @@ import sys
 import time
 from typing import Annotated
 
+import msgspec
 import typer
 
 from raftctl.actions.backup_save import now, read_record
@@ -19,6 +20,7 @@ from raftctl.config.durations import parse_duration
 from raftctl.config.settings import OutputFormat
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.tables import Table
+from raftctl.runbook.takeover import current_run
 from raftctl.session import CREDENTIALS_HINT, Session, no_answer_error
 from raftctl.views import cluster
 
@@ -79,12 +81,13 @@ def _show_status(session: Session, observed: Observation) -> None:
     output.warnings.clear()
     for warning in cluster.cluster_warnings(observed):
         output.warn(warning)
-    data = cluster.cluster_data(observed)
+    run = current_run(session, observed)
+    data = cluster.cluster_data(observed) | {"run": msgspec.to_builtins(run)}
     view: list[Table | str] = []
     if output.for_people:
         if observed.statuses:
-            view += [output.prose(cluster.headline(observed)), ""]
-        view += [cluster.status_table(observed, wide=output.wide), *map(output.prose, cluster.alarm_lines(observed))]
+            view += [*map(output.prose, [cluster.headline(observed), *cluster.run_lines(run, observed)]), ""]
+        view += [cluster.status_table(observed, wide=output.wide), *map(output.prose, cluster.alarm_lines(observed, run))]
     output.show(
         "status", data, view, items=data["nodes"] if not observed.statuses else [data], names=cluster.node_names(observed)
     )
@@ -152,16 +155,12 @@ def _show_all(session: Session, *, is_alone: bool) -> None:
     show_all(session, judge)
 
 
-def _cluster_id(observed: Observation) -> str:
-    return observed.view.cluster_id if observed.view is not None else ""
-
-
 def _backup_check(session: Session, observed: Observation) -> list[Check]:
     """Return the check of the last backup, if the context says how old it may be."""
     max_age_s = session.settings.backup_max_age_s
     if max_age_s is None or not observed.statuses:
         return []
     try:
-        return [age_check(read_record(session), max_age_s, now(), _cluster_id(observed))]
+        return [age_check(read_record(session), max_age_s, now(), observed.cluster_id)]
     except CtlError as error:
         return [Check("backup", Condition.DEGRADED, f"unknown: {error.message}")]

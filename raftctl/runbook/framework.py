@@ -6,6 +6,7 @@ How to write one (`runbook/builtin/rejoin.py` is an example):
     class Drain(Runbook):      # one class per runbook, in a module of its own
         name = "drain"         # the command; add it to `runbook/registry.py`
         params: DrainParams    # a msgspec.Struct with all parameters, kept in the journal
+        command = "raftctl drain 3"  # what to type to finish it without its journal
 
         def plan(self, session, observed, lock_holder):  # only reads: rules, sentences, danger tier
             return Plan(cluster=observed.cluster, what="draining node 3", findings=[…], steps=["…"],
@@ -37,17 +38,20 @@ is undone.
 A failure or Ctrl-C undoes the started steps in reverse order. A lost lock or an unwritable journal
 stops the run where it is. Unwritable output is not a failure, as the journal has the record.
 A process that dies undoes nothing: its journal shows which steps started, and the lock expires.
+The lock has the progress, too, so facts hold no secrets unless their name begins with `LOCAL_FACT`.
 Source: docs/decisions/0013-a-run-is-its-journal.md; sagas (Garcia-Molina and Salem 1987).
 """
 
 from __future__ import annotations
 
 import abc
-from collections.abc import Callable, Mapping, Sequence
+import hashlib
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress, Stage
 from raftctl import signals
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.client.interface import ClusterClient
@@ -56,7 +60,7 @@ from raftctl.deadline import poll
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Tone
-from raftctl.runbook.journal import Journal, Record
+from raftctl.runbook.journal import Journal
 from raftctl.runbook.lock import ClusterLock
 from raftctl.session import Session
 
@@ -64,6 +68,10 @@ T = TypeVar("T")
 Facts = dict[str, Any]
 _STOPS: Final = frozenset({"lock_lost"})
 """Failures after which nothing is undone, because another run may be changing the cluster."""
+LOCAL_FACT: Final = "process_"
+"""Begins the names of facts that stay on this machine: they hold commands, and perhaps secrets."""
+_MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where"})
+"""Parameters that say how a run is done, not what it is for."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -87,7 +95,9 @@ def _nothing(_run: Run) -> None:
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):
-    """One step; see the rules above. `undo` None: there is nothing to undo."""
+    """One step; see the rules above. `undo` None: there is nothing to undo. `nodes`: those that it
+    works on, besides the `node` of its runbook.
+    """
 
     name: str
     title: str
@@ -95,6 +105,7 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     precheck: Callable[[Run], None] = _nothing
     verify: Callable[[Run], None] = _nothing
     undo: Callable[[Run], None] | None = None
+    nodes: Sequence[int] = ()
 
 
 class Runbook(abc.ABC):
@@ -104,6 +115,31 @@ class Runbook(abc.ABC):
     awaits: ClassVar[frozenset[str]] = frozenset()
     """Rules that begin to hold soon after nodes were started: planning waits for them."""
     params: msgspec.Struct
+    node: int | None = None
+    """The node that the whole run works on."""
+    command: str = "the same command"
+    """What to type to finish the run without its journal."""
+
+    @property
+    def title(self) -> str:
+        """The run as `status` names it."""
+        return self.name.removeprefix("etcd-") + ("" if self.node is None else f" of node {self.node}")
+
+    @property
+    def goal(self) -> str:
+        """A digest of what the run is for: equal if the same command is typed again."""
+        wanted = {name: value for name, value in msgspec.structs.asdict(self.params).items() if name not in _MEANS}
+        return hashlib.sha256(
+            msgspec.json.encode([self.name, msgspec.to_builtins(wanted, str_keys=True)], order="sorted")
+        ).hexdigest()
+
+    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (overrides need them)
+        """Return the progress with which to go on from a run whose journal is gone; None: start anew."""
+        return progress
+
+    def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (as above)
+        """Return the rules of the plan that need not hold any more, because of the steps so far."""
+        return ()
 
     @abc.abstractmethod
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
@@ -145,41 +181,20 @@ class Runbook(abc.ABC):
         return [f"{data['command']} is done."]
 
 
-class RunProgress(msgspec.Struct):
-    """What a run has done so far, according to its journal."""
-
-    facts: Facts = {}
-    begun: list[str] = []
-    done: list[str] = []
-    undoing: bool = False
-
-    def take(self, record: Record) -> None:
-        """Apply one record."""
-        step = str(record.get("step", ""))
-        self.facts |= record.get("facts", {})
-        match record["event"]:
-            case "step_begun" if step not in self.begun:
-                self.begun.append(step)
-            case "step_done":
-                self.done.append(step)
-            case "undo_done" if step in self.begun:
-                later = self.begun[self.begun.index(step) :]  # later steps no longer count either
-                self.begun = [name for name in self.begun if name not in later]
-                self.done = [name for name in self.done if name not in later]
-            case "undoing":
-                self.undoing = True
-            case "no_way_back":
-                self.undoing = False
-            case _:
-                pass  # records for people only
-
-
 class Run:
     """One run in this process."""
 
     def __init__(
-        self, session: Session, journal: Journal, lock: ClusterLock, progress: RunProgress, overrides: Sequence[str] = ()
+        self,
+        session: Session,
+        runbook: Runbook,
+        journal: Journal,
+        lock: ClusterLock,
+        progress: RunProgress,
+        overrides: Sequence[str] = (),
     ) -> None:
+        self._runbook = runbook
+        self._cluster_id = session.seen.cluster_id if session.seen is not None else ""
         self.session = session
         self.client: ClusterClient = session.client
         self.output = session.output
@@ -211,10 +226,34 @@ class Run:
         with signals.deferred():  # journal and memory must not differ
             self._journal.write(event, **plain)
             self.progress.take({"event": event, **plain})
+        if event != "step_done":  # the next record follows at once
+            self.show_progress()
+
+    def show_progress(self) -> None:
+        """Give the lock the progress, which it writes to the cluster when it is next kept."""
+        runbook, progress = self._runbook, self.progress
+        steps = runbook.steps(self)
+        current = next((step for step in reversed(steps) if step.name in progress.begun), steps[0])
+        shared = {name: value for name, value in progress.facts.items() if not name.startswith(LOCAL_FACT)}
+        stage = Stage(
+            cluster_id=self._cluster_id,
+            what=runbook.title,
+            command=runbook.command,
+            goal=runbook.goal,
+            titles={step.name: step.title for step in steps},
+            nodes=[*current.nodes, *([] if runbook.node is None else [runbook.node])],
+            progress=RunProgress(
+                msgspec.json.decode(msgspec.json.encode(shared)), [*progress.begun], [*progress.done], progress.undoing
+            ),
+        )
+        self._lock.show(stage)
 
     def record(self, **facts: object) -> None:
-        """Add facts in the middle of a step. They are on disk when this returns."""
+        """Add facts in the middle of a step. They are on disk when this returns, and in the cluster
+        if it accepts writes.
+        """
         self.write("facts", step=self._step, facts=facts)
+        self._lock.keep()
 
     def note(self, message: str) -> None:
         """Write a remark to the journal, and show it."""
@@ -261,6 +300,7 @@ class Run:
         self._step = step.name
         step.precheck(self)
         self.write("step_begun", step=step.name)
+        self._lock.keep()
         facts = step.do(self)
         step.verify(self)
         summary = str(facts.pop("summary", ""))

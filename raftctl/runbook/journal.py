@@ -293,11 +293,16 @@ def _checked(line: bytes, previous: str, number: int) -> Record | None:
     return record if is_next else None
 
 
+def has_journal(run_id: str) -> bool:
+    """Whether this machine has the journal of a run."""
+    return _RUN_ID.fullmatch(run_id) is not None and (runs_path() / f"{run_id}.jsonl").is_file()
+
+
 def _path_of(run_id: str) -> Path:
-    path = runs_path() / f"{run_id}.jsonl"
-    if _RUN_ID.fullmatch(run_id) is None or not path.is_file():
-        raise CtlError("not_found_here", f"there is no run {run_id!r} in {runs_path()}", hint="see: raftctl runs list")
-    return path
+    if not has_journal(run_id):
+        hint = "see: raftctl runs list; if its journal is gone, raftctl doctor names the command that finishes it"
+        raise CtlError("not_found_here", f"there is no run {run_id!r} in {runs_path()}", hint=hint)
+    return runs_path() / f"{run_id}.jsonl"
 
 
 def _copied(source: Path) -> bytes:

@@ -1,7 +1,7 @@
 """The lock that allows one runbook at a time per cluster: a key in the key-value store of the
 cluster.
 
-Its value names the holder, the start and the expiry. It is taken and renewed by compare-and-set on
+Its value names the holder, the expiry, and how far the run is. It is taken and renewed by compare-and-set on
 its revision, so only one of two concurrent attempts succeeds, and a run that lost the lock notices
 at the next renewal. It expires if its holder dies. Rules:
 1. It expires by the time of the cluster, the median of its nodes' clocks, not by that of an
@@ -11,6 +11,7 @@ at the next renewal. It expires if its holder dies. Rules:
    again.
 3. The lock keeps operators from interfering with each other. The safety of the data does not depend
    on it.
+4. A run that is not finished leaves its value behind, expired: see `runbook/takeover.py`.
 Source: docs/runbooks.md; Gray and Cheriton 1989 (leases).
 """
 
@@ -22,23 +23,21 @@ import secrets
 import socket
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
-from raftctl import signals
+from raft_engine.common.run_record import LOCK_KEY, Holder, Stage, decode_holder
 from raftctl.checks.findings import LockHolder
 from raftctl.client.interface import ClusterClient
 from raftctl.client.unconfirmed_changes import operator
 from raftctl.errors import CtlError
-from raftctl.runbook.journal import RESUMABLE, find_run, now_text
+from raftctl.runbook.journal import RESUMABLE, find_run, has_journal, now_text
 from raftctl.text import human_seconds, printable
 
-KEY: Final = b"raftctl/lock"
 TTL_S: Final = 120.0
 """Longer than a step ever goes without renewing it; short enough to wait for after a crash."""
-CLOCK_SKEW_S: Final = 15.0
-"""Clocks are synchronised. Larger differences are caught by the compare-and-set."""
 _RENEW_AFTER_S: Final = TTL_S / 4
 _CLUSTER_UNWRITABLE: Final = frozenset(
     {
@@ -50,26 +49,7 @@ _CLUSTER_UNWRITABLE: Final = frozenset(
 """Errors after which nothing was written, and no other run could write either."""
 _TRIES: Final = 5
 _RELEASES: Final = 3
-
-
-class Holder(msgspec.Struct, frozen=True, kw_only=True):
-    """The value of the key. `token` is new each time the lock is taken."""
-
-    run: str
-    command: str
-    operator: str
-    host: str
-    pid: int
-    since: str
-    expires_at: str
-    token: str
-
-    def left_s(self, now: dt.datetime) -> float:
-        """Time until the lock expires; negative: it has. An unreadable time counts as expired."""
-        try:
-            return (dt.datetime.fromisoformat(self.expires_at) - now).total_seconds() + CLOCK_SKEW_S
-        except (ValueError, TypeError):
-            return -1.0
+_LONG_AGO: Final = dt.datetime.fromtimestamp(0, dt.UTC)
 
 
 class HeldLock(msgspec.Struct, frozen=True):
@@ -85,6 +65,21 @@ class HeldLock(msgspec.Struct, frozen=True):
         return printable(
             f"run {holder.run} ({holder.command}) by {holder.operator} on {holder.host}, since {holder.since}, {ends}"
         )
+
+    def blocking(self) -> LockHolder | None:
+        """Return the run if it blocks a new one."""
+        if self.left_s <= 0 or is_over(self.holder.run):
+            return None
+        return LockHolder(str(self), self.advice())
+
+    def advice(self) -> str:
+        """Return what to do about a lock that has not expired."""
+        run, stage = printable(self.holder.run), self.holder.stage
+        if has_journal(self.holder.run) or stage is None:
+            where = "" if self.holder.host == socket.gethostname() else ", run on that machine"
+            return f"wait for it; if its process is gone{where}: raftctl runs resume {run}, or raftctl runs abort {run}"
+        left = human_seconds(max(0.0, self.left_s))
+        return f"wait for it; if its process is gone, the lock expires in {left}; then finish it: {printable(stage.command)}"
 
 
 class ClusterClock:
@@ -107,53 +102,40 @@ class ClusterClock:
         return then + dt.timedelta(seconds=time.monotonic() - at)
 
 
-def read_lock(client: ClusterClient, clock: ClusterClock | None = None) -> HeldLock | None:
+def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale: bool = False) -> HeldLock | None:
     """Return the holder of the lock, expired or not; None: it is free. Only reads.
 
+    Args:
+        stale: as one node has it, which needs no quorum.
     Raises: CtlError: the cluster cannot answer.
     """
     try:
-        value = client.kv_get(KEY, consistency="linearizable")
+        value = client.kv_get(LOCK_KEY, consistency="stale" if stale else "linearizable")
     except CtlError as error:
         if error.code == "key_not_found":
             return None
         raise
-    try:
-        with signals.deferred():
-            holder = msgspec.json.decode(value.value, type=Holder)
-    except msgspec.MsgspecError:
-        holder = Holder(run="?", command="?", operator="?", host="?", pid=0, since="?", expires_at="?", token="")
+    holder = decode_holder(value.value)
     return HeldLock(holder, value.revision, holder.left_s((clock or ClusterClock(client)).now()))
 
 
-def blocking_run(client: ClusterClient) -> LockHolder | None:
-    """Return the run that blocks a new one, None if there is none or the cluster cannot answer
-    (other rules report that).
-    """
-    try:
-        held = read_lock(client)
-    except CtlError:
-        return None
-    if held is None or held.left_s <= 0 or _is_over(held.holder):
-        return None
-    return LockHolder(printable(held.holder.run), held.holder.host == socket.gethostname(), str(held))
-
-
-def _is_over(holder: Holder) -> bool:
+def is_over(run_id: str) -> bool:
     """Whether the run ended on this machine, but could not release the lock without a quorum."""
-    if holder.host != socket.gethostname():
-        return False
     try:
-        run = find_run(holder.run)
+        run = find_run(run_id)
     except CtlError:
         return False
     return bool(run.records) and run.broken_at is None and run.outcome not in RESUMABLE
 
 
 class ClusterLock:
-    """The lock of one run. Not thread-safe."""
+    """The lock of one run. Not thread-safe.
 
-    def __init__(self, client: ClusterClient, run_id: str, command: str) -> None:
+    Args:
+        finishes: the run that this one goes on from. Only its lock is taken, and only as it was.
+    """
+
+    def __init__(self, client: ClusterClient, run_id: str, command: str, finishes: Holder | None = None) -> None:
         self._client = client
         self._clock = ClusterClock(client)
         self._run_id = run_id
@@ -162,6 +144,9 @@ class ClusterLock:
         self._token = secrets.token_hex(8)
         self._revision: int | None = None
         self._renewed_at = 0.0
+        self._finishes = finishes
+        self._stage: Stage | None = None
+        self._is_news = False
         self._unclear: CtlError | None = None
         """The error of the last write if its outcome is unknown."""
 
@@ -196,7 +181,11 @@ class ClusterLock:
             if held is not None and held.holder.token == self._token:
                 self._revision = held.revision
                 return
-            if held is not None and not force and not self._may_replace(held, resuming=resuming):
+            if self._finishes is not None:
+                if held is None or held.holder != self._finishes:
+                    message = f"run {printable(self._finishes.run)} has gone on since the plan was made; nothing was changed"
+                    raise CtlError("locked", message, hint="see: raftctl status", rule_ids=["no-lock"])
+            elif held is not None and not force and not self._may_replace(held, resuming=resuming):
                 raise self._locked(held)
             if self._put(held.revision if held is not None else None):
                 return
@@ -212,22 +201,19 @@ class ClusterLock:
         """The lock of the journal file guarantees that no other process of this machine is running
         this run.
         """
-        return held.left_s <= 0 or (resuming and self._is_leftover(held.holder)) or _is_over(held.holder)
+        return held.left_s <= 0 or (resuming and self._is_leftover(held.holder)) or is_over(held.holder.run)
 
     def _locked(self, held: HeldLock) -> CtlError:
-        holder, left = held.holder, max(0.0, held.left_s)
-        hint = (
-            f"wait for it (at most {human_seconds(left)} if its process is gone), or take the lock: --override no-lock; "
-            f"to continue that run on its own machine: raftctl runs resume {printable(holder.run)}"
-        )
-        measured = msgspec.to_builtins(holder)
+        hint = f"{held.advice()}; to take the lock now: --override no-lock"
+        measured = msgspec.to_builtins(held.holder)
+        del measured["stage"]
         return CtlError(
             "locked", f"the cluster is locked by {held}", hint=hint, rule_ids=["no-lock"], measured={"no-lock": measured}
         )
 
-    def _put(self, revision: int | None) -> bool:
+    def _put(self, revision: int | None, until: dt.datetime | None = None) -> bool:
         """Write the key if its revision is unchanged; return whether the lock is ours."""
-        until = self._clock.now() + dt.timedelta(seconds=TTL_S)
+        until = until or self._clock.now() + dt.timedelta(seconds=TTL_S)
         holder = Holder(
             run=self._run_id,
             command=self._command,
@@ -237,32 +223,39 @@ class ClusterLock:
             since=self._since,
             expires_at=until.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             token=self._token,
+            stage=self._stage,
         )
         begun = time.monotonic()
         value = msgspec.json.encode(holder)
         try:
             reply = self._client.kv_put(
-                KEY, value, revision=revision, create=revision is None, request_id=secrets.token_hex(16)
+                LOCK_KEY, value, revision=revision, create=revision is None, request_id=secrets.token_hex(16)
             )
         except CtlError as error:
             if error.code == "precondition_failed" or error.outcome_unknown:
                 self._unclear = error if error.outcome_unknown else None
                 return False  # the next read shows the holder
             raise
-        self._revision, self._renewed_at = reply.revision, begun
+        self._revision, self._renewed_at, self._is_news = reply.revision, begun, False
         return True
 
+    def show(self, stage: Stage) -> None:
+        """Say how far the run is. `take` or the next `keep` writes it."""
+        self._is_news = self._is_news or stage != self._stage
+        self._stage = stage
+
     def keep(self) -> None:
-        """Renew the lock if it is due. Called before each step and during waits.
+        """Renew the lock if it is due, or the run has gone on. Called before each step and during
+        waits.
 
         Raises: CtlError: `lock_lost`, naming the new holder.
         """
-        if self._revision is not None and time.monotonic() - self._renewed_at < _RENEW_AFTER_S:
-            return
-        self.renew()
+        if self._is_news or not self.is_held or time.monotonic() - self._renewed_at >= _RENEW_AFTER_S:
+            self.renew()
 
     def renew(self) -> None:
         """Renew the lock now. Raises: CtlError: `lock_lost`."""
+        self._is_news = False
         try:
             # not held: there was no quorum when the run was resumed
             is_renewed = self._put(self._revision) if self.is_held else self._take_over()
@@ -271,7 +264,9 @@ class ClusterLock:
             held = self._read()
             if held is not None and held.holder.token == self._token:
                 self._revision = held.revision
-                self._renewed_at = time.monotonic() - _RENEW_AFTER_S / 2  # written at an unknown time: renew again soon
+                self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9  # written at an unknown time: renew again soon
+                if held.holder.stage != self._stage:  # an earlier write took effect late
+                    self._put(held.revision)
                 return
         except CtlError as error:
             if error.code not in _CLUSTER_UNWRITABLE and not error.outcome_unknown:
@@ -298,6 +293,14 @@ class ClusterLock:
         else:
             self._release(lambda holder: holder.token == self._token)
 
+    def leave(self) -> None:
+        """Release the lock, but leave the progress of the unfinished run in it."""
+        with suppress(CtlError):  # then it expires
+            held = self._read()
+            if held is not None and self._is_leftover(held.holder):
+                self._put(held.revision, _LONG_AGO)
+        self._revision = None
+
     def release_leftover(self) -> None:
         """Release the lock that a dead process of this run left on this machine."""
         self._release(self._is_leftover)
@@ -313,7 +316,7 @@ class ClusterLock:
             try:
                 held = self._read()
                 if held is not None and is_ours(held.holder):
-                    self._client.kv_delete(KEY, revision=held.revision, request_id=secrets.token_hex(16))
+                    self._client.kv_delete(LOCK_KEY, revision=held.revision, request_id=secrets.token_hex(16))
                 break
             except CtlError as error:
                 if not error.outcome_unknown:

@@ -13,9 +13,10 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress, RunSummary
 from raftctl import __version__, signals
 from raftctl.actions.perform import warn_of
-from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal, with_overrides
+from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -23,13 +24,14 @@ from raftctl.deadline import STARTED_WITHIN_S, Deadline, poll
 from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
 from raftctl.runbook.explain import explain_runbook
-from raftctl.runbook.framework import Plan, Run, Runbook, RunProgress
+from raftctl.runbook.framework import Plan, Run, Runbook
 from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, unfinished_run
-from raftctl.runbook.lock import ClusterLock, blocking_run
+from raftctl.runbook.lock import ClusterLock
 from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, write_receipt
 from raftctl.runbook.registry import runbook_of
+from raftctl.runbook.takeover import Takeover, current_run, plan_run
 from raftctl.session import Session
-from raftctl.text import listed
+from raftctl.text import listed, printable
 from raftctl.views.findings import rules_table
 
 TRANSIENT_S: Final = 3.0
@@ -43,11 +45,15 @@ def start(session: Session, runbook: Runbook) -> None:
 
     Raises: CtlError: `refused` before any change, or how the run ended.
     """
-    observed, plan, findings = _planned(session, runbook)
+    observed, plan, findings, earlier = _planned(session, runbook)
     if session.explains:
         explain_runbook(session, observed, runbook.name, runbook.params, plan, findings)
         return
-    error = _naming_unfinished(refusal(findings, plan.what), plan)
+    stopped = current_run(session, observed) if earlier is None else None
+    stopped = None if stopped is None or stopped.running else stopped
+    error = _naming_unfinished(refusal(findings, plan.what), plan, stopped)
+    if error is None and stopped is not None:
+        session.output.warn(printable(f"{stopped.text}; this run takes its place in the cluster's record"))
     if session.flags.dry_run:
         _show_plan(session, runbook, plan, findings)
     else:
@@ -62,13 +68,15 @@ def start(session: Session, runbook: Runbook) -> None:
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
     session.changes.run = journal.run_id
     try:
-        lock = ClusterLock(session.client, journal.run_id, runbook.name)
-        run = Run(session, journal, lock, RunProgress(), session.flags.override)
-        began = _began(session, runbook, plan, findings) | {"cluster_id": _cluster_id(observed), "run": journal.run_id}
+        lock = ClusterLock(session.client, journal.run_id, runbook.name, earlier.lock.holder if earlier else None)
+        run = Run(session, runbook, journal, lock, RunProgress(), session.flags.override)
+        began = _began(session, runbook, plan, findings) | {"cluster_id": observed.cluster_id, "run": journal.run_id}
         run.progress.facts |= plan.facts
         run.write("run_begun", **began, facts=plan.facts, steps=[step.name for step in runbook.steps(run)])
+        if earlier is not None:
+            _inherit(run, earlier)
         try:
-            lock.take(force="no-lock" in session.flags.override)
+            lock.take(force="no-lock" in session.flags.override, resuming=earlier is not None)
         except (CtlError, KeyboardInterrupt) as trouble:
             lock.release_leftover()
             ended = trouble if isinstance(trouble, CtlError) else CtlError("interrupted", "interrupted; nothing was changed")
@@ -77,13 +85,28 @@ def start(session: Session, runbook: Runbook) -> None:
             run.note(
                 "no write is accepted, so the cluster is not locked: make sure that no other operator changes its members"
             )
-        _execute(session, runbook, run, journal, lock)
+        if run.progress.undoing:
+            _undo(session, runbook, run, lock, journal, why=f"to start anew: {runbook.command}")
+        else:
+            _execute(session, runbook, run, journal, lock)
     finally:
         journal.close()
 
 
-def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Sequence[Finding]]:
-    """Return the observation, the plan and its rules. Planning is repeated while only transient
+def _inherit(run: Run, earlier: Takeover) -> None:
+    """Write the steps of an earlier run into the journal of the run that finishes it."""
+    by = f"by run {printable(earlier.lock.holder.run)}"
+    for step in earlier.progress.begun:
+        run.write("step_begun", step=step, summary=by)
+        if step in earlier.progress.done:
+            run.write("step_done", step=step, facts={}, summary=by)
+    if earlier.progress.undoing:
+        run.write("undoing", why=f"begun {by}")
+    run.show_progress()
+
+
+def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Sequence[Finding], Takeover | None]:
+    """Return the observation, and what `plan_run` returns. Planning is repeated while only transient
     rules fail, or for longer rules that the runbook awaits.
 
     Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken
@@ -103,8 +126,7 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
             continue
         seen = None
         session.check_name(observed.cluster)
-        plan = runbook.plan(session, observed, blocking_run(session.client) if observed.quorum.reached else None)
-        findings = with_overrides(plan.findings, session.flags.override)
+        plan, findings, earlier = plan_run(session, runbook, observed)
         failed = {item.rule for item in findings if item.verdict.refuses}
         if (
             failed
@@ -115,23 +137,27 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
             with_full_timeout = True
             continue
         if not failed or session.flags.dry_run or session.deadline.is_over:
-            return observed, plan, findings
+            return observed, plan, findings, earlier
         if failed <= TRANSIENT_RULES and again():
             continue
         if not failed <= runbook.awaits or starting.is_over or not session.deadline.again(every_s=0.5):
-            return observed, plan, findings
+            return observed, plan, findings, earlier
         if not is_noted:
             missing = "; ".join(item.measured for item in findings if item.verdict.refuses)
             session.output.note(f"waiting up to {STARTED_WITHIN_S:g} s: {missing}")
             is_noted = True
 
 
-def _naming_unfinished(error: CtlError | None, plan: Plan) -> CtlError | None:
+def _naming_unfinished(error: CtlError | None, plan: Plan, stopped: RunSummary | None) -> CtlError | None:
     """Add an unfinished run to the hint of a refusal, as its steps may be the cause."""
-    run_id = unfinished_run(plan.cluster) if error is not None else None
-    if error is None or run_id is None or run_id in error.hint:
+    if error is None:
+        return None
+    if (run_id := unfinished_run(plan.cluster)) is not None and run_id not in error.hint:
+        hint = f"run {run_id} is unfinished: raftctl runs resume {run_id}, or raftctl runs abort {run_id}"
+    elif run_id is None and stopped is not None:
+        hint = printable(f"{stopped.text}; to finish it: {stopped.command}")
+    else:
         return error
-    hint = f"run {run_id} is unfinished: raftctl runs resume {run_id}, or raftctl runs abort {run_id}"
     whole = f"{hint}; otherwise: {error.hint}" if error.hint else hint
     return CtlError(error.code, error.message, hint=whole, rule_ids=error.rule_ids, measured=error.measured)
 
@@ -168,10 +194,6 @@ def _member_urls(observed: Observation | None) -> list[str]:
     return [node.management for node in observed.nodes if node.status is not None] if observed is not None else []
 
 
-def _cluster_id(observed: Observation) -> str:
-    return observed.view.cluster_id if observed.view is not None else ""
-
-
 def _execute(session: Session, runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) -> None:
     """Run the remaining steps, then write the receipt."""
     with _releasing(session, journal, lock):
@@ -200,9 +222,12 @@ def _releasing(session: Session, journal: Journal, lock: ClusterLock) -> Iterato
     """Release the lock when the run ends, and print the path of the journal if it failed."""
     try:
         yield
-    except CtlError:
+    except CtlError as error:
         session.output.note(f"journal: {journal.path}")
-        lock.release()
+        if error.code == "needs_attention":
+            lock.leave()
+        else:
+            lock.release()
         raise
     lock.release()
 
@@ -245,8 +270,9 @@ def _go_on(session: Session, run_id: str, *, undo: bool) -> None:
             progress.take(record)
         overrides = [*file.began.get("overrides", []), *session.flags.override]
         lock = ClusterLock(session.client, journal.run_id, runbook.name)
-        run = Run(session, journal, lock, progress, overrides)
+        run = Run(session, runbook, journal, lock, progress, overrides)
         _check_steps(runbook, run, file)
+        run.show_progress()
         lock.take(force="no-lock" in session.flags.override, resuming=True)
         run.write("run_resumed", operator=operator_and_host(), version=__version__, undo=undo or progress.undoing)
         if undo or progress.undoing:
@@ -289,7 +315,7 @@ def _check_cluster(session: Session, file: RunFile) -> None:
     observed = session.observe()
     session.check_name(observed.cluster)
     wanted = str(file.began.get("cluster"))
-    is_same_id = _cluster_id(observed) == file.began.get("cluster_id", "")
+    is_same_id = observed.cluster_id == file.began.get("cluster_id", "")
     if observed.cluster != wanted or not is_same_id:
         raise CtlError(
             "refused",

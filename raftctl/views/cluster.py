@@ -7,7 +7,9 @@ from typing import Any
 
 import msgspec
 
+from raft_engine.common.run_record import RunSummary
 from raftctl.checks.health import Health
+from raftctl.checks.runs import is_planned, run_line
 from raftctl.cluster.models import LogId, NodeStatus, Replication
 from raftctl.cluster.observation import NodeReport, Observation, Quorum
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -193,7 +195,14 @@ def _tolerance(quorum: Quorum) -> str:
     return f"{spare} ({not_asked})" if quorum.unknown else spare
 
 
-def alarm_lines(observed: Observation) -> list[str]:
+def run_lines(run: RunSummary | None, observed: Observation) -> list[str]:
+    """One line if a runbook is at work or has stopped."""
+    if run is None:
+        return []
+    return [printable(run_line(run, observed) + ("" if run.running else f"; to finish it: {run.command}"))]
+
+
+def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[str]:
     """One line per alarm, with the command that fixes it."""
     return [
         printable(
@@ -201,6 +210,7 @@ def alarm_lines(observed: Observation) -> list[str]:
         )
         for status in observed.statuses
         for alarm in status.alarms
+        if not is_planned(run, status, alarm)
     ]
 
 

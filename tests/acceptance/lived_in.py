@@ -38,7 +38,7 @@ class LivedIn(Cluster):
         self._add_learners(LEARNER)
         self.start_empty(3)
         self.raftctl("replace-node", str(FOUNDER), "--with", self.address(3), "--yes", "--confirm", self.name)
-        self._retire(FOUNDER)
+        self.retire(FOUNDER)
         self.shrink()
 
     def end(self) -> None:
@@ -98,7 +98,7 @@ class LivedIn(Cluster):
             self.raftctl("transfer-leader", "--to", "1", "--yes")
         for node_id in others:
             self.raftctl("member", "remove", str(node_id), "--yes", "--confirm", self.name)
-            self._retire(node_id)
+            self.retire(node_id)
         self.purge()
 
     def purge(self) -> None:
@@ -151,6 +151,6 @@ class LivedIn(Cluster):
             body = {"id": node.node_id, "raft": node.raft_address, "management": node.url, "blocking": True}
             self.ask_leader("/v1/membership/learners", body, among=members)
 
-    def _retire(self, node_id: int) -> None:
+    def retire(self, node_id: int) -> None:
         self.lose(node_id)
         del self.nodes[node_id]

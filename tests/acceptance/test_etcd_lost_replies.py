@@ -35,7 +35,7 @@ def lose(proxies: list[EtcdProxy], *methods: str) -> None:
 
 def test_a_member_is_rebuilt(behind: tuple[EtcdCluster, list[EtcdProxy]]):
     cluster, proxies = behind
-    lose(proxies, "LeaseGrant", "Txn", "MemberRemove", "MemberAdd", "Alarm")
+    lose(proxies, "Txn", "MemberRemove", "MemberAdd", "Alarm")
     cluster.done("rejoin-node", "2", "--yes", "--confirm", "cp")
     assert cluster.data("verify", "digest")["equal"] is True
 
@@ -44,7 +44,7 @@ def test_a_change_is_looked_for(behind: tuple[EtcdCluster, list[EtcdProxy]]):
     cluster, proxies = behind
     cluster.wait_for_health()
     target = str(cluster.data("status")["leader"] % 3 + 1)
-    lose(proxies, "MoveLeader", "Compact", "LeaseGrant")
+    lose(proxies, "MoveLeader", "Compact")
     assert f"node {target} leads term" in cluster.done("transfer-leader", "--to", target, "--yes")
     assert "deleted the history" in cluster.done("compact", "--upto", "2", "--yes")
     assert "deleted already" in cluster.done("compact", "--upto", "1", "--yes")

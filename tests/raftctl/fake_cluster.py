@@ -8,6 +8,7 @@ instead: a reply, an exception of httpx, or a function of the request.
 from __future__ import annotations
 
 import base64
+import datetime as dt
 import json
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -17,8 +18,10 @@ from unittest import mock
 from urllib.parse import unquote_to_bytes
 
 import httpx
+import msgspec
 import respx
 
+from raft_engine.common.run_record import LOCK_KEY, decode_holder
 from raftctl import __version__
 from raftctl.actions import survey
 from raftctl.client import transport
@@ -202,7 +205,7 @@ class FakeCluster:
                     raise answer
                 return answer if isinstance(answer, httpx.Response) else answer(request)
         if path == "/v1/status":
-            return httpx.Response(200, json=self.nodes[node])
+            return httpx.Response(200, json=self.nodes[node] | {"run": self._run()})
         if path == "/livez":
             return httpx.Response(200, headers={"x-raft-cluster": self.nodes[node]["cluster_id"]})
         if path.startswith("/v1/kv") and self.leader is None:
@@ -212,6 +215,10 @@ class FakeCluster:
             reply.headers["x-raft-node"] = str(node)
             return reply
         return self._act(node, path, body)
+
+    def _run(self) -> Json | None:
+        holder = decode_holder(self.keys.get(LOCK_KEY, (b"", 0))[0])
+        return msgspec.to_builtins(holder.summary("c" * 32, dt.datetime.now(dt.UTC)))
 
     def handle(self, request: httpx.Request) -> httpx.Response:
         assert request.method == "GET" or request.url.host in self.hosts, request.url

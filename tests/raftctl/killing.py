@@ -36,10 +36,13 @@ class Clock:
 
 
 class Killer:
-    """Counts the points, and kills at one of them (None: never)."""
+    """Counts the points, and kills at one of them: by its number, or by its name, as
+    `after node/stop-raft`, with `#2` for the second of that name (None: never).
+    """
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.at: int | None = None
+        self.at: int | str | None = None
+        self.counts_records = True
         self.count = 0
         self.dead = False
         self.where: list[str] = []
@@ -80,14 +83,16 @@ class Killer:
         return result
 
     def _point(self, where: str, last_act: Callable[[], object] = lambda: None) -> None:
+        if " record " in where and not self.counts_records:
+            return
         self.where.append(where)
-        if self.at == self.count:
+        if self.at in {self.count, where, f"{where}#{self.where.count(where)}"}:
             last_act()
             self.dead = True
             raise Killed
         self.count += 1
 
-    def again(self, at: int | None = None) -> None:
+    def again(self, at: int | str | None = None) -> None:
         """Another process begins."""
         self.at, self.count, self.dead = at, 0, False
         self.where = []

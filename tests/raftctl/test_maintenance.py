@@ -21,7 +21,7 @@ from tests.raftctl.maintenance_cluster import NEW, OperationsCluster, mocked
 DRAIN = "drain 1 --yes"
 RESTART = "rolling-restart --yes"
 REPLACE = f"replace-node 3 --with {NEW} --yes --confirm demo"
-POINTS = {DRAIN: 34, RESTART: 62, REPLACE: 54}
+POINTS = {DRAIN: 40, RESTART: 66, REPLACE: 66}
 """More than a run has; a test says so if they grow."""
 EACH_POINT = [(line, point) for line, points in POINTS.items() for point in range(points)]
 

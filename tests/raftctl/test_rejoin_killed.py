@@ -16,7 +16,7 @@ from tests.raftctl.rejoin_cluster import WELL, RejoinCluster, mocked
 
 LINE = "rejoin-node 3 --yes --confirm demo"
 JOURNAL = Path(__file__).parent / "journals" / "rejoin-wiped-0.1.0.jsonl"
-POINTS = 84
+POINTS = 104
 """More than a run has: the last ones find nothing to kill. A test says so if the runs grow."""
 
 
@@ -35,7 +35,7 @@ def killer(monkeypatch: pytest.MonkeyPatch) -> Killer:
     return Killer(monkeypatch)
 
 
-def begin(raftctl, killer: Killer, at: int | None) -> bool:
+def begin(raftctl, killer: Killer, at: int | str | None) -> bool:
     """Begin a rejoin that dies at a point; return whether it did."""
     killer.again(at)
     try:
@@ -129,8 +129,7 @@ def test_the_journal_of_an_earlier_version_is_continued(cluster: RejoinCluster, 
     """Version 0.1.0 wrote it. It died after it had sent the wipe, and before it had read the
     reply.
     """
-    assert begin(raftctl, killer, 39)
-    assert "after node/wipe" == killer.where[-1]
+    assert begin(raftctl, killer, "after node/wipe")
     (run,) = read_runs()
     run.path.write_bytes(JOURNAL.read_bytes())
     go_on(raftctl, killer, verb)

@@ -27,7 +27,7 @@ from tests.raftctl.test_rejoin_killed import (
 
 __all__ = ["cluster", "killer"]  # the fixtures are the other module's
 
-POINTS = 84
+POINTS = 104
 RESTORE = 'restore = "restore {retired}"'
 NODE = """
 [contexts.demo.nodes.3]

@@ -10,15 +10,15 @@ from typing import Any, ClassVar
 import msgspec
 import pytest
 
+from raft_engine.common.run_record import LOCK_KEY as KEY
 from raftctl import deadline
 from raftctl.checks.findings import finding
 from raftctl.config.settings import Flags
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook import journal, lock, registry, runner
+from raftctl.runbook import journal, lock, registry, runner, takeover
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.journal import find_run, read_runs
-from raftctl.runbook.lock import KEY
 from raftctl.session import Session
 from tests.raftctl.killing import Clock
 
@@ -334,7 +334,7 @@ def test_a_lock_of_another_run_is_a_refusal_with_its_holder_and_can_be_overridde
 
 
 def test_a_lock_taken_by_another_run_after_the_plan_ends_the_run_before_any_change(toy, cluster, monkeypatch):
-    monkeypatch.setattr(runner, "blocking_run", lambda client: lock.ClusterLock(client, "other", "x").take())
+    monkeypatch.setattr(takeover, "read_lock", lambda client, stale: lock.ClusterLock(client, "other", "x").take())
     error = ended(start)
     assert (6, "locked") == (error.exit_code, the_run().outcome)
     assert [] == toy.calls

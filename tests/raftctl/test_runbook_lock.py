@@ -12,12 +12,13 @@ import time
 import httpx
 import pytest
 
+from raft_engine.common.run_record import LOCK_KEY as KEY
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.errors import CtlError
 from raftctl.runbook import lock as lock_module
 from raftctl.runbook.journal import Journal
-from raftctl.runbook.lock import KEY, ClusterLock, blocking_run, read_lock
+from raftctl.runbook.lock import ClusterLock, read_lock
 from tests.raftctl.fake_cluster import FakeCluster, problem, url
 from tests.raftctl.killing import Clock
 
@@ -37,6 +38,11 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
     monkeypatch.setattr(lock_module, "time", clock)
     return clock
+
+
+def blocking_run(client):
+    held = read_lock(client)
+    return held and held.blocking()
 
 
 def held_by(client, run: str) -> ClusterLock:
@@ -99,7 +105,7 @@ def test_what_a_run_of_this_machine_left_when_it_was_over_blocks_no_other_run(
         return
     assert blocking_run(client) is None
     held_by(client, "two")
-    rewrite(cluster, run=run.run_id, host="another")
+    rewrite(cluster, run="of-another-machine")
     assert blocking_run(client) is not None
 
 

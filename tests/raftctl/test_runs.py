@@ -12,9 +12,9 @@ import stat
 import msgspec
 import pytest
 
+from raft_engine.common.run_record import Holder
 from raftctl.runbook import journal
 from raftctl.runbook.journal import Journal, import_journal, read_runs
-from raftctl.runbook.lock import Holder
 from tests.raftctl.fake_cluster import problem
 from tests.raftctl.rejoin_cluster import WELL, mocked
 from tests.raftctl.test_files_and_values import as_saved

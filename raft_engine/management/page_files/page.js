@@ -10,6 +10,7 @@ const SAMPLES_MAX = 120;
 const EVENTS_MAX = 200;
 const TOKEN = "raft-token";
 const EXCLUDED = ["older_copy", "copied_directory", "displaced"];
+const OF_A_STEP = ["node_reverted", "not_admitted", "not_added", "removed"]; // as in raftctl doctor
 
 const base = location.pathname.endsWith("/") ? location.pathname : location.pathname + "/";
 const byId = (id) => document.getElementById(id);
@@ -81,14 +82,28 @@ function progressOf(id, status, leader) {
   return Number.isFinite(part[1]) ? `${Math.floor(100 * part[1])} % ${part[0]}` : "";
 }
 
+// The runbook that is at work or has stopped, according to the node that has applied most.
+function runOf(cluster) {
+  const informed = Object.values(cluster.members).map((member) => member.status).filter((status) => status && "run" in status);
+  return informed.sort((one, other) => (other.applied?.index ?? 0) - (one.applied?.index ?? 0))[0]?.run ?? null;
+}
+
+const isWorkedOn = (cluster, id) => runOf(cluster)?.nodes.includes(Number(id)) ?? false;
+
 // What no alarm reports: a node that is missing, and a cluster without a leader.
 function troublesOf(cluster, leader) {
   const found = leader || !cluster.voters ? [] : [{ title: "No node leads", detail: "Writes are not possible.", hint: "raftctl doctor" }];
+  const run = runOf(cluster);
+  if (run && !run.running) found.push({ title: "A runbook is unfinished", detail: run.text, hint: run.command });
   for (const [id, member] of Object.entries(cluster.members)) {
+    if (isWorkedOn(cluster, id)) continue;
     const [state, className] = stateOf(id, member, leader);
     const title = `Node ${id} (${addressOf(member)}): ${state}`;
     if (!member.status && className === "bad") {
-      const hint = `start its process, restart it if it hangs, or check the network; if its data is gone, start it with an empty directory, then run raftctl rejoin-node ${id} --blank`;
+      const ifLost = cluster.has_quorum
+        ? `if its data is gone, start it with an empty directory, then run raftctl rejoin-node ${id} --blank; if its machine is gone: raftctl replace-node ${id} --with URL`
+        : "if a majority has lost its data for good: raftctl recover plan";
+      const hint = `start its process, restart it if it hangs, or check the network; ${ifLost}`;
       found.push({ title, detail: member.error.detail, hint });
     } else if (className === "bad" && !member.status.fatal && !member.status.alarms.length) {
       found.push({ title, detail: "", hint: "raftctl doctor" });
@@ -102,7 +117,8 @@ function alarmsOf(cluster) {
   for (const [id, { status }] of Object.entries(cluster.members)) {
     if (!status) continue;
     if (status.fatal) found.push({ from: id, code: status.fatal_code ?? "fatal", detail: status.fatal, hint: "" });
-    for (const alarm of status.alarms) found.push({ from: id, ...alarm });
+    const isPlanned = (alarm) => OF_A_STEP.includes(alarm.code) && isWorkedOn(cluster, alarm.node ?? id);
+    for (const alarm of status.alarms) if (!isPlanned(alarm)) found.push({ from: id, ...alarm });
   }
   return found;
 }
@@ -216,6 +232,9 @@ function show(cluster) {
     ? `${worst}: ${leader ? `node ${leader.node_id} leads` : "no leader"}; ${cluster.reachable} of ${cluster.voters} voters up; ${writes}`
     : "This node belongs to no cluster yet.";
   byId("summary").className = { ok: "good", degraded: "warn" }[worst] ?? "bad";
+  const run = runOf(cluster);
+  byId("run").hidden = !run?.running;
+  byId("run").textContent = run ? `${run.text}; nothing to do` : "";
   byId("source").textContent = `As seen by node ${cluster.asked} at ${timeNow()} UTC`;
   byId("members").tBodies[0].replaceChildren(
     ...Object.entries(cluster.members).map(([id, member]) => rowOf(id, member, leader, cluster.asked)),

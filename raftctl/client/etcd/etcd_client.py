@@ -34,8 +34,6 @@ _TRIES_MAX: Final = 4
 _CALL_S: Final = 5.0
 _REWRITE_S: Final = 600.0
 """Compaction and defragmentation go through the whole database."""
-_LEASE_S: Final = 150
-"""Somewhat longer than the lock of a runbook says that it lasts."""
 _ELECTED_S: Final = 30.0
 _SETTLED_S: Final = 8.0
 """etcd refuses a new member for 5 s after another one has returned."""
@@ -333,10 +331,7 @@ class EtcdClient:
         create: bool,  # noqa: ARG002 (without a revision it is always created)
         request_id: str,  # noqa: ARG002 (the comparison makes a repetition harmless)
     ) -> models.WriteReply:
-        """Write a key that ends by itself unless it is written again."""
-        url = self._url(self._leader())
-        lease = decode(self._channels.change(url, "Lease/LeaseGrant", encode({1: _LEASE_S}), within_s=_CALL_S))
-        put = encode({1: key, 2: value, 3: number(lease, 2)})
+        put = encode({1: key, 2: value})
         return self._if_unchanged(key, revision, encode({2: put}))
 
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> models.WriteReply:  # noqa: ARG002 (as above)

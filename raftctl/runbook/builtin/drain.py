@@ -41,7 +41,8 @@ class Drain(Runbook):
 
     def __init__(self, params: DrainParams) -> None:
         self.params: DrainParams = params
-        self._node = params.node
+        self.node = self._node = params.node
+        self.command = f"raftctl drain {params.node}{' --undo' * params.undo}"
 
     def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._node

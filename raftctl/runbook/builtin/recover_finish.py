@@ -49,6 +49,7 @@ class FinishRecovery(Runbook):
 
     name = "recover-finish"
     awaits = frozenset({"all-running", "one-leader"})
+    command = "the same raftctl recover finish, or raftctl backup restore"
 
     def __init__(self, params: GrowParams) -> None:
         self.params: GrowParams = params
@@ -88,8 +89,8 @@ class FinishRecovery(Runbook):
         others = self.others
         return [
             Step(name="preflight", title="Check all rules again", do=self._preflight),
-            Step(name="add", title=f"Add {node_list(others, 'as a learner', 'as learners')}", do=self._add),
-            Step(name="catch-up", title="Wait until each has received all data", do=self._catch_up),
+            Step(name="add", title=f"Add {node_list(others, 'as a learner', 'as learners')}", do=self._add, nodes=others),
+            Step(name="catch-up", title="Wait until each has received all data", do=self._catch_up, nodes=others),
             Step(name="promote", title="Make them voters in one joint change", do=self._promote, verify=self._are_voters),
             Step(name="prove", title="Compare the data with the leader", do=self._prove),
         ]

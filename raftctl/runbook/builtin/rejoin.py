@@ -15,11 +15,12 @@ Source: docs/rejoin.md; spec/RejoinKept.tla.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress
 from raftctl.checks.findings import LockHolder, Verdict, refusal, with_overrides
 from raftctl.checks.member_rules import tolerance_left
 from raftctl.checks.rejoin_rules import rejoin_rules
@@ -29,7 +30,7 @@ from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
-from raftctl.runbook.drivers.selection import driver_of, undoes_wipes
+from raftctl.runbook.drivers.selection import driver_of, driver_option, undoes_wipes
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps import wipe
 from raftctl.runbook.steps.catch_up import watch_catch_up
@@ -71,7 +72,13 @@ class Rejoin(Runbook):
 
     def __init__(self, params: RejoinParams) -> None:
         self.params: RejoinParams = params
-        self._target = params.node
+        self.node = self._target = params.node
+        self.command = f"raftctl rejoin-node {params.node}{driver_option([params.driver])}"
+
+    def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
+        if "stop" not in progress.begun:
+            return ()
+        return {"identity", "space"} if observed.status(self._target) is None else {"space"}
 
     # -- the plan ----------------------------------------------------------------------------------
 

@@ -11,12 +11,13 @@ Source: docs/rejoin.md; docs/decisions/0009-incarnations-and-bootstrap.md.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from raft_engine.common.progress import ProgressBar
+from raft_engine.common.run_record import RunProgress
 from raftctl.checks.findings import LockHolder, refusal, with_overrides
 from raftctl.checks.member_rules import tolerance_left
 from raftctl.checks.rejoin_rules import blank_rules
@@ -26,7 +27,7 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines
 from raftctl.runbook.drivers.interface import status_if_up
-from raftctl.runbook.drivers.selection import driver_of
+from raftctl.runbook.drivers.selection import driver_of, driver_option
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, progress_text, show_catch_up
 from raftctl.runbook.steps.digest_proof import prove_equal
@@ -46,7 +47,12 @@ class RejoinBlank(Runbook):
 
     def __init__(self, params: RejoinParams) -> None:
         self.params: RejoinParams = params
-        self._target = params.node
+        self.node = self._target = params.node
+        self.command = f"raftctl rejoin-node {params.node} --blank{driver_option([params.driver])}"
+
+    def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
+        is_admitted = progress.facts.get("incarnation") in observed.membership.incarnations.get(self._target, ())
+        return {"blank-target", "config-settled"} if is_admitted else ()
 
     def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._target

@@ -11,11 +11,12 @@ here the other way round).
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
     config_settled,
@@ -36,7 +37,7 @@ from raftctl.runbook.steps.digest_proof import prove_equal
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, hand_over, leader_without, retry_on_leader_change
 from raftctl.runbook.steps.node_outage import check_rules
 from raftctl.session import Session
-from raftctl.text import are, human_bytes, human_seconds, listed, node_list
+from raftctl.text import are, for_shell, human_bytes, human_seconds, listed, node_list
 
 _POLL_EVERY_S: Final = 0.2
 
@@ -57,6 +58,13 @@ class ReplaceNode(Runbook):
 
     def __init__(self, params: ReplaceParams) -> None:
         self.params: ReplaceParams = params
+        self.node = params.old
+        new = f"{params.new}={params.address.raft},{params.address.management}"
+        self.command = f"raftctl replace-node {params.old} --with {for_shell(new)}"
+
+    def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
+        is_changed = "replace" in progress.begun and self.params.new in observed.membership.voters
+        return {"target-voter", "new-node", "config-settled"} if is_changed else ()
 
     def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         old, new, address = self.params.old, self.params.new, self.params.address
@@ -89,8 +97,8 @@ class ReplaceNode(Runbook):
         old, new = self.params.old, self.params.new
         return [
             Step(name="preflight", title="Check all rules again", do=self._preflight),
-            Step(name="add", title=f"Add node {new} as a learner", do=self._add, undo=self._remove_new_node),
-            Step(name="catch-up", title=f"Wait until node {new} has caught up", do=self._catch_up),
+            Step(name="add", title=f"Add node {new} as a learner", do=self._add, undo=self._remove_new_node, nodes=[new]),
+            Step(name="catch-up", title=f"Wait until node {new} has caught up", do=self._catch_up, nodes=[new]),
             Step(name="hand-over", title=f"Transfer leadership away from node {old}", do=lambda run: hand_over(run, old)),
             Step(
                 name="replace",

@@ -11,12 +11,13 @@ Source: etcd operations guide (one member at a time, the leader last).
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import config_settled, no_lock, no_other_recovering, one_leader
 from raftctl.checks.trigger_rules import check_member
@@ -25,7 +26,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.drivers.interface import Driver, status_if_up
-from raftctl.runbook.drivers.selection import check_driver, driver_of
+from raftctl.runbook.drivers.selection import check_driver, driver_of, driver_option
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps.leadership import hand_over, wait_for_writes
 from raftctl.runbook.steps.node_outage import not_healthy, wait_until_healthy
@@ -53,6 +54,13 @@ class RollingRestart(Runbook):
 
     def __init__(self, params: RestartParams) -> None:
         self.params: RestartParams = params
+        self.command = restart_command(params.only, params.drivers)
+
+    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the progress is sufficient)
+        return stopped_node_first(observed, progress, self.params.only)
+
+    def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (each step waits for it)
+        return {"all-healthy"}
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         for node in self.params.only:
@@ -88,6 +96,7 @@ class RollingRestart(Runbook):
             precheck=partial(self._wait_until_safe_to_stop, node=node),
             do=partial(self._restart, node=node),
             undo=partial(self._ensure_running, node=node),
+            nodes=[node],
         )
 
     def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
@@ -199,6 +208,26 @@ def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
         return (node == leader, node in membership.voters, observed.lag(node) or 0, node)
 
     return sorted(members, key=place)
+
+
+def restart_command(only: Sequence[int], drivers: Mapping[int, str]) -> str:
+    return f"raftctl rolling-restart{''.join(f' --only {node}' for node in only)}{driver_option(drivers.values())}"
+
+
+def stopped_node_first(observed: Observation, progress: RunProgress, only: Sequence[int]) -> RunProgress | None:
+    """Return the progress of a run that starts the node which an earlier run left stopped, and then
+    restarts all others: they may have got new settings since. None: no node was left stopped.
+    """
+    order = restart_order(observed, only)
+    stopped = [node for node in order if [f"restart-{node}"] == progress.begun[-1:] and not observed.runs(node)]
+    if not stopped:
+        return None
+    facts = {
+        name: value
+        for name, value in progress.facts.items()
+        if not (node := name.rpartition("_")[2]).isdecimal() or int(node) in stopped
+    }
+    return RunProgress(facts | {"order": list(dict.fromkeys([*stopped, *order]))}, progress.begun[-1:])
 
 
 def _sentence(node: int, driver: str, observed: Observation) -> str:

@@ -6,6 +6,7 @@ import grp
 import os
 import pwd
 import shlex
+from collections.abc import Iterable
 from pathlib import Path
 
 from raftctl.config.file import DRIVERS
@@ -63,6 +64,14 @@ def driver_name(session: Session, node: int, asked: str | None) -> str:
         check_commands_are_ours()
         warn_of_templates(session.output, session.settings.node(node), node)
     return name
+
+
+def driver_option(names: Iterable[str]) -> str:
+    """Return the option that chooses these drivers, with a space before it; nothing for the default,
+    and for several, which only a context can name.
+    """
+    name, *others = {*names} or {"http"}
+    return "" if others or name == "http" else f" --driver {name}"
 
 
 def check_driver(session: Session, node: int, name: str) -> None:

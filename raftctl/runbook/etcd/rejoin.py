@@ -11,12 +11,13 @@ Source: Raft paper 5.2 and 5.4 (a vote and an acknowledged entry are kept); diss
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress
 from raftctl.actions.digest_comparison import check_allowed
 from raftctl.actions.etcd.snapshot import save
 from raftctl.checks.etcd.rebuild import Digests, rebuild_rules
@@ -28,11 +29,12 @@ from raftctl.client.etcd.naming import options_to_join
 from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
+from raftctl.runbook.drivers.selection import driver_option
 from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
 from raftctl.session import Session
-from raftctl.text import human_bytes
+from raftctl.text import human_bytes, printable
 
 T = TypeVar("T")
 _SETTLED_S: Final = 30.0
@@ -60,7 +62,26 @@ class EtcdRejoin(Runbook):
 
     def __init__(self, params: EtcdRejoinParams) -> None:
         self.params: EtcdRejoinParams = params
-        self._node = params.node
+        self.node = self._node = params.node
+        self.command = f"raftctl rejoin-node {params.node}{driver_option([params.driver])}"
+
+    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the context has the names)
+        """Raises: CtlError: refused, this context has given the member's number to another one."""
+        facts = progress.facts
+        if "remove" not in progress.begun:
+            return None  # a stopped member is rebuilt like any other
+        name = session.settings.node(self._node).member
+        if name not in {None, facts["name"]}:
+            place = f"contexts.{session.settings.context_name}.nodes"
+            raise CtlError(
+                "refused",
+                printable(f"an unfinished run rebuilds {facts['name']} as node {self._node}, but here that is {name}"),
+                hint=printable(f'number the members as that run did: member = "{facts["name"]}" in [{place}.{self._node}]'),
+            )
+        return msgspec.structs.replace(progress, facts=facts | driver_facts(session, self._node, self.params.driver, facts))
+
+    def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (the progress is sufficient)
+        return {"members-settled"} if "add" in progress.begun else ()
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._node
@@ -99,9 +120,13 @@ class EtcdRejoin(Runbook):
         node = self._node
         return [
             Step(name="preflight", title="Check all rules again, and save a snapshot", do=self._prepare),
-            Step(name="stop", title=f"Stop node {node}", do=self._stop, undo=self._start_again),
+            Step(
+                name="stop", title=f"Stop node {node}", precheck=self._is_not_rebuilt, do=self._stop, undo=self._start_again
+            ),
             Step(name="remove", title=f"Remove the old id of node {node}", do=remove_old),
-            Step(name="wipe", title=f"Empty the data directory of node {node}", do=self._wipe),
+            Step(
+                name="wipe", title=f"Empty the data directory of node {node}", precheck=self._is_not_rebuilt, do=self._wipe
+            ),
             Step(name="add", title=f"Add node {node} again", do=add_again),
             Step(name="start", title=f"Start node {node}", do=self._start),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
@@ -118,6 +143,13 @@ class EtcdRejoin(Runbook):
         path = Path(self.params.backup) if self.params.backup else runs_path() / f"{run.run_id}.db"
         size, sha256 = save(_renewing(run, client.snapshot_pieces(up[0])), path)
         return {"backup": str(path), "sha256": sha256, "summary": f"{human_bytes(size)} in {path}"}
+
+    def _is_not_rebuilt(self, run: Run) -> None:
+        """Another run may have finished this one. Raises: CtlError: refused, the member has a new id."""
+        for member in client_of(run).members():
+            if member.name and run.facts["peer_url"] in member.peer_urls and f"{member.id:x}" != run.facts["old_id"]:
+                message = f"{printable(member.name)} has been started as {member.id:x} since, so its data is kept"
+                raise CtlError("refused", message, hint=f"check it: raftctl verify digest; to rebuild it: {self.command}")
 
     def _stop(self, run: Run) -> Facts:
         seen = functools.partial(client_of(run).is_silent, run.facts["client_url"])

@@ -9,11 +9,12 @@ member).
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, cast
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress
 from raftctl.actions.digest_comparison import check_allowed
 from raftctl.actions.etcd.members import parse_member
 from raftctl.checks.etcd.rebuild import rebuild_rules
@@ -35,7 +36,7 @@ from raftctl.runbook.etcd.rejoin import (
 )
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.session import Session
-from raftctl.text import human_seconds
+from raftctl.text import for_shell, human_seconds
 
 _HASH_WAIT_S: Final = 600.0
 
@@ -55,6 +56,11 @@ class EtcdReplace(Runbook):
 
     def __init__(self, params: EtcdReplaceParams) -> None:
         self.params: EtcdReplaceParams = params
+        self.node = params.old
+        self.command = f"raftctl replace-node {params.old} --with {for_shell(params.new)}"
+
+    def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (the progress is sufficient)
+        return {"new-member", "members-settled", "others-healthy", "data-agrees"} if "add" in progress.begun else ()
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         old, (name, url) = self.params.old, parse_member(self.params.new)

@@ -9,11 +9,12 @@ time).
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, cast
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.trigger_rules import check_member, has_leader
@@ -21,7 +22,7 @@ from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.builtin.rolling_restart import NO_NODE, restart_order
+from raftctl.runbook.builtin.rolling_restart import NO_NODE, restart_command, restart_order, stopped_node_first
 from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts
 from raftctl.runbook.etcd.rejoin import LAG_MAX, client_of, initial_cluster
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
@@ -48,6 +49,21 @@ class EtcdRestart(Runbook):
 
     def __init__(self, params: EtcdRestartParams) -> None:
         self.params: EtcdRestartParams = params
+        self.command = restart_command(params.only, params.drivers)
+
+    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
+        left = stopped_node_first(observed, progress, self.params.only)
+        if left is None:
+            return None
+        for node in left.facts["order"]:
+            member, report = left.facts["members"].get(str(node)), observed.report(node)
+            if member is None or report is None or report.name != member["name"]:
+                return None  # the members or their numbers have changed
+            left.facts |= driver_facts(session, node, self.params.drivers[node], member)
+        return left
+
+    def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (each step waits for it)
+        return {"all-healthy"}
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         for node in self.params.only:
@@ -86,6 +102,7 @@ class EtcdRestart(Runbook):
                 precheck=functools.partial(self._wait_until_safe_to_stop, node=node),
                 do=functools.partial(self._restart, node=node),
                 undo=functools.partial(self._ensure_running, node=node),
+                nodes=[node],
             )
             for node in order
         ]

@@ -8,12 +8,13 @@ Source: docs/runbooks.md.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
 import msgspec
 
+from raft_engine.common.run_record import RunProgress
 from raftctl.actions import triggers
 from raftctl.actions.action import Action
 from raftctl.checks.findings import LockHolder, finding, refusal
@@ -32,7 +33,7 @@ from raftctl.runbook.shell_values import check_harmless, fill_parameters
 from raftctl.runbook.steps.node_outage import not_healthy, wait_until_healthy
 from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, filled, nodes_of, parse, place_of
 from raftctl.session import Session
-from raftctl.text import human_seconds, node_list
+from raftctl.text import for_shell, human_seconds, node_list
 
 _TIMEOUT_S: Final = 120.0
 _TIER: Final[Mapping[str, Tier]] = {
@@ -61,6 +62,16 @@ class FileRunbook(Runbook):
     def __init__(self, params: FileParams) -> None:
         self.params: FileParams = params
         self._file: RunbookFile = parse(params.text, params.where)
+        self.command = f"raftctl runbook run {for_shell(params.where)}" + (" with the same --set" if params.values else "")
+
+    @property
+    def title(self) -> str:
+        return f"runbook {self._file.name}"
+
+    def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
+        """The node of the last step may be away."""
+        node = "".join(progress.begun[-1:]).rpartition("-")[2]
+        return {"all-healthy"} if node.isdecimal() and not not_healthy(observed, but=int(node)) else ()
 
     # -- the plan ----------------------------------------------------------------------------------
 
@@ -165,6 +176,7 @@ class FileRunbook(Runbook):
             title=title + (f" (node {node})" if node is not None else ""),
             do=partial(self._do, entry=entry, node=node, number=number),
             undo=self._undo_of(entry, node),
+            nodes=[] if node is None else [node],
         )
 
     def commands(self, cluster: str) -> list[str]:

@@ -1,0 +1,64 @@
+"""Tells what a runbook does to a cluster from a fault, so that nobody mends a step that was planned."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from raft_engine.common.run_record import RunSummary
+from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
+from raftctl.cluster.models import Alarm, NodeStatus
+from raftctl.cluster.observation import Absence, Observation
+
+_OF_ITS_NODES: Final = frozenset(
+    {"answers", "engine", "life", "links", "recovering", "lag", "needs-snapshot", "applying", "armed", "timers"}
+    | {"strangers", "members"}
+)
+_OF_THE_CLUSTER: Final = frozenset({"tolerance", "config-settled", "term-churn", "odd-voters", "stale-leader"})
+"""Rules of `doctor` that the steps of a run break for a while."""
+_ALARMS: Final = frozenset({"node_reverted", "not_admitted", "not_added", "removed"})
+_RULE: Final = "unfinished-runs"
+
+
+def run_line(run: RunSummary, observed: Observation) -> str:
+    """Return the run in one line, with the nodes that it has taken away."""
+    away = [f"node {node} {why}" for node in run.nodes if (why := _absence(observed, node)) is not None]
+    return "; ".join([run.text, *away])
+
+
+def _absence(observed: Observation, node: int) -> Absence | None:
+    status = observed.status(node)
+    if status is not None and status.recovering is not None and not status.stopped:
+        return Absence.RECOVERING
+    return observed.absences.get(node)
+
+
+def is_planned(run: RunSummary | None, status: NodeStatus, alarm: Alarm) -> bool:
+    """Whether an alarm is part of a step that is being done."""
+    return run is not None and run.running and alarm.code in _ALARMS and (alarm.node or status.node_id) in run.nodes
+
+
+def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
+    """Return the findings with one about the run, in place of those that its steps cause."""
+    run = facts.run
+    if run is None:
+        return list(found)
+    own = [one for one in found if _is_step(facts, run, one) or (one.rule == _RULE and run.id in one.evidence)]
+    commands = facts.unfinished_runs.get(run.id)
+    line = run_line(run, facts.now)
+    if run.running and commands is None:
+        finding = Diagnosis(rule=_RULE, severity=Severity.INFO, evidence=f"{line}; nothing to do")
+    else:
+        severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
+        evidence = f"{line}; its process has ended" if run.running else line
+        finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=", or: ".join(commands or [run.command]))
+    return [finding, *(one for one in found if one not in own)]
+
+
+def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
+    if one.rule in _OF_THE_CLUSTER:
+        return facts.now.absences.keys() <= {*run.nodes}
+    status = facts.now.status(one.node or 0)
+    if one.node not in run.nodes or (status is not None and status.fatal is not None):
+        return False
+    return one.rule in _OF_ITS_NODES or (one.rule == "alarms" and one.evidence.partition(":")[0] in _ALARMS)

@@ -1,0 +1,200 @@
+"""A run whose journal is gone: the cluster says where it is, and the same command finishes it."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import shutil
+
+import pytest
+
+from raft_engine.common.run_record import LOCK_KEY, decode_holder
+from raftctl import deadline
+from raftctl.runbook import lock
+from raftctl.runbook.journal import runs_path
+from raftctl.runbook.steps import catch_up, digest_proof
+from raftctl.session import Session
+from tests.raftctl.fake_cluster import problem
+from tests.raftctl.killing import Clock, Killed, Killer
+from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
+from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
+
+YES = "--yes --confirm demo"
+REJOIN = f"rejoin-node 3 {YES}"
+BOOK = """name = "patch"
+[parameters.password]
+[[steps]]
+do = "restart"
+nodes = 3
+[[steps]]
+do = "command"
+run = "true {password}"
+"""
+
+
+@pytest.fixture
+def killer(monkeypatch: pytest.MonkeyPatch) -> Killer:
+    clock = Clock()
+    for module in (deadline, lock, catch_up, digest_proof):
+        monkeypatch.setattr(module, "time", clock)
+    return Killer(monkeypatch)
+
+
+@pytest.fixture
+def cluster():
+    with RejoinCluster().serving() as fake:
+        yield fake
+
+
+def dies(raftctl, killer: Killer, line: str, at: int | str) -> bool:
+    """Run a command on a machine that is lost at a point; return whether it got that far."""
+    killer.again(at)
+    try:
+        raftctl(line)
+    except Killed:
+        shutil.rmtree(runs_path())
+        return True
+    finally:
+        killer.again()
+    return False
+
+
+def rewrite(cluster, **changes) -> None:
+    if LOCK_KEY in cluster.keys:
+        value, revision = cluster.keys[LOCK_KEY]
+        cluster.keys[LOCK_KEY] = (json.dumps(json.loads(value) | changes).encode(), revision)
+
+
+def expire(cluster) -> None:
+    rewrite(cluster, expires_at="2020-01-01T00:00:00Z")
+
+
+def is_rebuilt(cluster) -> bool:
+    return cluster.state_of(3) == WELL
+
+
+CASES = {
+    "rejoin": (RejoinCluster, "rejoin-node 3", lambda fake: is_rebuilt(fake) and fake.wipes > fake.restores),
+    "rejoin-leader": (RejoinCluster, "rejoin-node 1", lambda fake: fake.wipes and not fake.nodes[1]["recovering"]),
+    "blank": (RejoinCluster, "rejoin-node 3 --blank", is_rebuilt),
+    "replace": (OperationsCluster, f"replace-node 1 --with {NEW}", lambda fake: sorted(fake.voters) == [2, 3, 4]),
+    "restart": (OperationsCluster, "rolling-restart", lambda fake: fake.all_run() and min(fake.starts()) > 1),
+    "drain": (OperationsCluster, "drain 1", lambda fake: fake.leader != 1),
+    "file": (OperationsCluster, "runbook run BOOK --set password=x", lambda fake: fake.all_run() and fake.starts()[2] > 1),
+}
+
+
+@pytest.mark.parametrize("stride", [11, pytest.param(1, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("case", CASES)
+def test_the_same_command_finishes_a_run_that_died_at_any_point(raftctl, killer, tmp_path, case, stride):
+    kind, line, is_done = CASES[case]
+    (tmp_path / "book.toml").write_text(BOOK)
+    line = f"{line.replace('BOOK', str(tmp_path / 'book.toml'))} {YES}"
+    killer.counts_records = False
+    for point in itertools.count(stride // 3, stride):
+        with kind().serving() as cluster:
+            if case == "blank":
+                cluster.lose(3)
+            if not dies(raftctl, killer, line, point):
+                break
+            expire(cluster)
+            if LOCK_KEY in cluster.keys or not is_done(cluster):
+                raftctl(line)
+            assert is_done(cluster), point
+            assert (LOCK_KEY in cluster.keys, getattr(cluster, "sins", [])) == (False, []), point
+    assert point > stride // 3
+
+
+def test_status_and_doctor_name_a_run_in_place_of_its_steps(cluster, raftctl, killer):
+    dies(raftctl, killer, REJOIN, "after node/wipe")
+    rewrite(cluster, operator="alice", host="ci")
+    said = "rejoin-node of node 3 is running (alice@ci, step 4 of 8: Wipe node 3, keeping its vote)"
+    assert said in " ".join(raftctl("status").out.split())
+    assert raftctl("status -o json").data["run"]["step"] == 4
+    (finding,) = raftctl("doctor -o json").data["findings"]
+    assert (finding["evidence"], finding["fix"]) == (f"{said}; node 3 is down; nothing to do", None)
+    expire(cluster)
+    (finding,) = raftctl("doctor -o json", code=10).data["findings"]
+    assert (finding["severity"], finding["fix"]) == ("bad", "raftctl rejoin-node 3")
+    assert "to finish it: raftctl rejoin-node 3" in raftctl("rolling-restart --yes -o json", code=5).error["hint"]
+
+
+def test_a_fault_beside_the_run_is_reported(cluster, raftctl, killer):
+    dies(raftctl, killer, REJOIN, "after node/wipe")
+    cluster.nodes[2]["free_bytes"] = cluster.nodes[3]["free_bytes"] = 0
+    assert [one["node"] for one in raftctl("doctor -o json", code=10).data["findings"] if one["rule"] == "disk"] == [2, 3]
+
+
+def test_a_lock_that_has_not_expired_says_what_to_type(cluster, raftctl, killer):
+    dies(raftctl, killer, REJOIN, "after node/wipe")
+    assert "then finish it: raftctl rejoin-node 3" in raftctl(f"{REJOIN} -o json", code=5).error["hint"]
+    raftctl(f"{REJOIN} --override no-lock")
+    assert is_rebuilt(cluster)
+
+
+def test_the_plan_names_the_remaining_steps_and_the_wipe_is_not_repeated(cluster, raftctl, killer):
+    dies(raftctl, killer, REJOIN, "after node/wipe")
+    expire(cluster)
+    assert raftctl("rejoin-node 3 --dry-run -o json").data["steps"][:2] == ["wipe node 3, keeping its vote", "start node 3"]
+    assert raftctl(f"{REJOIN} -o json").data["retired_to"]
+    assert cluster.wipes == 1
+
+
+def test_rules_that_the_run_did_not_break_still_refuse(cluster, raftctl, killer):
+    dies(raftctl, killer, REJOIN, "after node/wipe")
+    expire(cluster)
+    cluster.nodes[2]["recovering"] = cluster.nodes[3]["recovering"]
+    assert "no-other-recovering" in raftctl(f"{REJOIN} -o json", code=5).error["rule_ids"]
+
+
+def test_a_run_that_goes_on_during_the_question_is_left_alone(cluster, raftctl, killer, monkeypatch):
+    dies(raftctl, killer, REJOIN, "after node/wipe")
+    expire(cluster)
+    monkeypatch.setattr(Session, "confirm", lambda *_: cluster.keys.clear())
+    raftctl(REJOIN, code=6)
+    assert cluster.nodes[3]["state"] == "shutdown"
+
+
+def test_a_run_that_needs_attention_is_finished_without_waiting(cluster, raftctl, killer):
+    cluster.answers("/v1/digest", problem(500, "internal"), problem(500, "internal"), method="GET")
+    raftctl(REJOIN, code=9)
+    shutil.rmtree(runs_path())
+    assert raftctl("status -o json").data["run"]["running"] is False
+    raftctl(REJOIN)
+    assert raftctl("status -o json").data["run"] is None
+
+
+def test_an_undo_is_finished_and_says_how_to_start_anew(cluster, raftctl, killer):
+    cluster.answers("/v1/node/wipe", problem(409, "refused"))
+    assert dies(raftctl, killer, REJOIN, "before trigger/allow-next-revert#2")
+    expire(cluster)
+    assert "to start anew: raftctl rejoin-node 3" in raftctl(f"{REJOIN} -o json", code=8).error["message"]
+    assert (is_rebuilt(cluster), cluster.wipes) == (True, 0)
+
+
+def test_nodes_that_were_restarted_before_are_restarted_again(raftctl, killer):
+    with OperationsCluster().serving() as cluster:
+        dies(raftctl, killer, "rolling-restart --yes", "after node/stop-raft#2")
+        expire(cluster)
+        before = cluster.starts()
+        raftctl("rolling-restart --yes")
+        assert (cluster.starts(), cluster.sins) == ([starts + 1 for starts in before], [])
+
+
+def test_the_cluster_learns_no_parameter_and_no_command(raftctl, killer, tmp_path):
+    (tmp_path / "book.toml").write_text(BOOK)
+    with OperationsCluster().serving() as cluster:
+        dies(raftctl, killer, f"runbook run {tmp_path}/book.toml --set password=hunter2 --yes", "after node/stop-raft")
+        assert b"hunter2" not in cluster.keys[LOCK_KEY][0]
+        assert b"true {" not in cluster.keys[LOCK_KEY][0]
+
+
+def test_a_run_that_came_with_a_backup_is_not_shown(cluster, raftctl, killer):
+    dies(raftctl, killer, REJOIN, "after node/wipe")
+    rewrite(cluster, stage=json.loads(cluster.keys[LOCK_KEY][0])["stage"] | {"cluster_id": "d" * 32})
+    assert raftctl("status -o json").data["run"] is None
+
+
+@pytest.mark.parametrize("value", [b"", b"\xff", b"[" * 100_000, b'{"stage": 1}'])
+def test_any_other_value_is_no_run(value):
+    assert decode_holder(value).stage is None
