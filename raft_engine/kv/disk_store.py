@@ -57,6 +57,11 @@ SLOWING_BYTES: Final = 2 * LAYER_BYTES
 """One layer is being written and another one is full: the thread has fallen behind."""
 WAITING_BYTES_MAX: Final = 3 * LAYER_BYTES
 WAITING_LAYERS_MAX: Final = 16
+KEYS_PER_GROWTH: Final = 250_000
+GROWTH_MAX: Final = 4
+"""In a large store nearly every random put changes a page of its own, unless the layer is large
+too. So the time and the sizes above are multiplied by the number of keys in units of
+`KEYS_PER_GROWTH`, up to this factor."""
 CHECKPOINT_BYTES: Final = 16 * 1024 * 1024
 """The size at which the write-ahead log is moved into the file."""
 COUNTED_ITEMS_MAX: Final = 1000
@@ -180,6 +185,7 @@ class DiskStore(KeyValueStore):
         meta = database.meta
         self.last_applied = self._durable = meta.applied
         self._window_from, self._window_to = meta.window_from, meta.window_to
+        self._growth = _growth(meta.key_count)
 
     def watch_failure(self, on_failure: Callable[[RaftError], None]) -> None:
         with self._gate:
@@ -205,7 +211,7 @@ class DiskStore(KeyValueStore):
         before = layer.size_bytes
         results = KeyValueStore.apply(self, entries)
         self._delay_s = (layer.size_bytes - before) * self._write_s_per_byte
-        if self._is_idle or layer.size_bytes > LAYER_BYTES:
+        if self._is_idle or layer.size_bytes > self._growth * LAYER_BYTES:
             with self._gate:
                 self._changed.notify_all()
         return results
@@ -440,7 +446,7 @@ class DiskStore(KeyValueStore):
     def _is_beyond(self, size_bytes: int) -> bool:
         """Return whether waiting layers exceed this size or the maximum number."""
         layers = self._now.layers
-        return self._frozen_bytes + layers[0].size_bytes > size_bytes or len(layers) > WAITING_LAYERS_MAX
+        return self._frozen_bytes + layers[0].size_bytes > self._growth * size_bytes or len(layers) > WAITING_LAYERS_MAX
 
     def _write_layers(self) -> None:
         """The writing thread: write the oldest layer, until the store is closed and no layer is
@@ -476,13 +482,18 @@ class DiskStore(KeyValueStore):
                         self._freeze(self.last_applied)
 
     def _collect(self) -> None:
-        """Wait until enough changes are collected."""
-        until = time.monotonic() + self._write_after_s
+        """Wait until enough changes are collected; in a large store for longer, while many come."""
+        begun, layer, periods = time.monotonic(), self._now.layers[0], 1
         while len(self._now.layers) == 1 and not (self._is_urgent or self._is_closed):
-            left = until - time.monotonic()
-            if left <= 0 or self._now.layers[0].size_bytes > LAYER_BYTES:
+            if layer.size_bytes > self._growth * LAYER_BYTES:
                 return
-            self._changed.wait(left)
+            left = begun + periods * self._write_after_s - time.monotonic()
+            if left > 0:
+                self._changed.wait(left)
+            elif periods < self._growth and layer.size_bytes > periods * LAYER_BYTES // 2:
+                periods += 1
+            else:
+                return
 
     def _commit(self, layer: _Layer) -> None:
         database, applied = self._now.database, layer.applied
@@ -497,6 +508,7 @@ class DiskStore(KeyValueStore):
             self._write_s_per_byte = (time.monotonic() - begun) / layer.size_bytes
         with self._gate:
             self._durable = applied
+            self._growth = _growth(database.meta.key_count)
             self._frozen_bytes -= layer.size_bytes
             read = ReadCache() if layer.items else self._now.read
             self._now = msgspec.structs.replace(self._now, layers=self._now.layers[:-1], read=read)
@@ -513,6 +525,10 @@ class DiskStore(KeyValueStore):
                 view.fail(error)
         if on_failure is not None:
             on_failure(error)
+
+
+def _growth(key_count: int) -> int:
+    return min(max(1, round(key_count / KEYS_PER_GROWTH)), GROWTH_MAX)
 
 
 def _numbered_files(directory: Path) -> dict[Path, int]:

@@ -540,6 +540,17 @@ def test_a_thread_that_falls_behind_slows_callers_down_and_stops_them_at_the_bou
 # --- bounds ---------------------------------------------------------------------------------------
 
 
+def test_layers_grow_with_the_store(open_store, monkeypatch):
+    monkeypatch.setattr(disk_store, "KEYS_PER_GROWTH", 1)
+    monkeypatch.setattr(disk_store, "SLOWING_BYTES", 1000)
+    store = open_store(write_after_s=60)
+    store.apply([entry(index, encode_put(b"%d" % index, bytes(200))) for index in range(1, 5)])
+    assert store.may_take_long()
+    store.flush()
+    store.apply([entry(index, encode_put(b"%d" % index, bytes(200))) for index in range(5, 9)])
+    assert not store.may_take_long()
+
+
 def test_applying_waits_when_too_much_is_not_written_yet(open_store, monkeypatch):
     store = open_store(write_after_s=60)
     largest = 0
