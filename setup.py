@@ -72,6 +72,8 @@ COMPILED = (
     "raft_engine/types/entry_batches.py",
 )
 APPENDER = Extension("raft_engine.storage._appender", ["raft_engine/storage/_appender.c"])
+BLOCK_READER = Extension("raft_engine.kv._blocks", ["raft_engine/kv/_blocks.c"], libraries=["z"], optional=True)
+"""Left out where the headers of SQLite or zlib are missing."""
 COMPILER_FLAGS = (
     "-Wno-error",  # a warning that only a newer compiler knows is no reason to fail
     "-fvisibility=hidden",  # modules call each other directly
@@ -97,7 +99,7 @@ def extensions() -> list[Extension]:
     )
     for extension in made:
         extension.extra_compile_args = [*extension.extra_compile_args, *COMPILER_FLAGS]
-    return [*made, APPENDER]
+    return [*made, APPENDER, BLOCK_READER]
 
 
 class BuildExtensions(build_ext):

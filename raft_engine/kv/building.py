@@ -10,19 +10,19 @@ import os
 import sqlite3
 from collections.abc import Iterable, Sequence
 from pathlib import Path
+from typing import Final
+from zlib import crc32
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.common.pacer import paced
 from raft_engine.kv.database import (
-    ROWS_PER_STATEMENT,
     TABLES,
     WRITER_CACHE_KIB,
+    Field,
     Meta,
     Numbered,
-    bound,
     connect,
     insert,
-    item_crc,
     raise_translated,
     remembered_row,
     write_meta,
@@ -31,6 +31,9 @@ from raft_engine.kv.stream import KeyBlock, decode_blocks
 from raft_engine.kv.views import Remembered
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.types.log_id import LogId
+
+_ROWS_PER_INSERT: Final = 200
+"""SQLite before 3.32 allows 999 values in a statement."""
 
 
 def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> None:
@@ -82,16 +85,17 @@ class Builder:
 
     def add_items(self, rows: Sequence[tuple[bytes, bytes, int]]) -> None:
         """Add rows with new keys. May raise sqlite3.Error."""
-        for start in range(0, len(rows), ROWS_PER_STATEMENT):
-            part = rows[start : start + ROWS_PER_STATEMENT]
-            values = [
-                field
-                for key, value, revision in part
-                for field in (bound(key), bound(value), revision, item_crc(key, value, revision))
-            ]
-            self._connection.execute(insert(len(part)), values)
+        for start in range(0, len(rows), _ROWS_PER_INSERT):
+            # by columns, so that no Python runs for a single row
+            keys, values, revisions = zip(*rows[start : start + _ROWS_PER_INSERT], strict=True)
+            fields: list[Field] = [0] * (4 * len(keys))
+            fields[0::4] = map(bytearray, keys)  # see `bound`
+            fields[1::4] = map(bytearray, values)
+            fields[2::4] = revisions
+            fields[3::4] = map(crc32, values, map(crc32, keys, revisions))  # `item_crc`
+            self._connection.execute(insert(len(keys)), fields)
+            self._data_bytes += sum(map(len, keys)) + sum(map(len, values))
         self._key_count += len(rows)
-        self._data_bytes += sum(len(key) + len(value) for key, value, _ in rows)
 
     def add_remembered(self, rows: Sequence[Remembered]) -> None:
         numbered = [Numbered(number, known) for number, known in enumerate(rows, self._remembered_count)]

@@ -28,6 +28,7 @@ import msgspec
 from raft_engine.errors import Damaged, NewerFormat, StorageFailed
 from raft_engine.kv.blocks import Block, Row, pack_blocks
 from raft_engine.kv.commands import Applied, ConditionFailed
+from raft_engine.kv.extension import read_block, with_extension
 from raft_engine.kv.views import Item, Remembered
 from raft_engine.storage.files import DISK_FAILS_ADVICE, FILE_MODE, NO_SPACE_ADVICE
 from raft_engine.storage.spare_descriptors import SPARES
@@ -46,7 +47,8 @@ ROWS_PER_STATEMENT: Final = 64
 for it less often."""
 WRITER_CACHE_KIB: Final = 4 * 1024
 _READER_CACHE_KIB: Final = 2 * 1024
-_VIEW_CACHE_KIB: Final = 1024
+_VIEW_CACHE_KIB: Final = 4 * 1024
+"""Each layer adds its new rows in order, so a scan has one page of every layer in use."""
 _FETCH_ROWS: Final = 256
 _ADVICE: Final = {
     "SQLITE_FULL": NO_SPACE_ADVICE,
@@ -329,6 +331,13 @@ def read_blocks(connection: sqlite3.Connection, path: Path, start: bytes = b"", 
     The connection must be in a transaction. May raise Damaged or StorageFailed.
     """
     try:
+        while (block := read_block(connection, start, end)) is not None:
+            if not block.row_count:
+                return
+            if block.last_key < start:
+                raise Damaged("its keys are not in order", path=str(path), hint=REBUILD_HINT)
+            yield block
+            start = block.last_key + b"\0"
         yield from pack_blocks(read_rows(connection, path, start, end))
     except sqlite3.Error as error:
         raise_translated(error, "reading the state machine", path)
@@ -353,7 +362,9 @@ def read_rows(connection: sqlite3.Connection, path: Path, start: bytes = b"", en
 def connect(path: Path | str, cache_kib: int) -> sqlite3.Connection:
     """Return a connection to the database at `path`; a string is taken as a URI."""
     is_uri = isinstance(path, str)
-    connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=10, uri=is_uri)
+    connection = with_extension(
+        lambda: sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=10, uri=is_uri)
+    )
     try:
         connection.execute(f"PRAGMA cache_size = -{cache_kib}")
     except sqlite3.Error:
