@@ -51,6 +51,8 @@ class Summary(NamedTuple):
         holds = f"holds every write acknowledged before {taken_at}" if about.current else f"of {taken_at}, may lack writes"
         if about.committed not in {None, about.last_log_id}:
             holds += ", and may hold some that were never committed"
+        if about.program == "etcd":
+            return f"revision {about.last_log_id.index}, {human_bytes(self.size_bytes)}, {holds}"
         return f"{about.last_log_id}, {keys}, {human_bytes(self.size_bytes)}, {holds}"
 
     @property

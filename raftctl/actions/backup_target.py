@@ -77,11 +77,14 @@ class Target:
         ids: a recovery begins a new cluster with the old name. Raises: OSError.
         """
         found: dict[str, list[Stored]] = {}
-        for path in sorted(_named(self.path, cluster, BACKUP_SUFFIX)):
-            about = described(path)
-            if about is not None:
-                found.setdefault(about.cluster_id, []).append(Stored(path, about))
+        for each in self._stored(cluster):
+            found.setdefault(each.about.cluster_id, []).append(each)
         return {cluster_id: sorted(some, key=lambda each: each.about.last_log_id) for cluster_id, some in found.items()}
+
+    def _stored(self, cluster: str) -> Iterator[Stored]:
+        for path in sorted(_named(self.path, cluster, BACKUP_SUFFIX)):
+            if (about := described(path)) is not None:
+                yield Stored(path, about)
 
     @property
     def damaged(self) -> list[Path]:
@@ -114,8 +117,11 @@ class Target:
 
     def _is_intact(self, path: Path) -> bool:
         if path not in self._intact:
-            self._intact[path] = _verifies(path)
+            self._intact[path] = self._verifies(path)
         return self._intact[path]
+
+    def _verifies(self, path: Path) -> bool:
+        return _verifies(path)
 
 
 def _verifies(path: Path) -> bool:

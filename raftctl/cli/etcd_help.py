@@ -116,11 +116,9 @@ PAGES: Final[Mapping[str, Page]] = {
         options={"record": None},
     ),
     "backup save": Page(
-        "Save a snapshot to a file and verify it, as snapshot save does.",
-        "backup save /backups/cp.db",
-        {"FILE|DIR|-": "FILE"},
-        {"target": "File to write.", "node": "Member that makes it; default: the follower that is least behind."}
-        | dict.fromkeys(("keep", "keep_within", "forget", "stale", "compare")),
+        "Save a snapshot, verify it, and record it in the cluster.\n\nWithout a quorum it saves what one member has.",
+        "backup save /backups/ --keep 7",
+        options={"node": "Member that makes it; default: the follower that is least behind.", "stale": None},
     ),
     "context add": Page(
         "Add a context for the client URLs given with --endpoint.\n\nIt keeps the numbers of the members.",

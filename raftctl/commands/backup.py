@@ -20,12 +20,13 @@ from raftctl.actions.backup_retention import Retention
 from raftctl.actions.backup_save import Recording, SavePlan, Saver, now, read_record
 from raftctl.actions.backup_target import Target
 from raftctl.actions.digest_comparison import compare, view_of
+from raftctl.actions.etcd.backups import SnapshotSaver, SnapshotTarget
 from raftctl.actions.etcd.snapshot import is_snapshot
 from raftctl.actions.perform import approve
 from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
 from raftctl.commands.completers import complete_nodes
-from raftctl.commands.etcd import save_snapshot, verify_snapshot
+from raftctl.commands.etcd import verify_snapshot
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine, OutputFormat
@@ -78,17 +79,13 @@ def save(
     Exit code: 0 verified and recorded in the cluster, 1 the target is full, 5 no node can make one,
     7 out of time, 10 not recorded, 11 no quorum, 14 damaged.
     """
-    if session.settings.engine is Engine.ETCD:
-        if (keep, keep_within, forget, stale, compare) != (None, None, None, False, False):
-            options = "--keep, --keep-within, --forget, --stale and --compare"
-            raise usage(f"{options} do not work on etcd", "raftctl backup save FILE")
-        save_snapshot(session, target, node)
-        return
+    is_etcd = session.settings.engine is Engine.ETCD
+    target_class, saver_class = (SnapshotTarget, SnapshotSaver) if is_etcd else (Target, Saver)
     is_stdout = target == "-"
     retention = Retention(keep, None if keep_within is None else _kept_for_s(keep_within))
     if is_stdout and sys.stdout.isatty():
         raise usage("- writes the backup to standard output, which is a terminal", "name a file or a directory")
-    place = None if is_stdout else Target(path_of(target, target, code="usage"), target)
+    place = None if is_stdout else target_class(path_of(target, target, code="usage"), target)
     for option, value in (("--keep", keep), ("--keep-within", keep_within), ("--forget", forget)):
         if value is not None and (place is None or not place.is_directory):
             raise usage(
@@ -96,7 +93,7 @@ def save(
             )
     if forget is not None and not re.fullmatch(r"[0-9a-f]{8,32}", forget):
         raise usage(f"--forget {forget}: not the id of a cluster", "give at least its first 8 digits")
-    saver = Saver(session, node=node, stale=stale)
+    saver = saver_class(session, node=node, stale=stale)
     plan = saver.plan(target, place, retention, forget)
     if not approve(session, plan):
         return
@@ -140,13 +137,15 @@ def _save_to_pipe(session: Session, saver: Saver) -> None:
 
 def _save_to_file(session: Session, saver: Saver, target: Target, plan: SavePlan) -> None:
     saved = saver.to_file(target, plan)
+    is_etcd = session.settings.engine is Engine.ETCD
     if saved.resumed and not saved.up_to_date:
         session.output.warn(
             "an interrupted backup was resumed, so it may lack writes since it began; repeat the command for a new one"
         )
     if saved.recording.failure:
         session.output.warn(f"the backup is saved, but not recorded in the cluster: {saved.recording.failure}")
-        session.exit_code = ExitCode.DEGRADED
+        if target.is_directory or not is_etcd:  # one file of etcd is often saved without a quorum, before a restore
+            session.exit_code = ExitCode.DEGRADED
     view = [
         f"node {saved.node}: {saved.summary.text}",
         f"{printable(str(saved.path))}: verified, sha256 {saved.summary.sha256}",
@@ -156,7 +155,7 @@ def _save_to_file(session: Session, saver: Saver, target: Target, plan: SavePlan
             for cluster_id, count in (saved.others.items() if plan.keep.is_limited else ())
         ),
     ]
-    session.output.show("backup", saved.data, view, names=[saved.path])
+    session.output.show("snapshot" if is_etcd else "backup", saved.data, view, names=[saved.path])
 
 
 @timeout_means(30.0)

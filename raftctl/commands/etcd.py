@@ -7,9 +7,8 @@ from typing import Annotated, BinaryIO, Final, cast
 import typer
 
 from raftctl.actions.etcd import space as etcd_space
-from raftctl.actions.etcd.snapshot import save, snapshot_path, verify
+from raftctl.actions.etcd.snapshot import save, snapshot_path, source_of, verify
 from raftctl.actions.perform import perform
-from raftctl.actions.triggers import reachable_status
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import ALL_NODES
 from raftctl.commands.completers import complete_nodes
@@ -93,10 +92,7 @@ def save_snapshot(
     """Save and verify an etcd snapshot, by default from a follower."""
     client = client_of(session, "raftctl backup save FILE")
     path = snapshot_path(file)
-    observed = session.observe_with_leader()
-    followers = [status for status in observed.of_members if not status.leads and status.state != "learner"]
-    chosen = node or min(followers or observed.statuses, key=lambda one: observed.lag(one.node_id) or 0).node_id
-    reachable_status(observed, chosen)
+    chosen = source_of(session.observe_with_leader(), node).node_id
     if session.flags.dry_run:
         text = f"would save a snapshot by node {chosen} to {printable(file)}"
         session.output.show("plan", {"node": chosen, "path": str(path)}, [text], names=[path])
@@ -110,7 +106,9 @@ def save_snapshot(
 def verify_snapshot(session: Session, stream: BinaryIO, name: str, *, record: bool) -> None:
     """Do `backup verify` for a snapshot of etcd."""
     if record:
-        raise CtlError("not_supported", "etcd keeps no record of its backups", hint="leave out --record")
+        raise CtlError(
+            "not_supported", "a snapshot of etcd does not say when it was taken", hint="raftctl backup save records it"
+        )
     size, sha256 = verify(stream, name)
     text = f"{printable(name)}: a snapshot of etcd, {human_bytes(size)}, verified, sha256 {sha256}"
     data = {"engine": "etcd", "size_bytes": size, "sha256": sha256, "recorded": False}

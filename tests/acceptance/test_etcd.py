@@ -126,6 +126,21 @@ def test_a_snapshot_is_saved_with_its_hash(cluster: EtcdCluster, tmp_path: Path)
     assert cluster.raftctl("backup", "verify", str(tmp_path / "cp.db")).returncode == 14
 
 
+def test_backups_are_recorded_and_only_the_latest_intact_ones_are_kept(cluster: EtcdCluster, tmp_path: Path):
+    def save():
+        return Path(cluster.data("backup", "save", str(tmp_path), "--keep", "2")["path"])
+
+    of_another = tmp_path / "cp-1234abcd-20200101T000000Z-5.db"
+    of_another.touch()
+    oldest, damaged = save(), save()
+    damaged.write_bytes(damaged.read_bytes()[:-1])
+    third = save()
+    assert {*tmp_path.iterdir()} == {of_another, oldest, damaged, third}
+    fourth = save()
+    assert {*tmp_path.iterdir()} == {of_another, third, fourth}
+    assert cluster.data("backup", "status", "--max-age", "1h")["backup"]["path"] == str(fourth)
+
+
 def test_the_variables_of_etcdctl_count_without_a_context(cluster: EtcdCluster, tmp_path: Path):
     variables = {"ETCDCTL_ENDPOINTS": cluster.clients[2], "RAFTCTL_CONFIG": str(tmp_path / "none.toml")}
     assert "3 of 3 voters up" in cluster.done("--engine", "etcd", "status", **variables)

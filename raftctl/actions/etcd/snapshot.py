@@ -15,8 +15,12 @@ from typing import BinaryIO, Final
 
 from raft_engine.common.durable import sync_directory
 from raftctl.actions.backup_target import refuse_pipe
+from raftctl.actions.triggers import reachable_status
+from raftctl.cluster.models import NodeStatus, index_of
+from raftctl.cluster.observation import Observation
 from raftctl.config.paths import path_of
 from raftctl.errors import CtlError, usage
+from raftctl.session import no_answer_error
 from raftctl.text import printable
 
 _HASH_BYTES: Final = 32
@@ -38,6 +42,15 @@ def snapshot_path(file: str) -> Path:
     return path
 
 
+def source_of(observed: Observation, node: int | None) -> NodeStatus:
+    """Return the member that makes a snapshot: `node`, or the follower that is least behind."""
+    followers = [status for status in observed.of_members if not status.leads and status.state != "learner"]
+    best = min(followers or observed.statuses, key=lambda one: -index_of(one.applied), default=None)
+    if best is None:
+        raise no_answer_error(observed)
+    return reachable_status(observed, node or best.node_id)
+
+
 def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
     """Write the pieces to `path`, once all are there and their hash is right; return size and
     SHA-256 of the file.
@@ -48,7 +61,7 @@ def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
     try:
         try:
             with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-                size, sha256 = _checked(pieces, file.write, "nothing was saved: the snapshot", "try again")
+                size, sha256 = checked(pieces, file.write, "nothing was saved: the snapshot", "try again")
                 file.flush()
                 os.fsync(file.fileno())
             part.replace(path)
@@ -73,12 +86,12 @@ def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
     """
     hint = "use another snapshot; a database copied from a data directory has no hash to check"
     try:
-        return _checked(iter(lambda: stream.read(_PIECE_BYTES), b""), len, name, hint)
+        return checked(iter(lambda: stream.read(_PIECE_BYTES), b""), len, name, hint)
     except OSError as error:
         raise CtlError("damaged", f"{name} cannot be read: {error.strerror}", hint="use another snapshot") from error
 
 
-def _checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str, hint: str) -> tuple[int, str]:
+def checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str, hint: str) -> tuple[int, str]:
     """The last bytes are the hash of the others, so they are held back from the hash."""
     whole, digest, tail, size = hashlib.sha256(), hashlib.sha256(), b"", 0
     for piece in pieces:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import msgspec
 
+from raft_engine.common.backup_record import RECORD_KEY
 from raftctl.client.etcd.alarms import NUMBERS, code_of
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.etcd.messages import Member, Status, hash_of, header_of, members_of, status_of
@@ -449,6 +450,14 @@ class EtcdClient:
                 self._channels.change(url, "Maintenance/Alarm", request, within_s=_CALL_S)
                 count += 1
         return count
+
+    def confirmed_revision(self, node: int) -> int | None:
+        """Return a member's revision once it has every acknowledged write; None: that is unknown."""
+        try:
+            reply = self._channels.read(self._poller.urls[node], "KV/Range", encode({1: RECORD_KEY}), within_s=_CALL_S)
+        except CtlError:
+            return None
+        return header_of(reply).revision
 
     def snapshot_pieces(self, node: int) -> Iterator[bytes]:
         """Yield the snapshot of a member: its database, then the SHA-256 of that."""

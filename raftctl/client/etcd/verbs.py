@@ -12,7 +12,7 @@ SUPPORTED: Final = frozenset(
         *("status.status", "status.nodes", "status.health", "top.top", "watch.watch", "doctor.doctor", "verify.digest"),
         *("trigger.transfer_leader", "trigger.heartbeat", "explain.transfer_leader", "explain.heartbeat"),
         *("member.add", "member.promote", "member.remove", "explain.add", "explain.promote", "explain.remove"),
-        *("etcd.compact", "etcd.defragment", "etcd.clear_alarms", "etcd.save_snapshot", "backup.save"),
+        *("etcd.compact", "etcd.defragment", "etcd.clear_alarms", "etcd.save_snapshot", "backup.save", "backup.status"),
         "backup.verify",
         "support_bundle.support_bundle",
         *("rejoin.rejoin_node", "explain.rejoin_node", "runs.resume", "runs.abort"),

@@ -1,0 +1,94 @@
+"""`backup save` on etcd: snapshots in a directory, with the retention and record of every backup.
+
+A snapshot says nothing about itself, so its name carries cluster, time and revision. The revision
+takes the place of a log id.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final, cast
+
+import msgspec
+
+from raft_engine.storage.backup_format import BackupDescription, file_stem
+from raftctl.actions.backup_file import Summary
+from raftctl.actions.backup_retention import Stored
+from raftctl.actions.backup_save import Recording, Saved, SavePlan, Saver, now, record
+from raftctl.actions.backup_target import Target
+from raftctl.actions.etcd.snapshot import checked, save, source_of, verify
+from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError
+from raftctl.output import streams
+
+_TIME: Final = "%Y%m%dT%H%M%SZ"
+_NAME: Final = r"-(?P<id>[0-9a-f]{1,16})-(?P<time>\d{8}T\d{6}Z)-(?P<revision>\d{1,19})(?P<stale>-stale)?\.db"
+
+
+class SnapshotTarget(Target):
+    """A file or directory for snapshots of etcd."""
+
+    def path_of(self, about: BackupDescription) -> Path:
+        time, stale = dt.datetime.fromisoformat(about.taken_at).strftime(_TIME), "" if about.current else "-stale"
+        name = f"{file_stem(about.cluster)}-{about.cluster_id}-{time}-{about.last_log_id.index}{stale}.db"
+        return self.path / name if self.is_directory else self.path
+
+    def _stored(self, cluster: str) -> Iterator[Stored]:
+        for path in sorted(self.path.iterdir()):
+            if (found := re.fullmatch(re.escape(file_stem(cluster)) + _NAME, path.name)) and path.is_file():
+                revision, is_current = int(found["revision"]), not found["stale"]
+                yield Stored(path, _description(cluster, found["id"], 0, found["time"], revision, current=is_current))
+
+    def _verifies(self, path: Path) -> bool:
+        try:
+            with path.open("rb") as file:
+                verify(file, str(path))
+        except (CtlError, OSError):
+            return False
+        return True
+
+
+class SnapshotSaver(Saver):
+    """One `backup save` on etcd. Without a quorum it saves what a member has, and says so."""
+
+    def to_file(self, target: Target, plan: SavePlan) -> Saved:
+        about, pieces = self._snapshot()
+        path = cast("SnapshotTarget", target).path_of(about)
+        summary = Summary(about, None, *save(pieces, path))
+        recording = Recording(is_recorded=False, failure="there is no quorum")
+        if about.current:
+            recording = record(self._session, summary, str(path.absolute()))
+        removed, others = self._pruned(target, about, path, plan, [] if recording.failure else plan.removed)
+        return Saved(about.node_id, summary, path, recording, removed, others, target.damaged, False, about.current)
+
+    def to_stdout(self) -> tuple[int, BackupDescription, str]:
+        about, pieces = self._snapshot()
+        try:
+            return about.node_id, about, checked(pieces, streams.write_bytes, "what was written", "repeat the command")[1]
+        except streams.OutputLostError as lost:
+            raise CtlError("target_failed", f"{lost}; what was written is not a backup") from lost
+
+    def _chosen(self, observed: Observation) -> int:
+        return source_of(observed, self._node).node_id
+
+    def _snapshot(self) -> tuple[BackupDescription, Iterator[bytes]]:
+        client = cast("EtcdClient", self._session.client)
+        observed, taken_at = client.observe(), now().strftime("%Y-%m-%dT%H:%M:%SZ")
+        source = source_of(observed, self._node)
+        confirmed = client.confirmed_revision(source.node_id) if observed.leader is not None else None
+        revision = confirmed or (source.etcd.revision if source.etcd is not None else 0)
+        about = _description(source.cluster, source.cluster_id, source.node_id, taken_at, revision, current=bool(confirmed))
+        return about, client.snapshot_pieces(source.node_id)
+
+
+def _description(
+    cluster: str, cluster_id: str, node: int, taken_at: str, revision: int, *, current: bool
+) -> BackupDescription:
+    fields = {"cluster": cluster, "cluster_id": cluster_id, "node_id": node, "taken_at": taken_at, "current": current}
+    unused = {"incarnation": "", "membership": {}, "state_machine": "etcd", "program": "etcd"}
+    log_id = {"term": 0, "node_id": 0, "index": revision}
+    return msgspec.convert({**fields, **unused, "last_log_id": log_id}, BackupDescription)
