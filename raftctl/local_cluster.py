@@ -249,7 +249,7 @@ class Sandbox:
             expect_boot: refuse if the node was started since; None: do not check.
         """
         boot = [] if expect_boot is None else ["--expect-boot", str(expect_boot)]
-        return self._raft_engine(number, "wipe", "--recover-until", str(recover_until), "--reason", reason, *boot)
+        return self._raft_engine(number, "wipe", "--recover-until", recover_until.as_argument, "--reason", reason, *boot)
 
     def restore(self, number: int, retired: str) -> None:
         """Undo a wipe of a stopped node; does nothing if that was done already."""

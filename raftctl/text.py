@@ -6,29 +6,13 @@ Control characters and marks that change the reading direction are shown as esca
 
 from __future__ import annotations
 
-import re
 import shlex
-import textwrap
 import time
 from collections.abc import Iterable
-from typing import Final
 
 from raft_engine.common.quantities import human_bytes as human_bytes  # noqa: PLC0414 (exported from here)
 from raft_engine.common.quantities import human_seconds as human_seconds  # noqa: PLC0414
 from raft_engine.common.text import printable as printable  # noqa: PLC0414 (exported)
-
-_TIED: Final = "\xa0"
-"""A space at which a line must not break."""
-_COMMAND: Final = r"raftctl [a-z][a-z-]*(?: [a-z][a-z-]*(?= --| [0-9]))?(?: --?[a-z-]+| [0-9]+)*"
-
-
-def folded(text: str, width: int, indent: str = "  ") -> str:
-    """Return `text` in lines of at most `width`. Lines break between words, and never inside a
-    command, so that it can be copied.
-    """
-    whole = re.sub(_COMMAND, lambda match: match[0].replace(" ", _TIED), text)
-    lines = textwrap.wrap(whole, max(width, 20), subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
-    return "\n".join(lines).replace(_TIED, " ")
 
 
 def for_shell(word: str) -> str:

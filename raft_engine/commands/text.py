@@ -32,6 +32,7 @@ def report_lines(report: Report) -> list[str]:
         *_snapshots(report["snapshots"]),
         *_state_machine(report["state_machine"]),
         *_retired(report["retired"]),
+        _row("notation", "T4-N2.238 is entry 238, which node 2 wrote as the leader of term 4"),
         *(_row("note", note) for note in report["notes"]),
     ]
     return [printable(line) for line in (*lines, *_verdict(report))]
@@ -70,7 +71,7 @@ def _head(report: Report) -> list[str]:
     if identity is None:
         return [*lines, _row("identity", "-")]
     who = f"node {identity['node_id']} of cluster {identity['cluster']!r}, incarnation {identity['incarnation']}"
-    lines += [_row("identity", who), _row("", f"boot {identity['boot_count']}, {identity['birth']}")]
+    lines += [_row("identity", who), _row("", f"process starts: {identity['boot_count']}; state: {identity['birth']}")]
     lines += [_row("", f"replaces cluster {cluster_id}") for cluster_id in identity["replaces"]]
     return lines + ([_row("excluded", identity["excluded"])] if identity["excluded"] else [])
 

@@ -18,7 +18,7 @@ class RecordedLogId(msgspec.Struct, frozen=True, order=True):
     index: int
 
     def __str__(self) -> str:
-        return f"T{self.term}-N{self.node_id}.{self.index}"
+        return f"entry {self.index}"
 
 
 class BackupRecord(msgspec.Struct, frozen=True, kw_only=True):

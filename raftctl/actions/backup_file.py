@@ -42,7 +42,7 @@ class Summary(NamedTuple):
 
     @property
     def text(self) -> str:
-        """`T5-N3.18204, 1,204 keys, 96.2 MiB, holds every write acknowledged before 2026-12-18
+        """`entry 18204, 1,204 keys, 96.2 MiB, holds every write acknowledged before 2026-12-18
         14:00:07Z`.
         """
         about = self.about
@@ -53,7 +53,7 @@ class Summary(NamedTuple):
             holds += ", and may hold some that were never committed"
         if about.program == "etcd":
             return f"revision {about.last_log_id.index}, {human_bytes(self.size_bytes)}, {holds}"
-        return f"{about.last_log_id}, {keys}, {human_bytes(self.size_bytes)}, {holds}"
+        return f"entry {about.last_log_id.index}, {keys}, {human_bytes(self.size_bytes)}, {holds}"
 
     @property
     def data(self) -> dict[str, Any]:

@@ -87,7 +87,7 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
         rules=[],
         send=lambda expect: session.client.set_address(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: after.membership.nodes.get(node) == address,
-        done=f"the cluster finds node {node} at {address.raft} and {address.management}",
+        done=f"node {node} has the addresses {address.raft} and {address.management}",
         more=[f"node {node} has {_at(observed.membership, node)} now; it must listen on the new addresses"],
     )
 
@@ -111,7 +111,7 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
             "target-caught-up",
             not lags,
             "; ".join(lags) or f"{node_list(nodes, 'has', 'have')} caught up",
-            f"at most {LAG_MAX} entries behind, state replicate",
+            f"at most {LAG_MAX} entries behind, and receiving entries",
         ),
     ]
     return _of_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, role="voter")
@@ -266,7 +266,7 @@ def _caught_up(observed: Observation, node: int) -> str | None:
         return f"the leader does not replicate to node {node}"
     if replication.state == "replicate" and replication.lag <= LAG_MAX:
         return None
-    return f"node {node} is {replication.behind} ({replication.state})"
+    return f"node {node} is {replication.condition}"
 
 
 def _handover(observed: Observation, node: int) -> list[str]:

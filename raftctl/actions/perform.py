@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -16,15 +16,19 @@ from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
 from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
+from raftctl.cluster.wording import in_words
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Table, Tone
 from raftctl.session import Session
 from raftctl.text import are, listed, node_list, printable
 from raftctl.views.cluster import headline
-from raftctl.views.findings import rules_table
+from raftctl.views.findings import rules_summary, rules_table
 
 P = TypeVar("P", bound=Plan)
+_OF_THE_CLUSTER: Final = frozenset(
+    {"elect", "transfer_leader", "allow_next_revert", "add_learner", "set_address", "change_voters", "remove_member"}
+)
 
 
 def approve(session: Session, *plans: Plan) -> bool:
@@ -43,8 +47,9 @@ def approve(session: Session, *plans: Plan) -> bool:
     for plan in judged:
         error = refusal(plan.findings, plan.what)
         if error is not None:
+            if session.flags.verbose:
+                session.output.note(rules_table(plan.findings))
             raise error
-        warn_of(session, plan.findings)
     _ask(session, judged)
     return True
 
@@ -108,19 +113,31 @@ def _not_done(action: Action, one: LeftOut) -> ActionReply:
 
 def _ask(session: Session, plans: Sequence[Plan]) -> None:
     """Ask once for all plans; they are of the same kind."""
-    first = plans[0]
-    if first.tier is not Tier.MILD and not session.flags.yes:
+    first = max(plans, key=lambda plan: list(Tier).index(plan.tier))
+    findings = [item for plan in plans for item in plan.findings]
+    question = first.what if len(plans) == 1 else f"{first.what}, and {len(plans) - 1} more"
+    asks = first.tier is not Tier.MILD and not session.flags.yes
+    if asks:
+        session.output.say(session.output.tone(f"Plan: {question}", Tone.STRONG))
         for plan in plans:
             for step in plan.steps:
                 session.output.say(f"  {step}")
-    question = first.what if len(plans) == 1 else f"{first.what}, and {len(plans) - 1} more"
+    if asks or session.flags.verbose:
+        show_rules(session, findings)
+    warn_of(session, findings)
     session.confirm(first.tier, question, first.cluster)
+
+
+def show_rules(session: Session, findings: Sequence[Finding]) -> None:
+    """Print the rules of a plan on stderr: all of them with `--verbose`, else a summary."""
+    for part in rules_summary(findings, verbose=session.flags.verbose):
+        session.output.note(part)
 
 
 def warn_of(session: Session, findings: Sequence[Finding]) -> None:
     for item in findings:
         if item.verdict in {Verdict.WARN, Verdict.OVERRIDDEN}:
-            session.output.warn(f"{item.rule}: {item.measured} ({item.verdict}; required: {item.threshold})")
+            session.output.warn(str(item))
 
 
 class _Sent(msgspec.Struct, frozen=True):
@@ -191,7 +208,7 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply])
         raise CtlError(
             "not_observed",
             f"{left[0].action.what}: {left[0].how}, but not observed within {session.timeout_s:g} s: "
-            f"{left[0].reply.detail or 'no details'}{f'; last state: {last}' if last else ''}",
+            f"{in_words(left[0].reply.detail) or 'no details'}{f'; last state: {last}' if last else ''}",
             hint="it may still take effect; see: raftctl status",
         )
     session.changes.seen()
@@ -219,17 +236,17 @@ def _show_results(
 
 
 def _result_line(reply: ActionReply) -> str:
-    """Begin with the node that replied, unless the result names the new leader instead."""
+    """Begin with the node that replied, unless it answers for the whole cluster."""
     if reply.action == "transfer_leader" and reply.changed:
         return f"leadership transferred: {sentence(reply)}"
-    if reply.action in {"elect", "transfer_leader"} or (reply.action == "init" and "members" in reply.requested):
+    if reply.action in _OF_THE_CLUSTER or (reply.action == "init" and "members" in reply.requested):
         return sentence(reply)
     return f"node {reply.node}: {sentence(reply)}"
 
 
 def sentence(reply: ActionReply) -> str:
     """Return the result as text; `changed` false is mentioned."""
-    text = _effect_text(reply) or printable(reply.detail) or reply.action.replace("_", " ") + " done"
+    text = _effect_text(reply) or printable(in_words(reply.detail)) or reply.action.replace("_", " ") + " done"
     return text if reply.changed or "already" in text else f"{text} (nothing to change)"
 
 
@@ -244,7 +261,7 @@ def _effect_text(reply: ActionReply) -> str | None:
     voters, learners = effective.get("voters"), effective.get("learners")
     if reply.action == "set_address" and {"id", "raft", "management"} <= reply.requested.keys():
         moved = reply.requested
-        return f"the cluster finds node {moved['id']} at {moved['raft']} and {moved['management']}"
+        return f"node {moved['id']} has the addresses {moved['raft']} and {moved['management']}"
     if isinstance(voters, list) and isinstance(learners, list):
         return are("voter", voters) + (f"; {are('learner', learners)}" if learners else "")
     if reply.action == "runtime_config" and effective:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftctl.actions.action import Action, LeftOut, expectation, wait_s
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import (
@@ -20,6 +22,9 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import human_seconds, listed, node_list
+
+UPTO_SNAPSHOT: Final = 0
+"""In place of an index: the end of each node's own snapshot."""
 
 
 def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool) -> Action:
@@ -122,14 +127,20 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
     )
 
 
-def purge_log(session: Session, observed: Observation, node: int, upto: int, *, strict: bool) -> Action:
+def purge_log(
+    session: Session, observed: Observation, node: int, upto: int, *, strict: bool, everywhere: bool = False
+) -> Action:
+    """`upto` may be `UPTO_SNAPSHOT`. `everywhere`: the command is for all nodes, and so are its hints."""
     status = reachable_status(observed, node)
     purged, end = index_of(status.purged), index_of(status.snapshot)
+    upto = max(end, 1) if upto == UPTO_SNAPSHOT else upto
     goal = max(purged, min(upto, end))
     asked = f" (requested {upto}; the snapshot ends at {end})" if goal < upto else ""
     steps = [f"node {node}: purged up to {purged}, snapshot up to {end}; purge up to {goal}{asked}"]
     behind = [node_id for node_id, target in (status.replication or {}).items() if index_of(target.matching) < goal]
-    if behind:
+    if upto <= purged:
+        steps = [f"node {node}: already purged up to {purged}; nothing to do"]
+    elif behind:
         steps.append(f"{node_list(behind, 'still needs', 'still need')} these entries and will receive a snapshot instead")
 
     def seen(after: Observation) -> str | None:
@@ -139,14 +150,14 @@ def purge_log(session: Session, observed: Observation, node: int, upto: int, *, 
 
     return Action(
         name="purge_log",
-        what=f"purging the log of node {node} of cluster {observed.cluster} up to {goal or upto}",
+        what=f"purging the log of node {node} of cluster {observed.cluster} up to {min(goal, upto) or upto}",
         node=node,
         requested={"upto": upto, "strict": strict},
-        tier=Tier.MODERATE,
+        tier=Tier.MILD if upto <= purged else Tier.MODERATE,
         cluster=observed.cluster,
         send=lambda: session.client.purge_log(node, upto, strict=strict, expect=expectation(status), wait_s=wait_s(session)),
         seen=seen,
-        findings=purge_rules(status, upto, strict=strict),
+        findings=purge_rules(status, upto, strict=strict, everywhere=everywhere),
         steps=steps,
     )
 

@@ -49,6 +49,10 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
     hint: str = ""
     overridable: bool = False
 
+    def __str__(self) -> str:
+        needs = {Verdict.WARN: "recommended", Verdict.OVERRIDDEN: "overridden; required"}.get(self.verdict, "required")
+        return f"{self.rule}: {self.measured} ({needs}: {self.threshold})"
+
 
 class LockHolder(msgspec.Struct, frozen=True):
     """The run that holds the lock of the cluster, and what to do about it."""
@@ -92,7 +96,7 @@ def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:
     failed = [item for item in findings if item.verdict.refuses]
     if not failed:
         return None
-    reasons = "; ".join(f"{item.rule}: {item.measured} (required: {item.threshold})" for item in failed)
+    reasons = "; ".join(map(str, failed))
     return CtlError(
         "refused",
         f"{what} is refused, nothing was changed: {reasons}",

@@ -155,7 +155,7 @@ def _replication(observed: Observation) -> Check:
         if target.state == "unreachable" or observed.status(node_id) is None:
             ill.append(f"node {node_id} unreachable")
         elif target.state != "replicate":
-            ill.append(f"node {node_id} {target.state}")
+            ill.append(f"node {node_id} {target.condition}")
         elif target.lag > LAG_MAX:
             ill.append(f"node {node_id} {target.behind}")
         else:

@@ -9,6 +9,7 @@ from raftctl.checks.limits import CONTACT_MS_MIN, LAG_MAX, SPACE_RESERVE_BYTES
 from raftctl.checks.recovery_advice import to_restore_quorum
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.wording import voter_sets
 from raftctl.text import by_count, human_bytes, human_ms, listed
 
 
@@ -30,10 +31,9 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
     members = {*membership.voters, *membership.learners} - {target}
     asked = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
     log_ids = {status.membership.order for status in asked}
-    sets = "->".join("{" + ",".join(map(str, config)) + "}" for config in membership.configs) or "{}"
     committed = "committed" if membership.committed else "not committed"
     known = {0: "known by no running member", 1: "known by all"}.get(len(log_ids), "not yet known by all")
-    measured = f"{sets} of {membership.log_id or '-'}, {committed}, {known}"
+    measured = f"{voter_sets(membership.configs)}; {committed}, {known}"
     settled = len(membership.configs) == 1 and membership.committed and len(log_ids) == 1
     return finding("config-settled", settled, measured, "one voter set, committed, known by all")
 
@@ -71,7 +71,7 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str
     contact = replication.last_ack_ms_ago
     well = replication.lag <= LAG_MAX and contact is not None and contact <= contact_ms and replication.state == "replicate"
     heard = "no contact yet" if contact is None else f"last contact {human_ms(contact)} ago"
-    return f"is {replication.behind}, {heard} ({replication.state})", well
+    return f"is {replication.condition}, {heard}", well
 
 
 def no_other_recovering(observed: Observation, target: int) -> Finding:
@@ -132,7 +132,7 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None) 
         hint = hint or f"another rejoin may be running; if not: raftctl allow-next-revert --to {target} --no-allow"
     status = observed.status(target)
     if status is not None and status.recovering is not None:
-        found.append(f"node {target} is recovering until {status.recovering.until}")
+        found.append(f"node {target} is recovering up to {status.recovering.until}")
         hint = hint or "it may recover by itself: raftctl health --wait; to start over: --override no-lock"
     threshold = "no other runbook is running on this cluster"
     return finding("no-lock", not found, ", ".join(found) or "free", threshold, hint=hint, overridable=True)

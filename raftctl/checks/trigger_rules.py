@@ -62,9 +62,11 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
     findings.append(reached)
     replication = observed.replication(to)
     if replication is not None and reached.verdict is Verdict.OK:
-        measured = f"node {to} is {replication.behind} ({replication.state})"
+        measured = f"node {to} is {replication.condition}"
         flows = replication.state == "replicate" and replication.lag <= LAG_MAX
-        findings.append(finding("target-caught-up", flows, measured, f"at most {LAG_MAX} entries behind, state replicate"))
+        findings.append(
+            finding("target-caught-up", flows, measured, f"at most {LAG_MAX} entries behind, and receiving entries")
+        )
     return findings
 
 
@@ -111,7 +113,7 @@ def elect_rules(observed: Observation, node: int) -> list[Finding]:
     status = observed.status(node)
     findings = [finding("target-voter", node in voters, are("voter", voters), f"node {node} is a voter")]
     if status is not None:
-        until = f"until {status.recovering.until}" if status.recovering is not None else "not recovering"
+        until = f"recovering up to {status.recovering.until}" if status.recovering is not None else "not recovering"
         findings.append(finding("target-whole", status.recovering is None, f"node {node}: {until}", "not recovering"))
     return findings + quorum_warning(observed)
 
@@ -125,14 +127,15 @@ def quorum_warning(observed: Observation) -> list[Finding]:
     return [Finding(rule="quorum", verdict=Verdict.WARN, measured=measured, threshold=f"a quorum of {quorum.needed}")]
 
 
-def purge_rules(status: NodeStatus, upto: int, *, strict: bool) -> list[Finding]:
+def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool = False) -> list[Finding]:
     """Whether a snapshot covers the entries to delete."""
     end = index_of(status.snapshot)
     purged = index_of(status.purged)
     if upto <= purged:
         return [finding("snapshot-covers", True, f"already purged up to {purged}", "nothing to do")]
     runs = not status.stopped and status.fatal is None
-    hint = f"raftctl snapshot --node {status.node_id}" if runs else "its engine does not run; raftctl doctor shows the fix"
+    where = "--all" if everywhere else f"--node {status.node_id}"
+    hint = f"raftctl snapshot {where}" if runs else "its engine does not run; raftctl doctor shows the fix"
     measured = f"the snapshot of node {status.node_id} ends at {end}" if end else f"node {status.node_id} has no snapshot"
     if strict:
         applied = index_of(status.applied)

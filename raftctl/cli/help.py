@@ -17,8 +17,8 @@ from raftctl.cli.etcd_help import Page, is_for_etcd, page_of, refusal_of, works
 from raftctl.cli.help_texts import EXAMPLES, EXIT_CODES
 from raftctl.commands.options import GLOBAL_PANEL, TIMEOUT_NAME
 from raftctl.deadline import TimeoutMeaning
+from raftctl.output.folding import folded
 from raftctl.session import Invocation
-from raftctl.text import folded
 
 _RANGE: Final = re.compile(r"\s*\[x>=\d+\]|x>=\d+; ")
 """What Typer says of every id; it is no news that ids begin at 1."""

@@ -111,7 +111,7 @@ class ClusterIdentity:
         if self._remembered != self.id:
             self._remembered = self.id
             self._report(
-                f"context {printable(self._context)} is now pinned to cluster {printable(newest.cluster)} (id {self.id})"
+                f"context {printable(self._context)} now belongs to cluster {printable(newest.cluster)} (id {self.id})"
             )
             if self._known.lost:
                 self._report(f"it began empty, without the data of cluster {self._known.lost[:8]}; see: raftctl doctor")

@@ -16,6 +16,7 @@ import msgspec
 
 from raftctl.client.interface import ClusterClient
 from raftctl.client.server_sent_events import RawEvent
+from raftctl.cluster.wording import in_words, replication_state, voter_sets
 from raftctl.errors import CtlError
 from raftctl.text import listed, printable
 
@@ -165,10 +166,9 @@ def _leader(data: Mapping[str, Any]) -> str:
 
 
 def _membership(data: Mapping[str, Any]) -> str:
-    sets = " and ".join("{" + ",".join(map(str, config)) + "}" for config in data.get("configs") or [])
     learners = data.get("learners") or []
     with_learners = f", learners {listed(learners)}" if learners else ""
-    return f"voters {sets or 'none'}{with_learners}{'' if data.get('committed', True) else ', not committed yet'}"
+    return f"{voter_sets(data.get('configs') or [])}{with_learners}{'' if data.get('committed', True) else ', not committed yet'}"
 
 
 def _upto(data: Mapping[str, Any]) -> str:
@@ -180,7 +180,7 @@ def _alarm(data: Mapping[str, Any]) -> str:
     if not data.get("raised", True):
         return f"cleared: {data.get('code')}"
     hint = f" (fix: {data.get('hint')})" if data.get("hint") else ""
-    return f"{data.get('code')}: {data.get('detail')}{hint}"
+    return f"{data.get('code')}: {in_words(str(data.get('detail')))}{hint}"
 
 
 def _status(data: Mapping[str, Any]) -> str:
@@ -193,7 +193,7 @@ _SENTENCES: Final[Mapping[str, Callable[[Mapping[str, Any]], str]]] = {
     "leader": _leader,
     "term": lambda data: f"term {data.get('term')}",
     "membership": _membership,
-    "replication": lambda data: f"to node {data.get('node')}: {data.get('state')}",
+    "replication": lambda data: f"node {data.get('node')} is {replication_state(str(data.get('state')))}",
     "snapshot": _upto,
     "purge": _upto,
     "revert": lambda data: (

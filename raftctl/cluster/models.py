@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.run_record import RunSummary
+from raftctl.cluster.wording import in_words, replication_state
 
 
 class LogId(msgspec.Struct, frozen=True, order=True):
@@ -22,6 +23,11 @@ class LogId(msgspec.Struct, frozen=True, order=True):
     index: int
 
     def __str__(self) -> str:
+        return f"entry {self.index}"
+
+    @property
+    def as_argument(self) -> str:
+        """The form that `raft-engine` reads."""
         return f"T{self.term}-N{self.node_id}.{self.index}"
 
 
@@ -90,6 +96,11 @@ class Replication(msgspec.Struct, frozen=True, kw_only=True):
             return f"{self.lag} {'entry' if self.lag == 1 else 'entries'} behind"
         return "waiting for a snapshot" if self.state == "snapshot" else "at an unknown position"
 
+    @property
+    def condition(self) -> str:
+        """Its lag while entries flow, else why they do not, as the text that follows `is`."""
+        return self.behind if self.state == "replicate" else replication_state(self.state)
+
 
 class Restoring(msgspec.Struct, frozen=True, kw_only=True):
     """A snapshot of the leader that a node is installing."""
@@ -104,6 +115,9 @@ class Alarm(msgspec.Struct, frozen=True):
     detail: str = ""
     hint: str = ""
     node: int | None = None
+
+    def __post_init__(self) -> None:
+        msgspec.structs.force_setattr(self, "detail", in_words(self.detail))
 
 
 class RuntimeConfig(msgspec.Struct, frozen=True):
@@ -409,6 +423,9 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     rule_ids: tuple[str, ...] = ()
     measured: dict[str, object] = {}
     revision: int | None = None
+
+    def __post_init__(self) -> None:
+        msgspec.structs.force_setattr(self, "detail", in_words(self.detail))
 
 
 class Expect(msgspec.Struct, frozen=True, omit_defaults=True):

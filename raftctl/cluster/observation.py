@@ -265,6 +265,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             return "superseded"
         if status is None:
             return "unknown" if node.is_unknown else "misplaced" if node.is_misplaced else "unreachable"
+        if status.state == "learner" and (status.bootstrap_state != "started" or self.is_new_incarnation(status)):
+            return "blank"
         is_wiped = status.recovering is not None and not status.stopped and self.role(node.node_id) == "voter"
         return "recovering" if is_wiped else status.state
 
@@ -310,7 +312,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if leader is not None and leader.node_id == node_id:
             return 0
         replication = self.replication(node_id)
-        return replication.lag if replication is not None else None
+        is_known = (
+            replication is not None and replication.state != "unreachable" and self.absence(node_id) is not Absence.DOWN
+        )
+        return replication.lag if replication is not None and is_known else None
 
 
 def _are_apart(one: str, other: str) -> bool:

@@ -131,7 +131,7 @@ def _compare(session: Session) -> None:
 
 def _save_to_pipe(session: Session, saver: Saver) -> None:
     node, about, sha256 = saver.to_stdout()
-    session.output.note(f"node {node}: {about.last_log_id}, taken {printable(about.taken_at)}, sha256 {sha256}")
+    session.output.note(f"node {node}: entry {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}")
     session.output.note("it is not recorded; after an upload: raftctl backup verify - --record")
 
 

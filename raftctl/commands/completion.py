@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from raftctl.commands.completion_scripts import script
+from raftctl.output.folding import Verbatim
 from raftctl.session import Session
 
 
@@ -23,4 +24,6 @@ def completion(
 ) -> None:
     """Print the completion script of a shell."""
     text = script(shell.value)
-    session.output.show("completion", {"shell": shell.value, "script": text}, [text.rstrip("\n")], names=[shell.value])
+    session.output.show(
+        "completion", {"shell": shell.value, "script": text}, [Verbatim(text.rstrip("\n"))], names=[shell.value]
+    )

@@ -17,6 +17,7 @@ from raftctl.config.kubeadm import MANIFEST, with_kubeadm
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
 from raftctl.errors import usage, without_passwords
+from raftctl.output.folding import Verbatim
 from raftctl.output.tables import Column, Table
 from raftctl.session import Session
 from raftctl.text import printable
@@ -168,4 +169,4 @@ def view(session: Session) -> None:
     text = without_passwords(text_of(config_path()))
     config = parse(text, config_path())
     data = msgspec.to_builtins(config, str_keys=True)
-    session.output.show("config", data, [text.rstrip("\n")] if text else [], names=sorted(config.contexts))
+    session.output.show("config", data, [Verbatim(text.rstrip("\n"))] if text else [], names=sorted(config.contexts))

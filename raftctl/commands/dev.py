@@ -64,8 +64,16 @@ def up(
     observed = _wait_until_healthy(session, sandbox)
     ClusterIdentity(CONTEXT).learn({node.management: node.status for node in observed.nodes if node.status is not None})
     text = f"context {CONTEXT} is current" if current else _not_current()
+    page = f"status page: {observed.nodes[0].management}/"
     data = {"directory": str(path), "context": CONTEXT, "current": current, **cluster_data(observed)}
-    view: list[Table | str] = [session.output.prose(headline(observed)), "", status_table(observed, wide=False), "", text]
+    view: list[Table | str] = [
+        session.output.prose(headline(observed)),
+        "",
+        status_table(observed, wide=False),
+        "",
+        page,
+        text,
+    ]
     session.output.show("dev", data, view, names=[node.node_id for node in observed.nodes])
 
 

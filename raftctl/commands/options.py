@@ -277,12 +277,12 @@ def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
     if int in {kind, *typing.get_args(kind)}:
         if option.autocompletion is complete_nodes:
             option.parser, option.min = TypedNode, None
-        else:
-            option.parser = functools.partial(_number, least=option.min, most=option.max)
+        elif option.parser is None:
+            option.parser = functools.partial(parse_number, least=option.min, most=option.max)
     return parameter.replace(annotation=Annotated[kind, option])
 
 
-def _number(text: str | int, *, least: float | None, most: float | None) -> int:
+def parse_number(text: str | int, *, least: float | None, most: float | None) -> int:
     """Return a whole number as it was typed. Raises: ValueError."""
     number = whole_number(str(text))
     if (least is not None and number < least) or (most is not None and number > most):

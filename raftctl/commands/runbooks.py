@@ -12,6 +12,7 @@ from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
+from raftctl.output.folding import Verbatim
 from raftctl.output.tables import Column, Table
 from raftctl.runbook.runner import start
 from raftctl.runbook.toml.format import RunbookFile, digest_of, parse, read_text, values_of, warnings_of
@@ -46,7 +47,7 @@ def show(
     path, text, book = _load(session, file)
     view = [f"{book.name}: {book.about or 'no description'}", ""]
     view += [f"  --set {name}={entry.default or '…'}   {entry.about}" for name, entry in book.parameters.items()]
-    view += ["", *text.rstrip().splitlines()] if book.parameters else text.rstrip().splitlines()
+    view += [*[""] * bool(book.parameters), Verbatim(text.rstrip())]
     data = {"name": book.name, "about": book.about, "path": str(path), "sha256": digest_of(text), "text": text}
     session.output.show("runbook", data, view, names=[book.name])
 

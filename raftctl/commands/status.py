@@ -133,7 +133,7 @@ def health(
         "checks": checks,
     }
     line = session.output.prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed)
-    view: list[Table | str] = [line, "", cluster.health_table(verdict)]
+    view: list[Table | str] = [line] if session.flags.quiet else [line, "", cluster.health_table(verdict)]
     session.output.show("health", data, view, items=checks, names=[verdict.condition.value])
     session.exit_code = EXIT_OF[verdict.condition]
     if wait and verdict.condition is not Condition.OK:

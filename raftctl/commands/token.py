@@ -9,6 +9,7 @@ from typing import Annotated
 
 import typer
 
+from raftctl.output.folding import Verbatim
 from raftctl.actions.action import Plan
 from raftctl.actions.perform import approve
 from raftctl.checks.findings import finding
@@ -62,11 +63,11 @@ def create(
         if is_added:
             folder.change_tokens(add=[created.line])
     if is_piped:
-        session.output.say(f"line for the tokens file: {created.line}")
+        session.output.say(Verbatim(f"line for the tokens file: {created.line}"))
         session.output.raw(secret)
     else:
         data = {"role": role, "name": name, "file": str(path), "line": str(created.line)}
-        session.output.show("token", data, [str(created.line)], names=[created.line])
+        session.output.show("token", data, [Verbatim(created.line)], names=[created.line])
         session.output.note(f"the token is in {path}")
     if is_added:
         report_tokens(session, folder)

@@ -11,7 +11,7 @@ from raftctl.actions import triggers
 from raftctl.actions.perform import perform
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.completers import complete_nodes
-from raftctl.commands.options import AllOption, NodeOption, ToOption
+from raftctl.commands.options import AllOption, NodeOption, ToOption, parse_number
 from raftctl.config.durations import parse_duration
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError, usage
@@ -62,9 +62,21 @@ def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = 
     )
 
 
+def _upto(text: str) -> int:
+    return triggers.UPTO_SNAPSHOT if text == "snapshot" else parse_number(text, least=1, most=None)
+
+
 def purge_log(
     session: Session,
-    upto: Annotated[int, typer.Option("--upto", min=1, metavar="INDEX", help="Last entry to delete, inclusive.")],
+    upto: Annotated[
+        int,
+        typer.Option(
+            "--upto",
+            parser=_upto,
+            metavar="INDEX|snapshot",
+            help="Last entry to delete, inclusive; snapshot: all that the snapshot covers.",
+        ),
+    ],
     node: NodeOption = None,
     everywhere: AllOption = False,
     strict: Annotated[bool, typer.Option("--strict", help="Fail instead of deleting fewer entries.")] = False,
@@ -72,10 +84,10 @@ def purge_log(
     """Delete log entries that a snapshot covers."""
     observed = _observe_chosen(session, node, everywhere=everywhere)
     chosen = _chosen(session, observed, node, everywhere=everywhere)
-    later = f"purge-log --upto {upto}{' --strict' if strict else ''} --yes"
+    later = f"purge-log --upto {upto or 'snapshot'}{' --strict' if strict else ''} --yes"
     perform(
         session,
-        [triggers.purge_log(session, observed, one, upto, strict=strict) for one in chosen],
+        [triggers.purge_log(session, observed, one, upto, strict=strict, everywhere=everywhere) for one in chosen],
         triggers.left_out(observed, later) if everywhere else (),
     )
 

@@ -14,7 +14,8 @@ import sys
 
 from raftctl.config.settings import Settings
 from raftctl.errors import CtlError
-from raftctl.output.render import Output
+from raftctl.output.folding import folded
+from raftctl.output.render import Output, terminal_columns
 from raftctl.output.tables import Tone
 from raftctl.text import printable
 
@@ -53,7 +54,7 @@ def confirm(settings: Settings, output: Output, tier: Tier, question: str, clust
                 f"{question} needs a confirmation, and there is no terminal to ask on",
                 hint="add --yes",
             )
-        if _answer(output, f"{_sentence(question)}? [y/N] ").lower() not in {"y", "yes"}:
+        if _answer(output, f"{_sentence(question)}? [y/N]").lower() not in {"y", "yes"}:
             raise CtlError("declined", "nothing was done")
     if tier is Tier.SEVERE:
         _confirm_name(settings, output, question, cluster, asks=asks)
@@ -72,7 +73,7 @@ def _confirm_name(settings: Settings, output: Output, question: str, cluster: st
             "confirmation_needed", f"{question} needs the name of the cluster as confirmation", hint=f"add {missing}"
         )
     if (
-        _answer(output, f"{_sentence(question)}. Type the name of the cluster ({printable(cluster)}) to continue: ")
+        _answer(output, f"{_sentence(question)}.\nType the name of the cluster ({printable(cluster)}) to continue:")
         != cluster
     ):
         raise CtlError("declined", "that is not the name of the cluster; nothing was done")
@@ -83,7 +84,7 @@ def _sentence(question: str) -> str:
 
 
 def _answer(output: Output, prompt: str) -> str:
-    sys.stderr.write(output.tone(prompt, Tone.STRONG))
+    sys.stderr.write(output.tone(folded(prompt, terminal_columns(sys.stderr) - len(" yes "), ""), Tone.STRONG) + " ")
     sys.stderr.flush()
     line = sys.stdin.readline()
     if not line:

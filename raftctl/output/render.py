@@ -14,8 +14,9 @@ from raftctl import signals
 from raftctl.config.settings import ColorChoice, OutputFormat, Settings
 from raftctl.errors import CtlError
 from raftctl.output import document, streams
+from raftctl.output.folding import folded
 from raftctl.output.tables import Cell, Column, Table, Tone, drawn, paint, plain, widened
-from raftctl.text import folded, printable
+from raftctl.text import printable
 
 View = Sequence[Table | str]
 """Output for people: tables and lines of text, in order."""
@@ -149,16 +150,14 @@ class Output:
 
     def _drawn(self, part: Table | str, stream: TextIO) -> str:
         if isinstance(part, str):
-            return part
+            return _fitted(part, stream)
         if not stream.isatty():
             return plain(part)
         return drawn(part, terminal_columns(stream), color=self._colors(stream))
 
     def prose(self, text: str, indent: str = "  ") -> str:
-        """Return a sentence for a view, folded to the width of the terminal. `text` must be
-        printable.
-        """
-        return folded(text, terminal_columns(sys.stdout), indent) if sys.stdout.isatty() else text
+        """Return a sentence for a view, folded with this indent. `text` must be printable."""
+        return _fitted(text, sys.stdout, indent)
 
     def line(self, text: str, tone: Tone = Tone.PLAIN) -> str:
         """Return a coloured line for a view. `text` must be printable."""
@@ -209,14 +208,14 @@ class Output:
     def note(self, part: Table | str) -> None:
         """Print a progress note on stderr. With `-o json` stderr holds only the error document."""
         if self.for_people and not self._settings.flags.quiet:
-            _write_stderr(_fitted(part) if isinstance(part, str) else self._drawn(part, sys.stderr))
+            _write_stderr(self._drawn(part, sys.stderr))
 
     def say(self, text: str) -> None:
         """Print what the user must read before answering; with `-o json` only if stderr is a
         terminal.
         """
         if self._settings.output not in {OutputFormat.JSON, OutputFormat.JSONL} or sys.stderr.isatty():
-            _write_stderr(_fitted(text))
+            _write_stderr(_fitted(text, sys.stderr))
 
     def warn(self, text: str) -> None:
         self.warnings.append(printable(text))
@@ -242,7 +241,7 @@ class Output:
             _write_stderr(self._labelled("hint:", Tone.STRONG, error.hint))
 
     def _labelled(self, label: str, tone: Tone, text: str) -> str:
-        return self.tone(label, tone) + _fitted(f"{label} {printable(text)}", indent=2).removeprefix(label)
+        return _fitted(f"{self.tone(label, tone)} {printable(text)}", sys.stderr, "  ")
 
     @property
     def colors_stdout(self) -> bool:
@@ -259,21 +258,10 @@ class Output:
         return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
-def _fitted(text: str, indent: int | None = None) -> str:
-    """Return lines for stderr, folded between words on a terminal.
-
-    Args:
-        indent: of the lines that are added; None: a little more than the line itself.
-    """
-    if not sys.stderr.isatty():
-        return text
-    width = terminal_columns(sys.stderr)
-    lines = []
-    for line in text.split("\n"):
-        is_output = line.lstrip().startswith("| ")  # of a command that a runbook started
-        spaces = len(line) - len(line.lstrip()) + 3 if indent is None else indent
-        lines.append(line if is_output or len(line) <= width else folded(line, width, " " * spaces))
-    return "\n".join(lines)
+def _fitted(text: str, stream: TextIO, indent: str | None = None) -> str:
+    """Return text for a stream: folded on a terminal, unless a runbook's command printed it."""
+    is_folded = stream.isatty() and not text.lstrip().startswith("| ")
+    return folded(text, terminal_columns(stream), indent) if is_folded else text
 
 
 def terminal_columns(stream: TextIO) -> int:

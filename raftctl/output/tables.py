@@ -10,7 +10,8 @@ import io
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
-from raftctl.text import folded, listed, printable
+from raftctl.output.folding import folded, pieces
+from raftctl.text import listed, printable
 
 
 class Tone(enum.StrEnum):
@@ -52,6 +53,8 @@ class Table(NamedTuple):
 
 _RICH_ROWS_MAX: Final = 200
 """A longer table that fits is plain text: Rich would take a minute for 100,000 keys."""
+_ANY_WIDTH: Final = 1 << 30
+"""Rich gets folded cells, and must not break or cut them."""
 _ANSI: Final = {Tone.GOOD: "32", Tone.WARN: "33", Tone.BAD: "31", Tone.STRONG: "1", Tone.DIM: "2"}
 
 
@@ -114,7 +117,19 @@ def _fits(table: Table, width: int) -> bool:
     return max(map(len, plain(table).splitlines()), default=0) <= width
 
 
+def _widths(table: Table, width: int) -> list[int]:
+    """Return the width of each column: the widest are narrowed, as far as their words allow."""
+    columns = [[column.title, *(_text(row[at]) for row in table.rows)] for at, column in enumerate(table.columns)]
+    least = [max(len(texts[0]), *(len(one.lstrip()) for text in texts for one in ["", *pieces(text)])) for texts in columns]
+    for most in range(width, 0, -1):
+        widths = [max(floor, min(most, max(map(len, texts)))) for floor, texts in zip(least, columns, strict=True)]
+        if sum(widths) + 2 * (len(widths) - 1) <= width:
+            return widths
+    return [_ANY_WIDTH] * len(columns)
+
+
 def _by_rich(table: Table, width: int, *, color: bool) -> str:
+    widths = _widths(table, width)
     from rich.console import Console  # noqa: PLC0415
     from rich.table import Table as RichTable  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
@@ -122,12 +137,14 @@ def _by_rich(table: Table, width: int, *, color: bool) -> str:
     rich_table = RichTable(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="")
     for column in table.columns:
         title = Text.assemble((column.title, Tone.STRONG))
-        rich_table.add_column(title, justify="right" if column.right else "left", overflow="fold", min_width=column.least)
+        rich_table.add_column(title, justify="right" if column.right else "left", no_wrap=True, min_width=column.least)
     for row in table.rows:
-        rich_table.add_row(*(Text.assemble((_text(cell), _tone(cell))) for cell in row))
+        rich_table.add_row(
+            *(Text.assemble((folded(_text(cell), most, ""), _tone(cell))) for cell, most in zip(row, widths, strict=True))
+        )
     buffer = io.StringIO()
     colors: Final = "standard" if color else None
-    Console(file=buffer, width=width, height=1, force_terminal=color, no_color=not color, color_system=colors).print(
+    Console(file=buffer, width=_ANY_WIDTH, height=1, force_terminal=color, no_color=not color, color_system=colors).print(
         rich_table
     )
     return "\n".join(line.rstrip() for line in buffer.getvalue().removesuffix("\n").split("\n"))

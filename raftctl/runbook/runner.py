@@ -15,7 +15,7 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress, RunSummary
 from raftctl import __version__, signals
-from raftctl.actions.perform import warn_of
+from raftctl.actions.perform import show_rules, warn_of
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
@@ -62,9 +62,9 @@ def start(session: Session, runbook: Runbook) -> None:
         raise _brief_refusal(session, error, plan)
     if session.flags.dry_run:
         return
+    warn_of(session, findings)
     session.confirm(plan.tier, plan.what, plan.cluster)
     session.deadline.lift()
-    warn_of(session, findings)
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
     session.changes.run = journal.run_id
     try:
@@ -369,13 +369,15 @@ def _announce_plan(session: Session, plan: Plan, findings: Sequence[Finding]) ->
     """Print the plan on stderr; stdout gets the receipt."""
     output = session.output
     output.note(output.tone(f"Plan: {plan.what}", Tone.STRONG))
-    for number, step in enumerate(plan.steps, start=1):
-        output.note(f"  {number}. {step}")
-    for note in plan.notes:
-        output.note(f"  Note: {note}")
-    output.note("")
-    output.note(rules_table(findings))
-    output.note("")
+    if session.flags.verbose or not any(item.verdict.refuses for item in findings):
+        for line in _plan_lines(plan):
+            output.note(line)
+    show_rules(session, findings)
+
+
+def _plan_lines(plan: Plan) -> list[str]:
+    steps = [f"  {number}. {step}" for number, step in enumerate(plan.steps, start=1)]
+    return [*steps, *(f"  Note: {note}" for note in plan.notes)]
 
 
 def _show_plan(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Finding]) -> None:
@@ -388,8 +390,5 @@ def _show_plan(session: Session, runbook: Runbook, plan: Plan, findings: Sequenc
         "rules": [msgspec.to_builtins(item) for item in findings],
     }
     title = session.output.line(f"Plan: {plan.what}", Tone.STRONG)
-    prose = session.output.prose
-    numbered = [prose(f"  {number}. {step}", indent=" " * 5) for number, step in enumerate(plan.steps, start=1)]
-    notes = [prose(f"  Note: {note}", indent=" " * 8) for note in plan.notes]
-    view: list[Table | str] = [title, *numbered, *notes, "", rules_table(findings), "", "Nothing was done: --dry-run."]
+    view: list[Table | str] = [title, *_plan_lines(plan), "", rules_table(findings), "", "Nothing was done: --dry-run."]
     session.output.show("plan", data, view, names=[] if plan.node is None else [plan.node])

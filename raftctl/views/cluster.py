@@ -12,6 +12,7 @@ from raftctl.checks.health import Health
 from raftctl.checks.runs import is_planned, run_line
 from raftctl.cluster.models import LogId, NodeStatus, Replication
 from raftctl.cluster.observation import NodeReport, Observation, Quorum
+from raftctl.cluster.wording import replication_state
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.text import human_bytes, human_ms, printable
 
@@ -19,6 +20,7 @@ STATE_TONES = {
     "leader": Tone.GOOD,
     "candidate": Tone.WARN,
     "recovering": Tone.WARN,
+    "blank": Tone.WARN,
     "shutdown": Tone.BAD,
     "unreachable": Tone.BAD,
     "misplaced": Tone.BAD,
@@ -131,7 +133,7 @@ def _permission(observed: Observation, target: Replication | None) -> str:
 
 
 def _sending(state: str, sent: int, size: int) -> str:
-    return f"snapshot {sent * 100 // size} %" if state == "snapshot" and size else state
+    return f"{sent * 100 // size} % of a snapshot sent" if state == "snapshot" and size else replication_state(state)
 
 
 def _index(log_id: LogId | None) -> str:
@@ -237,7 +239,7 @@ def node_data(observed: Observation, node: NodeReport) -> dict[str, Any]:
     return {
         "node_id": node.node_id,
         "role": observed.role(node.node_id),
-        "state": observed.state(node),
+        "state": state if (state := observed.state(node)) != "blank" else "learner",  # as released
         "management": node.management,
         "raft": node.raft or None,
         "lag": observed.lag(node.node_id) if node.node_id is not None else None,

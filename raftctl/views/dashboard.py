@@ -11,7 +11,6 @@ import select
 import signal
 import sys
 import termios
-import textwrap
 import time
 import tty
 from collections.abc import Sequence
@@ -19,6 +18,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from raftctl import signals
+from raftctl.output.folding import folded
 from raftctl.output.tables import Tone, paint
 from raftctl.text import human_ms, printable
 from raftctl.views.cluster import STATE_TONES, condition_tone
@@ -105,7 +105,7 @@ def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> li
         fits = len(text) + 2 + len(node.note) <= width
         found.append((f"{text}  {node.note}".rstrip() if fits else text, tone))
         if not fits:
-            found += [(f"      {part}", tone) for part in textwrap.wrap(node.note, max(10, width - 6))]
+            found += [(part, tone) for part in folded(f"      {printable(node.note)}", width, " " * 6).split("\n")]
     return found
 
 

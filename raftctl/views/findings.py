@@ -1,4 +1,4 @@
-"""The table of rules that a plan was checked against."""
+"""The rules that a plan was checked against, as a table and as a summary."""
 
 from __future__ import annotations
 
@@ -6,6 +6,17 @@ from collections.abc import Sequence
 
 from raftctl.checks.findings import Finding, Verdict
 from raftctl.output.tables import Cell, Column, Table, Tone
+from raftctl.text import by_count, counted, printable
+
+
+def rules_summary(findings: Sequence[Finding], *, verbose: bool) -> list[Table | str]:
+    """Return how many rules hold, and those that refuse the plan; if `verbose`, the table of all."""
+    if verbose or not findings:
+        return [rules_table(findings)] if findings else []
+    held = sum(item.verdict in {Verdict.OK, Verdict.STEP} for item in findings)
+    part = f"{held} of " if held < len(findings) else ""
+    count = f"{part}{counted(len(findings), 'rule')} {by_count(len(findings), 'holds', 'hold')}."
+    return [count, *(f"  {item.verdict}  {printable(str(item))}" for item in findings if item.verdict.refuses)]
 
 
 def rules_table(findings: Sequence[Finding]) -> Table:

@@ -17,7 +17,7 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
         Column("NODE", right=True),
         Column("LOG ENDS"),
         Column("SURELY COMMITTED"),
-        Column("LEVEL WITH LEADER UNTIL"),
+        Column("LAST UP TO DATE"),
         Column("NOTE"),
     ]
     verb = "is" if len(left) == 1 else "are"
@@ -68,9 +68,15 @@ def _row(choice: Choice, report: Report) -> list[Cell | str]:
         "lacks what it had promised" if not report.keeps_promises else "",
     ]
     last_contact = report.contact.at if report.contact is not None else "not known"
-    committed = str(report.committed) if report.committed.index else "-"
+    committed = f"entry {report.committed.index}" if report.committed.index else "-"
     tone = Tone.GOOD if report is choice.chosen else Tone.PLAIN
-    return [str(report.node_id), Cell(str(report.last), tone), committed, last_contact, "; ".join(filter(None, notes))]
+    return [
+        str(report.node_id),
+        Cell(f"entry {report.last.index}, term {report.last.term}", tone),
+        committed,
+        last_contact,
+        "; ".join(filter(None, notes)),
+    ]
 
 
 def _kept(choice: Choice) -> list[str]:
@@ -95,5 +101,5 @@ def _missing(choice: Choice) -> list[str]:
     )
     return [
         f"May lack  writes that {node_list(gone)} acknowledged without the others {since}",
-        f"          proof of one: a client that holds a revision above {choice.chosen.last.index}",
+        f"          a write is lost if a client has seen a revision above {choice.chosen.last.index}",
     ]

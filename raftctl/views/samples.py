@@ -14,6 +14,7 @@ import msgspec
 from raftctl.checks.health import health_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.wording import replication_state, voter_sets
 from raftctl.views.cluster import note_of
 
 HISTORY: Final = 60
@@ -136,8 +137,7 @@ def changes(before: Observation, now: Observation) -> Iterator[str]:
         if report.node_id is not None:
             yield from _changes_of(report.node_id, before, now)
     if before.membership.configs != now.membership.configs or before.membership.learners != now.membership.learners:
-        sets = " and ".join("{" + ",".join(map(str, config)) + "}" for config in now.membership.configs)
-        yield f"voters {sets}"
+        yield voter_sets(now.membership.configs)
     known = {(status.node_id, alarm.code) for status in before.statuses for alarm in status.alarms}
     for status in now.statuses:
         for alarm in status.alarms:
@@ -150,10 +150,10 @@ def _changes_of(node: int, before: Observation, now: Observation) -> Iterator[st
     if before.report(node) is None:
         yield f"node {node} is new: {is_}"
     elif was != is_ and "leader" not in {was, is_}:
-        yield f"node {node}: {was} -> {is_}"
+        yield f"node {node} is {is_}, was {was}"
     old, new = before.replication(node), now.replication(node)
     if old is not None and new is not None and old.state != new.state:
-        yield f"to node {node}: {old.state} -> {new.state}"
+        yield f"node {node} is {replication_state(new.state)}"
 
 
 def _word(observed: Observation, node: int) -> str:

@@ -243,9 +243,7 @@ class Rejoin(Runbook):
             barrier = barrier_without(run, observed, leader, self._target)
             expect = Expect(term=leader.term, leader=leader.node_id)
             run.client.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
-            text = (
-                f"barrier {barrier.log_id} on {node_list(barrier.acked_by)}; node {self._target} may rejoin with less data"
-            )
+            text = f"the barrier, {barrier.log_id}, is on {node_list(barrier.acked_by)}; node {self._target} may rejoin with less data"
             return {
                 "leader": leader.node_id,
                 "term": leader.term,
@@ -357,8 +355,8 @@ def proof_lines(data: Mapping[str, Any]) -> list[str]:
     whose, where = ("the leader's", f"leader {other}") if other == proof["leader"] else (f"node {other}'s", f"node {other}")
     return [
         f"Node {data['node']} of cluster {data['cluster']} has rejoined, and its data equals {whose}.",
-        f"  proof:     {proof['algorithm']} {proof['digest']}",
-        f"             at entry {proof['index']} on node {data['node']} and on {where}",
+        f"  proof:     the same {proof['algorithm']} at entry {proof['index']} on node {data['node']} and on {where}",
+        f"             {proof['digest']}",
         f"  catch-up:  to entry {catch_up['matching']} in {human_seconds(catch_up['seconds'])}{shipped}",
     ]
 

@@ -257,5 +257,5 @@ def _with_alarm(observed: Observation, nodes: Sequence[int], *codes: str) -> lis
 
 def _boots(before: EngineRun, now: EngineRun) -> str:
     if now.boot_count != before.boot_count:
-        return f"boot {before.boot_count} -> {now.boot_count}"
-    return f"engine start {before.engine_starts} -> {now.engine_starts}"
+        return "its process was restarted"
+    return "its engine was restarted"

@@ -187,7 +187,7 @@ class CommandDriver:
 
     def wipe(self, order: WipeOrder) -> str:
         boot = order.engine_run.boot_count if order.engine_run is not None else ""
-        values = {"recover_until": order.recover_until, "reason": order.reason, "expect_boot": boot}
+        values = {"recover_until": order.recover_until.as_argument, "reason": order.reason, "expect_boot": boot}
         found = _RETIRED.findall(self._run("wipe", self._entry.wipe, values))
         return found[-1] if found else ""
 

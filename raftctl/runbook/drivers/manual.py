@@ -52,7 +52,7 @@ class ManualDriver:
     def wipe(self, order: WipeOrder) -> str:
         boot = f" --expect-boot {order.engine_run.boot_count}" if order.engine_run is not None else ""
         command = (
-            f"raft-engine wipe --config NODE.toml --recover-until {order.recover_until}{boot} "
+            f"raft-engine wipe --config NODE.toml --recover-until {order.recover_until.as_argument}{boot} "
             f"--reason {shlex.quote(order.reason)}"
         )
 

@@ -166,7 +166,7 @@ def show_catch_up(bar: ProgressBar, observed: Observation, target: int, until: i
 def progress_text(observed: Observation, target: int) -> str:
     """Return the progress according to the leader, and why the node itself does not report it."""
     status, replication = observed.status(target), observed.replication(target)
-    text = f"{replication.state}, {replication.behind}" if replication is not None else "no leader reports on it"
+    text = replication.condition if replication is not None else "no leader reports on it"
     if status is None:
         return (
             f"it does not answer; according to the leader: {text}"

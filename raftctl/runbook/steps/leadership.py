@@ -133,7 +133,7 @@ def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target:
     needed = len(voters) - (len(voters) // 2 + 1) + 1  # n - q + 1: every later quorum includes one
     if len(holders) < needed or barrier.log_id.term != leader.term:
         message = (
-            f"barrier {barrier.log_id} is held by {node_list(sorted(holders))}; "
+            f"the barrier, {barrier.log_id}, is held by {node_list(sorted(holders))}; "
             f"{needed} voters are needed in term {leader.term}"
         )
         raise CtlError("quorum_impossible", message, rule_ids=["holders-without-target"])

@@ -90,9 +90,9 @@ def why_not_taken_back(run: Run, target: int) -> str | None:
     if status.engine_run == order.engine_run:
         return None  # its engine has not run since
     if status.recovering is None:
-        return f"node {target} has recovered: its log extends beyond the barrier {order.recover_until}"
+        return f"node {target} has recovered: its log extends beyond the barrier, {order.recover_until}"
     if _place(status.last_log) > _place(order.recover_until):
-        return f"node {target} has acknowledged entries beyond the barrier {order.recover_until}"
+        return f"node {target} has acknowledged entries beyond the barrier, {order.recover_until}"
     return None
 
 

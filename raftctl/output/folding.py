@@ -1,0 +1,75 @@
+"""Folds text to the width of a terminal. Nothing else inserts line ends into output.
+
+A word, a path, a quoted string or a command is never broken. One that is wider than the terminal
+stands on a line of its own, which the terminal wraps and still copies as one line.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_QUOTED: Final = r"""\$?'[^']*'|"[^"]*\""""
+_WORD: Final = rf"\S*?(?<![\w'\"])(?:{_QUOTED})\S*|\S+"
+_PROGRAM: Final = r"\W*(raftctl|raft-engine|etcdctl|etcdutl|systemctl|journalctl|chmod|curl|ssh|scp|sudo|--[a-z][\w=-]*)"
+_PROSE: Final = r"\(.*|(the|an?|its?|this|that|to|of|on|in|for|with|as|and|or|then|if|is|are|once|when|wh(at|ich))\W?"
+"""Words that end a command, as they continue the sentence around it."""
+_HEAD: Final = r" *(?:\d+\. |\[\d+/\d+\] |\S+(?: \S+)?  +|(?:fix|Note): )"
+"""A number or a label, below whose end a line continues."""
+_COLOUR: Final = r"\x1b\[\d+m"
+
+
+class Verbatim(str):
+    """A line of a file or for a file. It is never folded."""
+
+    __slots__ = ()
+
+
+def folded(text: str, width: int, indent: str | None = None) -> str:
+    """Return `text` with each of its lines folded to `width`.
+
+    Args:
+        text: Printable lines, which may be coloured.
+        width: The number of columns.
+        indent: Of the added lines; by default they continue below the number or label of the line.
+    """
+    if isinstance(text, Verbatim):
+        return text
+    return "\n".join(_folded(line, width, indent) for line in text.split("\n"))
+
+
+def _folded(line: str, width: int, indent: str | None) -> str:
+    if _width(line) <= width:
+        return line
+    if indent is None:
+        head = re.match(_HEAD, re.sub(_COLOUR, "", line))
+        indent = " " * (head.end() if head else len(line) - len(line.lstrip()) + 2)
+    lines: list[str] = []
+    for piece in pieces(line):
+        if not lines:
+            lines.append(piece)
+        elif _width(lines[-1] + piece) <= width:
+            lines[-1] += piece
+        else:
+            word = piece.lstrip()
+            lines.append(indent[: max(0, width - _width(word))] + word)
+    return "\n".join(lines)
+
+
+def pieces(line: str) -> list[str]:
+    """Return the parts of a line that must not be broken, each with the spaces before it."""
+    found: list[str] = []
+    is_command = False
+    for match in re.finditer(rf"\s*({_WORD})", line):
+        word = re.sub(_COLOUR, "", match[1])
+        is_command = is_command and not re.fullmatch(_PROSE, word)
+        if is_command:
+            found[-1] += match[0]
+        else:
+            found.append(match[0])
+        is_command = (is_command or bool(re.fullmatch(_PROGRAM, word))) and not re.search(r"(?<!\.\.)[,;:.)]$", word)
+    return found
+
+
+def _width(text: str) -> int:
+    return len(re.sub(_COLOUR, "", text))
