@@ -128,6 +128,10 @@ def _route_facts(name: str, operation: Mapping[str, Any], schemas: Mapping[str, 
         if content["schema"]:
             fields = _fields(schemas[_type(content["schema"])])
             yield f"- Body: `{{{', '.join(fields)}}}`" if fields else "- Body: none"
+            for part in re.findall(r"\w+Operation", " ".join(fields)):
+                tag, text = schemas[part]["properties"]["op"]["enum"][0], schemas[part]["description"]
+                own = [field for field in _fields(schemas[part]) if not field.startswith("op:")]
+                yield f'- `{part}`: `{{op: "{tag}", {", ".join(own)}}}`. {text}'
         else:
             yield f"- Body: `{media}`"
     replies = {status: reply for status, reply in operation["responses"].items() if int(status) < 300 or status == "304"}

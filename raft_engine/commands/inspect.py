@@ -105,7 +105,7 @@ def _describe(directory: Path) -> Report:
     def bar(count: int, _name: str) -> None:
         nonlocal done
         done = min(done + count, total)  # a part that changed meanwhile is read twice
-        shown.update(done, total, "bytes")
+        shown.update(done, total, "bytes verified")
 
     with ProgressBar(quiet=not sys.stderr.isatty(), color=False, title="verifying") as shown:
         found = describe_state_machine(state_machine, _by_bytes(bar, state_machine_bytes))

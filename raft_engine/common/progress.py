@@ -19,62 +19,80 @@ _RATE_OVER_S: Final = 5.0
 
 
 class ProgressBar:
-    """A progress bar that is shown inside a `with` block, unless it is `quiet`."""
+    """A progress bar that is shown inside a `with` block, unless it is `quiet`.
+
+    Work may have several phases. They share the bar, which never moves back.
+    """
 
     def __init__(self, *, quiet: bool, color: bool, title: str = "catching up") -> None:
         self._quiet = quiet
         self._title = title
         self._bar: Progress | None = None
         self._color = color
-        self._seen: deque[tuple[float, int]] = deque()
+        self._seen: deque[tuple[float, float]] = deque()
         self._unit = ""
-        self._printed_at = 0.0
+        self._share = self._share_before_phase = 0.0
+        self._printed_at: float | None = None
 
     def __enter__(self) -> Self:
         if sys.stderr.isatty() and not self._quiet:
             from rich.console import Console
             from rich.progress import BarColumn, Progress, TextColumn
+            from rich.table import Column
 
             console = Console(stderr=True, no_color=not self._color, highlight=False)
-            columns = (TextColumn(f"      {self._title}"), BarColumn(bar_width=24), TextColumn("{task.percentage:>3.0f} %"))
-            self._bar = Progress(*columns, TextColumn("{task.description}"), console=console, transient=True)
+            bar = BarColumn(bar_width=16, complete_style="green", finished_style="green")
+            text = TextColumn("{task.description}", table_column=Column(ratio=1, no_wrap=True))
+            columns = (TextColumn(" " * 5), bar, TextColumn("{task.completed:>3.0f} %"), text)
+            self._bar = Progress(*columns, console=console, transient=True, expand=True)
             self._bar.start()
-            self._bar.add_task("")
+            self._bar.add_task(self._title)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         if self._bar is not None:
             self._bar.stop()
 
-    def update(self, done: int, total: int, unit: str) -> None:
-        """Show `done` of `total` `entries`, `bytes` or `bytes restored`."""
-        if self._quiet:
-            return
-        text = self._text(done, total, unit)
+    def update(self, done: int, total: int, unit: str, *, until: float = 1.0) -> None:
+        """Show the progress of the present phase.
+
+        Args:
+            done: How much of the phase is done.
+            total: Its size.
+            unit: `bytes` or a plural such as `entries`, and perhaps a participle: `bytes sent`.
+                Another unit begins another phase.
+            until: The share of the bar that is full when the phase ends.
+        """
+        if unit != self._unit:
+            self._unit, self._share_before_phase = unit, self._share
+        start = self._share_before_phase
+        self._share = max(self._share, start + (until - start) * min(1.0, done / max(total, 1)))
+        amount = f"{done:,} of {total:,} {unit}"
+        if unit.startswith("bytes"):
+            amount = f"{human_bytes(done)} of {human_bytes(total)}{unit.removeprefix('bytes')}"
+        is_due = self._printed_at is None or time.monotonic() - self._printed_at >= _LINE_EVERY_S
+        self._show(min(99, int(self._share * 100)), amount + self._time_left(), as_line=is_due)
+
+    def finish(self) -> None:
+        """Show 100 %, and leave the bar on the screen."""
+        self._show(100, "done", as_line=self._printed_at is not None)
         if self._bar is not None:
-            self._bar.update(self._bar.task_ids[0], completed=done, total=max(total, 1), description=text)
-        elif time.monotonic() - self._printed_at >= _LINE_EVERY_S:
+            self._bar.live.transient = False
+
+    def _show(self, percent: int, text: str, *, as_line: bool) -> None:
+        if self._bar is not None:
+            self._bar.update(self._bar.task_ids[0], completed=percent, description=text)
+        elif as_line and not self._quiet:
             self._printed_at = time.monotonic()
-            percent = done * 100 // max(total, 1)
             sys.stderr.write(f"      {self._title}: {percent} %, {text}\n")
             sys.stderr.flush()
 
-    def _text(self, done: int, total: int, unit: str) -> str:
-        rate = self._rate(done, unit)
-        in_bytes, restored = unit != "entries", " restored" if unit == "bytes restored" else ""
-        amount = f"{human_bytes(done)} of {human_bytes(total)}{restored}" if in_bytes else f"{done} of {total} entries"
-        if rate <= 0:
-            return amount
-        speed = f"{human_bytes(rate)}/s" if in_bytes else f"{rate:.0f}/s"
-        return f"{amount}, {speed}, {human_seconds(max(0, total - done) / rate)} left"
-
-    def _rate(self, done: int, unit: str) -> float:
+    def _time_left(self) -> str:
         now = time.monotonic()
-        if unit != self._unit:
-            self._seen.clear()
-            self._unit = unit
-        self._seen.append((now, done))
+        self._seen.append((now, self._share))
         while now - self._seen[0][0] > _RATE_OVER_S:
             self._seen.popleft()
         begun, before = self._seen[0]
-        return (done - before) / (now - begun) if now - begun > 0.2 else 0.0
+        if now - begun <= 0.2 or self._share == before:
+            return ""
+        return f", {human_seconds((1 - self._share) * (now - begun) / (self._share - before))} left"

@@ -327,6 +327,8 @@ class PutOperation(msgspec.Struct, frozen=True, kw_only=True, tag_field="op", ta
 
 
 class DeleteOperation(msgspec.Struct, frozen=True, kw_only=True, tag_field="op", tag="delete", forbid_unknown_fields=True):
+    """An operation that deletes a key."""
+
     key: str | None = None
     key_base64: bytes | None = None
 

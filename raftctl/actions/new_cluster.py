@@ -10,7 +10,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raft_engine.common.progress import ProgressBar
 from raft_engine.common.start_position import cluster_id_of
 from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary, opened
@@ -195,16 +194,15 @@ class BackupUpload:
         checksum, offset, data = file.read(), 0, b""
         if checksum != self._plan.checksum:
             raise usage(f"{self._file} has changed since it was read; nothing was sent", "repeat this command")
-        output = self._session.output
-        quiet = self._session.flags.quiet or not output.for_people
-        with ProgressBar(quiet=quiet, color=output.colors_stderr, title="sending the backup") as bar:
+        with self._session.output.progress("sending the backup") as bar:
             while True:
                 reply = self._part(checksum, size, offset, data)
                 if reply.cluster_id is not None:
+                    bar.finish()
                     return reply.cluster_id
                 offset = reply.received_bytes
                 if offset:
-                    bar.update(offset, size, "bytes")
+                    bar.update(offset, size, "bytes sent")
                 file.seek(offset)
                 data = file.read(_PART_BYTES)
 

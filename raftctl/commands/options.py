@@ -135,7 +135,9 @@ def _common(
         typer.Option("--color", metavar="WHEN", case_sensitive=False, help="auto, always or never; NO_COLOR is respected."),
     ] = None,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print no notes on stderr.")] = False,
-    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Print every request on stderr.")] = False,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", "-v", help="Print every request, and every rule of a plan, on stderr.")
+    ] = False,
 ) -> Flags:
     return Flags(
         context=context,

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, TextIO
 
+from raft_engine.common.progress import ProgressBar
 from raftctl import signals
 from raftctl.config.settings import ColorChoice, OutputFormat, Settings
 from raftctl.errors import CtlError
@@ -209,6 +210,10 @@ class Output:
         """Print a progress note on stderr. With `-o json` stderr holds only the error document."""
         if self.for_people and not self._settings.flags.quiet:
             _write_stderr(self._drawn(part, sys.stderr))
+
+    def progress(self, title: str = "catching up") -> ProgressBar:
+        """Return a progress bar, which is shown where notes are."""
+        return ProgressBar(quiet=self._settings.flags.quiet or not self.for_people, color=self.colors_stderr, title=title)
 
     def say(self, text: str) -> None:
         """Print what the user must read before answering; with `-o json` only if stderr is a

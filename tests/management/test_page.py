@@ -163,9 +163,10 @@ def test_it_shows_how_much_of_a_snapshot_has_arrived(browser, stub):
     target = stub.cluster["members"]["1"]["status"]["replication"]["2"]
     target |= {"state": "snapshot", "snapshot_sent_bytes": 299, "snapshot_size_bytes": 1000}
     browser.open(stub.url)
-    browser.shows("receives a snapshot", "29 % sent")
+    browser.shows("receives a snapshot", "13 %: 299 B of 1000 B sent")
     stub.cluster["members"]["2"]["status"]["restoring"] = {"restored_bytes": 500, "size_bytes": 1000}
-    browser.shows("50 % installed")
+    stub.cluster["members"]["2"]["status"]["recovering"] = {"until": None, "reason": "wiped"}
+    assert "all up" not in browser.shows("51 %: 500 B of 1000 B installed", " s left", "node 2 recovering")
 
 
 @needs_browser

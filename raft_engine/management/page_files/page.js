@@ -15,6 +15,7 @@ const OF_A_STEP = ["node_reverted", "not_admitted", "not_added", "removed"]; // 
 const base = location.pathname.endsWith("/") ? location.pathname : location.pathname + "/";
 const byId = (id) => document.getElementById(id);
 const lags = new Map(); // node id -> its last lags
+const catchUps = new Map(); // node id -> the progress of its catch-up
 let before = null; // the members' states in the last reply
 let stream = null; // ends the stream of events
 let wake = () => {};
@@ -30,6 +31,7 @@ const count = (number, one, many) => `${number.toLocaleString("en")} ${number ==
 const list = (ids) => (ids.length === 1 ? `node ${ids[0]}` : `nodes ${ids.slice(0, -1).join(", ")} and ${ids.at(-1)}`);
 const timeNow = () => new Date().toISOString().slice(11, 19); // UTC, as in the logs of the nodes
 const addressOf = (member) => member.management.replace(/^https?:\/\//i, "").replace(/\/+$/, "");
+const inWords = (detail) => detail.replace(/(?<![\w/])T\d+-N\d+\.(\d+)(?![\w-])/g, "entry $1");
 const indexOf = (logId) => (logId ? logId.index.toLocaleString("en") : "–");
 
 function size(bytes) {
@@ -67,6 +69,7 @@ function stateOf(id, member, leader) {
   if (status.state === "shutdown") return ["engine stopped", "bad"];
   if (status.alarms.some((alarm) => EXCLUDED.includes(alarm.code))) return ["excluded", "bad"];
   if (status.recovering) return ["recovering", "warn"];
+  if (status.birth === "blank") return ["blank", member.voter ? "bad" : "warn"];
   const target = leader?.replication?.[id]?.state;
   if (target === "unreachable") return ["not reached by the leader", "bad"];
   if (target === "reverted") return ["lost data, excluded", "bad"];
@@ -74,12 +77,34 @@ function stateOf(id, member, leader) {
   return [status.state, status.state === "candidate" ? "warn" : "good"];
 }
 
-function progressOf(id, status, leader) {
+// The share of a phase that is done, and the share of the bar at which it ends, as in raftctl.
+function phaseOf(id, status, leader) {
   const target = leader?.replication?.[id];
-  const part = status?.restoring
-    ? ["installed", status.restoring.restored_bytes / status.restoring.size_bytes]
-    : ["sent", target?.state === "snapshot" ? target.snapshot_sent_bytes / target.snapshot_size_bytes : NaN];
-  return Number.isFinite(part[1]) ? `${Math.floor(100 * part[1])} % ${part[0]}` : "";
+  const bytes = (name, done, total, until) => ({ name, part: done / total, until, text: `${size(done)} of ${size(total)} ${name}` });
+  if (status?.restoring?.size_bytes) return bytes("installed", status.restoring.restored_bytes, status.restoring.size_bytes, 0.9);
+  if (target?.state === "snapshot" && target.snapshot_size_bytes) return bytes("sent", target.snapshot_sent_bytes, target.snapshot_size_bytes, 0.45);
+  if (target?.state !== "replicate" || !(status?.recovering || (catchUps.has(id) && target.lag > LAG_MAX))) return null;
+  const part = (status.applied?.index ?? 0) / (leader.committed?.index ?? 1);
+  return { name: "applied", part, until: 1, text: `${indexOf(status.applied ?? { index: 0 })} of ${indexOf(leader.committed)} entries applied` };
+}
+
+// One bar for all phases of a catch-up. It never moves back.
+function progressOf(id, status, leader) {
+  const phase = phaseOf(id, status, leader);
+  if (!phase) {
+    if (!status?.recovering && leader?.replication?.[id]?.state !== "snapshot") catchUps.delete(id);
+    return [];
+  }
+  const last = catchUps.get(id) ?? { share: phase.name === "installed" ? 0.45 : 0, seen: [] };
+  const start = last.name === phase.name ? last.start : last.share;
+  const share = Math.max(last.share, start + (phase.until - start) * Math.min(1, phase.part));
+  const seen = [...last.seen, [Date.now(), share]].slice(-10);
+  catchUps.set(id, { name: phase.name, start, share, seen });
+  const seconds = Math.ceil(((1 - share) * (Date.now() - seen[0][0])) / 1000 / (share - seen[0][1]));
+  const left = Number.isFinite(seconds) ? `, ${seconds < 120 ? `${seconds} s` : `${Math.round(seconds / 60)} min`} left` : "";
+  const bar = element("progress");
+  bar.value = share;
+  return [bar, element("small", `${Math.floor(100 * share)} %: ${phase.text}${left}`)];
 }
 
 // The runbook that is at work or has stopped, according to the node that has applied most.
@@ -118,7 +143,7 @@ function alarmsOf(cluster) {
     if (!status) continue;
     if (status.fatal) found.push({ from: id, code: status.fatal_code ?? "fatal", detail: status.fatal, hint: "" });
     const isPlanned = (alarm) => OF_A_STEP.includes(alarm.code) && isWorkedOn(cluster, alarm.node ?? id);
-    for (const alarm of status.alarms) if (!isPlanned(alarm)) found.push({ from: id, ...alarm });
+    for (const alarm of status.alarms) if (!isPlanned(alarm)) found.push({ from: id, ...alarm, detail: inWords(alarm.detail) });
   }
   return found;
 }
@@ -130,12 +155,14 @@ function checksOf(cluster, leader) {
   const recovering = ids.filter((id) => cluster.members[id].status?.recovering);
   const slow = ids.filter((id) => (lagOf(Number(id), cluster.members[id].status, leader) ?? 0) > LAG_MAX);
   const alarms = alarmsOf(cluster);
+  const others = recovering.filter((id) => !absent.includes(id));
+  const notUp = [absent.length && `${list(absent)} missing`, others.length && `${list(others)} recovering`].filter(Boolean).join(", ");
   const spare = cluster.failure_tolerance;
   const hasQuorum = cluster.has_quorum && silentMs <= QUORUM_SILENT_MS_MAX;
   return [
     ["leader", leader ? "ok" : "no quorum", leader ? `node ${leader.node_id} leads term ${leader.term}` : "no node leads"],
     ["quorum", hasQuorum ? "ok" : "no quorum", `${cluster.reachable} of ${cluster.voters} voters up, ${cluster.quorum} needed`],
-    ["members", absent.length ? "degraded" : "ok", `${absent.length ? `${list(absent)} missing` : "all up"}; ${spare ? `${spare} more may fail` : hasQuorum ? "no more may fail" : "too few for writes"}`],
+    ["members", notUp ? "degraded" : "ok", `${notUp || "all up"}; ${spare ? `${spare} more may fail` : hasQuorum ? "no more may fail" : "too few for writes"}`],
     ["replication", slow.length || !leader ? "degraded" : "ok", slow.length ? `${list(slow)} over ${count(LAG_MAX, "entry", "entries")} behind` : leader ? "no node is far behind" : "unknown: no node leads"],
     ["recovery", recovering.length ? "degraded" : "ok", recovering.length ? `${list(recovering)} recovering` : "no node is recovering"],
     ["alarms", alarms.length ? "degraded" : "ok", alarms.length ? count(alarms.length, "alarm", "alarms") : "none"],
@@ -193,8 +220,7 @@ function rowOf(id, member, leader, asked) {
   if (samples.some((sample) => sample)) behind.append(curve(samples));
   const [state, className] = stateOf(id, member, leader);
   const shown = element("td", state, state === "leader" ? "good leads" : className);
-  const progress = progressOf(id, status, leader);
-  if (progress) shown.append(element("small", progress));
+  shown.append(...progressOf(id, status, leader));
   row.append(
     linkTo(id, member, asked),
     shown,

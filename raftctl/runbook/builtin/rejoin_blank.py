@@ -16,7 +16,6 @@ from typing import Any, Final
 
 import msgspec
 
-from raft_engine.common.progress import ProgressBar
 from raft_engine.common.run_record import RunProgress
 from raftctl.checks.findings import LockHolder, refusal, with_overrides
 from raftctl.checks.member_rules import tolerance_left
@@ -179,7 +178,7 @@ class RejoinBlank(Runbook):
         again = run.poll(self.params.timeout_s, every_s=_POLL_EVERY_S)
         seen: tuple[int, ...] = ()
         moved_at, shipped = begun, 0
-        with ProgressBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
+        with run.output.progress() as bar:
             while not self._is_replaced(run, observed := run.client.observe(full_timeout_for=[self._target])):
                 self._check_incarnation(run)
                 now, shipped = self._progress(observed), max(shipped, self._snapshot_bytes(observed))
@@ -193,6 +192,7 @@ class RejoinBlank(Runbook):
                         "needs_attention",
                         f"node {self._target} does not vote yet: {why} ({progress_text(observed, self._target)})",
                     )
+            bar.finish()
         status = observed.status(self._target)
         applied = index_of(status.applied) if status is not None else 0
         seconds = round(time.monotonic() - begun, 3)

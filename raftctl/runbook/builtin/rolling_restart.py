@@ -172,7 +172,7 @@ class RollingRestart(Runbook):
             hint = "correct node.toml, or restart the process: --driver command, local or manual"
             raise CtlError("not_observed", f"the engine was restarted with its earlier settings: {left[0]}", hint=hint)
         return {
-            "summary": f"node {node} is back ({_boots(before, status.engine_run)}) and follows",
+            "summary": f"node {node} follows again; {_what_restarted(before, status.engine_run)}",
             f"restarted_{node}": True,
         }
 
@@ -255,7 +255,7 @@ def _with_alarm(observed: Observation, nodes: Sequence[int], *codes: str) -> lis
     return [f"node {node}: {alarm.detail}" for node, alarm in found if alarm.code in codes]
 
 
-def _boots(before: EngineRun, now: EngineRun) -> str:
+def _what_restarted(before: EngineRun, now: EngineRun) -> str:
     if now.boot_count != before.boot_count:
         return "its process was restarted"
     return "its engine was restarted"

@@ -27,6 +27,9 @@ LAG_SMALL: Final = 500
 flight.
 """
 _POLL_EVERY_S: Final = 0.2
+_SENT: Final = 0.45
+_INSTALLED: Final = 0.9
+"""The shares of the progress bar at which these phases end, as on the status page."""
 
 
 class CatchUp(msgspec.Struct, frozen=True):
@@ -73,11 +76,12 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
     """
     watch = _Watch()
     again = run.poll(timeout_s + STALL_S, every_s=_POLL_EVERY_S)
-    with ProgressBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
+    with run.output.progress() as bar:
         while True:
             observed = run.client.observe(full_timeout_for=[target])
             replication = observed.replication(target)
             if _is_done(observed, target, until):
+                bar.finish()
                 return watch.result(replication, until)
             _check_incarnation(observed, target, incarnation)
             if replication is not None and replication.state == "reverted" and not replication.revert_armed:
@@ -91,11 +95,12 @@ def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
     """Return when a learner has caught up: nothing, or why it did not in time."""
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     watch = _Watch()
-    with ProgressBar(quiet=run.session.flags.quiet or not run.output.for_people, color=run.output.colors_stderr) as bar:
+    with run.output.progress() as bar:
         while True:
             observed = run.client.observe(full_timeout_for=[node])
             replication = observed.replication(node)
             if replication is not None and replication.state == "replicate" and replication.lag <= LAG_SMALL:
+                bar.finish()
                 return ""
             watch.note(observed.progress(node))
             show_catch_up(bar, observed, node)
@@ -154,13 +159,13 @@ def show_catch_up(bar: ProgressBar, observed: Observation, target: int, until: i
     status, replication = observed.status(target), observed.replication(target)
     restoring = status.restoring if status is not None else None
     if restoring is not None and restoring.size_bytes:
-        bar.update(restoring.restored_bytes, restoring.size_bytes, "bytes restored")
+        bar.update(restoring.restored_bytes, restoring.size_bytes, "bytes installed", until=_INSTALLED)
     elif replication is not None and replication.state == "snapshot" and replication.snapshot_size_bytes:
-        bar.update(replication.snapshot_sent_bytes, replication.snapshot_size_bytes, "bytes")
-    elif replication is not None:
+        bar.update(replication.snapshot_sent_bytes, replication.snapshot_size_bytes, "bytes sent", until=_SENT)
+    elif replication is not None and replication.state == "replicate":
         applied = index_of(status.applied) if status is not None else 0
         end = index_of(observed.leader.last_log) if observed.leader is not None else until
-        bar.update(min(index_of(replication.matching), applied), max(end, until), "entries")
+        bar.update(min(index_of(replication.matching), applied), max(end, until), "entries applied")
 
 
 def progress_text(observed: Observation, target: int) -> str:

@@ -1,0 +1,192 @@
+"""What an operator sees in a terminal of 80 x 24: plans, questions, refusals and progress."""
+
+from __future__ import annotations
+
+import random
+import re
+from types import SimpleNamespace
+
+import httpx
+import pytest
+
+from raft_engine.common import progress
+from raftctl.cluster.wording import in_words
+from raftctl.errors import ExitCode
+from raftctl.output.folding import Verbatim, folded
+from tests.raftctl.fake_cluster import log_id
+from tests.raftctl.maintenance_cluster import NEW, mocked
+from tests.screens import NOTATION, assert_fits
+
+CHANGES = [
+    "elect 2",
+    "elect 2 --no-pre-vote",
+    "purge-log --upto snapshot --all",
+    "transfer-leader 2",
+    "allow-next-revert 3",
+    f"member add {NEW}",
+    "member demote 3",
+    "member remove 1",
+    "rejoin-node 1",
+    "rejoin-node 3",
+    f"replace-node 1 --with {NEW}",
+    "rolling-restart",
+    "drain 1",
+]
+REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
+
+
+@pytest.fixture
+def cluster(monkeypatch, clock):
+    with mocked(monkeypatch) as fake:
+        for status in fake.nodes.values():
+            status["snapshot"] = log_id(60)
+        yield fake
+
+
+@pytest.fixture
+def screen(raftctl, monkeypatch):
+    """Run a command on a terminal, answer no, and return the exit code and the screen."""
+
+    def run(line):
+        monkeypatch.setenv("COLUMNS", "80")
+        monkeypatch.setenv("NO_COLOR", "1")
+        monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: True, readline=lambda: ""))
+        monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+        monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+        result = raftctl(line, code=None)
+        return result.code, result.out + result.err
+
+    return run
+
+
+@pytest.mark.parametrize("line", CHANGES)
+def test_a_question_fits_with_its_plan(cluster, screen, line):
+    code, shown = screen(line)
+    assert code == ExitCode.DECLINED, shown
+    assert_fits(shown.rpartition("error:")[0])
+    assert "Plan: " in shown
+    assert re.search(r"^\d+ (of \d+ )?rules? holds?\.$", shown, re.MULTILINE)
+
+
+@pytest.mark.parametrize("down", [(2,), (2, 3), (1, 2)])
+@pytest.mark.parametrize("line", [*CHANGES, "rejoin-node 3 --blank"])
+def test_a_refusal_fits(cluster, screen, line, down):
+    cluster.down.update(dict.fromkeys(down, REFUSED))
+    assert_fits(screen(line)[1])
+
+
+def test_only_the_rules_that_fail_are_shown(cluster, screen):
+    cluster.nodes[3]["free_bytes"] = 1000
+    shown = screen("rejoin-node 3")[1]
+    assert "9 of 10 rules hold.\n  fail  space: " in shown
+    assert "no-lock" not in shown
+
+
+@pytest.mark.parametrize("option", ["--dry-run", "-v"])
+@pytest.mark.parametrize("line", ["rejoin-node 3", "member demote 3"])
+def test_the_table_of_rules_is_shown_on_request(cluster, screen, line, option):
+    shown = screen(f"{line} {option}")[1]
+    assert re.search(r"^config-settled +ok ", shown, re.MULTILINE)
+    assert not NOTATION.search(shown)
+
+
+@pytest.mark.parametrize("state", ["probe", "snapshot", "unreachable", "reverted"])
+@pytest.mark.parametrize("line", ["status", "health", "doctor", "top --count 1", "transfer-leader 3", "rolling-restart"])
+def test_no_screen_has_private_notation(cluster, raftctl, line, state):
+    cluster.target(3)["state"] = state
+    alarm = {"code": "recovering", "detail": "until the log holds T4-N2.238: wiped", "hint": ""}
+    cluster.nodes[3].update(recovering={"until": log_id(238), "reason": "wiped"}, alarms=[alarm])
+    result = raftctl(line, code=None)
+    assert not NOTATION.search(result.out + result.err)
+
+
+@pytest.mark.parametrize(
+    ("detail", "expected"),
+    [
+        (
+            "(granted by [2], refused by 1: lease; 3: log)",
+            "(granted by node 2; node 1 still hears from a leader; node 3 has a longer log)",
+        ),
+        (
+            "the change to Membership{1,2}->{2} learners{4} (T1-N1.4)",
+            "the change to voters 1 and 2, changing to 2 (learners: 4) (entry 4)",
+        ),
+        ("answered by [2, 3]", "answered by nodes 2 and 3"),
+        ("snapshots/T5-N2.20-000004d2.snap", "snapshots/T5-N2.20-000004d2.snap"),
+        ("wipe --recover-until T5-N2.20", "wipe --recover-until T5-N2.20"),
+    ],
+)
+def test_messages_of_nodes_are_put_into_words(detail, expected):
+    assert in_words(detail) == expected
+
+
+@pytest.mark.parametrize(
+    "whole",
+    [
+        "raftctl runs resume 20261124T141030Z-rejoin-node-3-1d2d",
+        "raftctl context use orders",
+        "raftctl member add 4=10.0.0.4:7101,https://10.0.0.4:9101 --yes",
+        "raft-engine wipe --config NODE.toml --recover-until T2-N1.101 --reason 'a swap, of the disk'",
+        "--name cp4 --initial-cluster-state existing",
+        "chmod 600 '/home/a b/token'",
+        "/var/lib/raft/" + "long-" * 20 + "name",
+    ],
+)
+def test_folding_breaks_no_command_and_no_path(whole):
+    rng = random.Random(1)
+    for _ in range(40):
+        width, before = rng.randint(20, 100), "the node's word " * rng.randint(0, 6)
+        text = f"{before}{whole}{rng.choice([';', ',', ' and', ' to'])} {'more words ' * 9}end"
+        lines = folded(text, width).splitlines()
+        assert " ".join(lines).split() == text.split()
+        assert any(whole in line for line in lines)
+        assert all(len(line) <= width or line.rstrip(";,") == whole for line in lines)
+
+
+def test_a_line_for_a_file_is_not_folded():
+    assert folded(Verbatim("a b " * 30), 20) == "a b " * 30
+
+
+def test_progress_goes_from_0_to_100_once(monkeypatch, capsys):
+    now = SimpleNamespace(seconds=0.0)
+    monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: now.seconds))
+    phases = [("bytes sent", 0.45), ("bytes installed", 0.9), ("bytes sent", 0.45), ("entries applied", 1.0)]
+    with progress.ProgressBar(quiet=False, color=False) as bar:
+        for unit, until in phases:
+            for done in (0, 1024, 2048):
+                now.seconds += 2.0
+                bar.update(done, 2048, unit, until=until)
+        bar.finish()
+    shown = capsys.readouterr().err
+    percents = [int(number) for number in re.findall(r"(\d+) %", shown)]
+    assert percents == sorted(percents)
+    assert (percents[0], percents.count(100)) == (0, 1)
+    assert "22 %, 1.0 KiB of 2.0 KiB sent, 6.9 s left" in shown
+
+
+def test_purge_log_up_to_the_snapshot_of_each_node(cluster, raftctl):
+    cluster.nodes[2]["snapshot"] = log_id(70)
+    raftctl("purge-log --upto snapshot --all --yes")
+    assert [body["upto"] for *_, body in cluster.mutations] == [60, 70, 60]
+
+
+def test_purging_what_is_purged_asks_nothing(cluster, raftctl):
+    cluster.nodes[1]["purged"] = log_id(19)
+    raftctl("purge-log --upto 1")
+    raftctl("purge-log --upto 10 --all", code=2)
+
+
+def test_purging_all_without_snapshots_advises_snapshots_of_all(cluster, raftctl):
+    cluster.nodes[1]["snapshot"] = None
+    assert "raftctl snapshot --all" in raftctl("purge-log --upto snapshot --all --yes", code=5).err
+
+
+def test_a_node_that_is_down_has_no_lag_and_a_blank_one_is_no_learner(cluster, raftctl):
+    cluster.down[2] = REFUSED
+    cluster.nodes[3].update(state="learner", birth="blank")
+    rows = [line.split() for line in raftctl("status").out.splitlines() if line.startswith("   ")]
+    assert (rows[1][9], rows[2][1:3]) == ("-", ["voter", "blank"])
+
+
+def test_quiet_health_prints_one_line(cluster, raftctl):
+    assert len(raftctl("health --wait -q").out.splitlines()) == 1
