@@ -32,7 +32,7 @@ def report_lines(report: Report) -> list[str]:
         *_snapshots(report["snapshots"]),
         *_state_machine(report["state_machine"]),
         *_retired(report["retired"]),
-        _row("notation", "T4-N2.238 is entry 238, which node 2 wrote as the leader of term 4"),
+        _row("notation", "T4-N2.238 is entry 238, written by leader 2 in term 4"),
         *(_row("note", note) for note in report["notes"]),
     ]
     return [printable(line) for line in (*lines, *_verdict(report))]

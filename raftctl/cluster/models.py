@@ -27,7 +27,7 @@ class LogId(msgspec.Struct, frozen=True, order=True):
 
     @property
     def as_argument(self) -> str:
-        """The form that `raft-engine` reads."""
+        """The form that `raft-engine` reads, and that JSON has."""
         return f"T{self.term}-N{self.node_id}.{self.index}"
 
 

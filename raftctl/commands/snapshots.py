@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import NodeReport
+from raftctl.cluster.wording import in_words
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session, no_answer_error
 
@@ -14,7 +15,7 @@ def list_snapshots(session: Session) -> None:
     items = [_item(node) for node in observed.nodes]
     rows: list[list[Cell | str]] = []
     for item in items:
-        shown = [_shown(item[name]) for name in ("last_log_id", "entries_since", "log_begins", "state_bytes")]
+        shown = [in_words(_shown(item[name])) for name in ("last_log_id", "entries_since", "log_begins", "state_bytes")]
         note = Cell(str(item["error"]), Tone.BAD) if item["error"] else "being built" if item["building"] else ""
         rows.append([_shown(item["node"]), *shown, note])
     columns = [Column("NODE", right=True), Column("SNAPSHOT"), Column("ENTRIES SINCE", right=True)]
@@ -34,7 +35,7 @@ def _item(node: NodeReport) -> dict[str, object]:
         return {"node": node.node_id, **known, "error": error}
     return {
         "node": node.node_id,
-        "last_log_id": str(status.snapshot) if status.snapshot is not None else None,
+        "last_log_id": status.snapshot.as_argument if status.snapshot is not None else None,
         "entries_since": index_of(status.last_log) - index_of(status.snapshot),
         "log_begins": index_of(status.purged) + 1,
         "state_bytes": status.data_bytes,

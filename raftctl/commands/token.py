@@ -9,7 +9,6 @@ from typing import Annotated
 
 import typer
 
-from raftctl.output.folding import Verbatim
 from raftctl.actions.action import Plan
 from raftctl.actions.perform import approve
 from raftctl.checks.findings import finding
@@ -22,6 +21,7 @@ from raftctl.credentials.secret_files import NewFile
 from raftctl.credentials.tokens import has_admin, new_token
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.output.folding import Verbatim
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table
 from raftctl.session import Session

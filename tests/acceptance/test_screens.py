@@ -14,7 +14,6 @@ pytestmark = pytest.mark.exhaustive
 def check(lines, variables, *codes):
     for line in lines:
         code, shown = on_terminal(line, variables)
-        print(shown)
         assert code in codes, shown
         assert_fits(shown.rpartition("error:")[0] if code == ExitCode.DECLINED else shown)
 

@@ -38,13 +38,14 @@ def test_people_see_everything_on_one_screen(directory, capsys):
     assert [line.rstrip() for line in out.splitlines()] == [
         f"directory      {directory}",
         f"identity       node 1 of cluster 'demo', incarnation {incarnation}",
-        "               boot 1, started",
+        "               process starts: 1; state: started",
         "vote           term 4, for node 2, who leads it",
         "log            entries 4 to 9; purged up to T1-N1.3",
         "               T1-N1  4 to 9",
         f"               {first_segment(directory).name}  9 entries, 823 B of 8.0 KiB used",
         "snapshot       up to T1-N1.5, 514 B",
         f"state machine  applied T1-N1.9, 4 keys, {(directory / 'sm' / 'state-1.db').stat().st_size / 1024:.1f} KiB",
+        "notation       T4-N2.238 is entry 238, written by leader 2 in term 4",
         "sound: every checksum was verified",
     ]
     assert err == ""

@@ -62,7 +62,7 @@ def file(tmp_path: Path) -> Path:
 
 def test_a_sound_file_is_described(raftctl, file):
     out = raftctl(f"backup verify {file}").out
-    assert "cluster golden: T1-N1.4, 4 keys, " in out
+    assert "cluster golden: entry 4, 4 keys, " in out
     assert "holds every write acknowledged before 2026-01-01 00:00:00Z" in out
     data = raftctl(f"backup verify {file} -o json").data
     assert (data["keys"], data["size_bytes"], data["recorded"]) == (4, file.stat().st_size, False)

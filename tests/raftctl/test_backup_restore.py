@@ -51,7 +51,7 @@ def test_an_upload_goes_on_where_the_node_says(cluster, raftctl, file):
     cluster.answers(PATH, lambda _request: reply(size, begin(cluster, file)), method="PUT")
     got = raftctl(f"backup restore {file} {member(1)} --yes")
     assert "of node 1 holds the backup" in got.out
-    assert "context demo is now pinned" in got.err
+    assert "context demo now belongs" in got.err
     sent = [body["offset"] for _, _, path, body in cluster.mutations if path == PATH]
     assert sent == [0, 0, part, part, 0, part]
 

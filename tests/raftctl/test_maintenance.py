@@ -173,7 +173,7 @@ def test_a_node_that_does_not_come_back_holds_the_others_up(cluster, raftctl):
 
     cluster.answers("/v1/node/start-raft", stays_behind, node=2)
     ended = raftctl(f"{RESTART} --timeout 5s", code=8)
-    assert "node 2 is 9 entries behind" in ended.err
+    assert "node 2 is being compared with the leader's log" in ended.err
     assert [1, 2, 1] == cluster.starts()
     assert cluster.all_run()
 

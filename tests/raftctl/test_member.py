@@ -123,7 +123,7 @@ def test_a_new_address_is_named_once_the_cluster_has_it():
     moved = {"id": 3, "raft": "h:7103", "management": "https://h:9103"}
     members = {"voters": [1, 2, 3], "learners": []}
     reply = ActionReply(action="set_address", node=1, requested=moved, effective=members, changed=True)
-    assert "the cluster finds node 3 at h:7103 and https://h:9103" == sentence(reply)
+    assert "node 3 has the addresses h:7103 and https://h:9103" == sentence(reply)
 
 
 def with_new_nodes(cluster: FakeCluster) -> str:

@@ -87,12 +87,12 @@ def test_the_first_command_of_a_context_says_which_cluster_it_is_for(cluster, ra
     """Where only an endpoint of another cluster answers, nothing but the reader can tell."""
     stray(cluster, 3)
     cluster.down |= dict.fromkeys((1, 2), httpx.ConnectError("[Errno 111] Connection refused"))
-    message = f"context demo is now pinned to cluster billing (id {'d' * 32})"
+    message = f"context demo now belongs to cluster billing (id {'d' * 32})"
     assert message in raftctl("status").err
     assert "pinned" not in raftctl("status").err
     raftctl("context use demo")
     cluster.down.clear()
-    assert f"context demo is now pinned to cluster demo (id {'c' * 32})" in raftctl("kv put key value").err
+    assert f"context demo now belongs to cluster demo (id {'c' * 32})" in raftctl("kv put key value").err
 
 
 def test_the_only_endpoint_of_a_context_may_have_moved_to_another_cluster(cluster, raftctl):
@@ -219,7 +219,7 @@ def test_a_context_follows_a_survivor_that_it_has_never_heard_from(cluster, raft
 def test_a_context_follows_a_cluster_that_continues_its_own(cluster, raftctl):
     remember("demo", KnownCluster("c" * 32, "demo", {}))
     recover(cluster, 3, continues={"c" * 32: None})
-    assert "is now pinned" in raftctl("status").err
+    assert "now belongs" in raftctl("status").err
 
 
 def test_the_command_that_follows_a_recovery_polls_members_that_are_no_endpoints(cluster, raftctl):

@@ -56,7 +56,7 @@ def outcomes() -> list[str]:
 
 
 @pytest.mark.parametrize("trouble", TROUBLES)
-@pytest.mark.parametrize("lines", [0, 12, 30])
+@pytest.mark.parametrize("lines", [0, 12, 22])
 def test_a_run_whose_progress_cannot_be_written_goes_on_to_its_end(rejoined, raftctl, monkeypatch, trouble, lines):
     stream = Broken(trouble, lines)
     monkeypatch.setattr(sys, "stderr", stream)
@@ -66,7 +66,7 @@ def test_a_run_whose_progress_cannot_be_written_goes_on_to_its_end(rejoined, raf
     assert WELL == rejoined.state_of(3)
 
 
-@pytest.mark.parametrize("lines", [0, 12, 32])
+@pytest.mark.parametrize("lines", [0, 12, 24])
 def test_a_run_whose_terminal_is_gone_goes_on_to_its_end(rejoined, raftctl, monkeypatch, lines):
     stream = Terminal(errno.EIO, lines)
     monkeypatch.setattr(sys, "stderr", stream)

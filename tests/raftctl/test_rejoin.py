@@ -593,9 +593,9 @@ def test_a_node_that_restores_a_large_snapshot_does_not_stand_still(
 @pytest.mark.parametrize(
     ("prepare", "reason"),
     [
-        (lambda c: c.down.update({3: REFUSED}), "it does not answer; according to the leader: replicate, 0 entries behind"),
-        (lambda c: c.nodes[3].update(state="shutdown"), "its engine is stopped; replicate, 0 entries behind"),
-        (lambda c: c.target(3).update(lag=9), "replicate, 9 entries behind"),
+        (lambda c: c.down.update({3: REFUSED}), "it does not answer; according to the leader: 0 entries behind"),
+        (lambda c: c.nodes[3].update(state="shutdown"), "its engine is stopped; 0 entries behind"),
+        (lambda c: c.target(3).update(lag=9), "9 entries behind"),
         (lambda c: c.lead(None), "no leader reports on it"),
     ],
 )

@@ -30,10 +30,16 @@ def test_each_cell_has_its_own_colour():
 
 
 def test_a_table_that_does_not_fit_is_folded_and_nothing_is_cut():
-    wide = Table([Column("A"), Column("B")], [["x" * 50, "y" * 50]])
+    wide = Table([Column("A"), Column("B")], [["xxxxx " * 10, "yyyyy " * 10]])
     lines = drawn(wide, 40, color=False).splitlines()
     assert max(map(len, lines)) <= 40
     assert (50, 50) == (sum(line.count("x") for line in lines), sum(line.count("y") for line in lines))
+
+
+@pytest.mark.parametrize("width", [20, 60])
+def test_a_cell_is_folded_between_words_only(width):
+    path = "/var/lib/raft/retired-20261218T180628Z"
+    assert path in drawn(Table([Column("A"), Column("B")], [["some words " * 9, f"in {path}"]]), width, color=False)
 
 
 WHY = "http://127.0.0.1:9103: no answer in 1 s; see raftctl rejoin-node 3 --blank"

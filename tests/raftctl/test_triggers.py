@@ -192,7 +192,7 @@ def test_a_name_that_is_given_is_checked_whatever_the_tier(cluster, raftctl, lin
 @pytest.mark.parametrize("line", ["purge-log --upto 40 --all", "transfer-leader --to 2", "elect --node 2 --quiet"])
 def test_a_missing_yes_is_one_document_with_json_and_a_list_of_steps_without(cluster, raftctl, line):
     assert "confirmation_needed" == raftctl(f"{line} -o json", code=2).error["code"]
-    assert raftctl(line, code=2).err.startswith("  ")
+    assert raftctl(line, code=2).err.startswith("Plan: ")
 
 
 @pytest.mark.parametrize(("seen", "asked"), [(True, True), (False, False)])

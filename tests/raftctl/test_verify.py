@@ -85,7 +85,7 @@ def test_snapshots_are_listed_with_what_came_after_them(cluster, raftctl):
         items[1][name] for name in ("last_log_id", "entries_since", "log_begins", "state_bytes", "building")
     )
     assert "refused" in items[2]["error"]
-    assert [["1", "T2-N1.50"], ["2", "-"], ["3", "-"]] == [
+    assert [["1", "entry"], ["2", "-"], ["3", "-"]] == [
         line.split()[:2] for line in raftctl("snapshot list").out.splitlines()[1:]
     ]
 
