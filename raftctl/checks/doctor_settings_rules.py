@@ -22,16 +22,19 @@ _SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "security.trusted_proxies")
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     known, fix = _known(facts), _copy(facts)
     everyone = {client for one in known.values() for client in one.clients}
-    lacking = {node: sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}) for node, own in known.items()}
-    for node, names in lacking.items():
-        if names and known[node].clients:
-            evidence = f"lacks {listed(names)}, which other nodes admit"
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
+    lacking: dict[tuple[str, ...], list[int]] = {}
+    for node, own in known.items():
+        names = tuple(sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}))
+        if names and own.clients:
+            lacking.setdefault(names, []).append(node)
         elif names:
             evidence = "admits every client, but other nodes have tokens"
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=f"set security.tokens; {fix}")
+            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=f"{fix}, and set security.tokens")
+    for names, nodes in lacking.items():
+        evidence = f"{node_list(nodes, 'lacks', 'lack')} {listed(names)}, which other nodes admit"
+        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
     others = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
-    if others and not any(lacking.values()):
+    if others and not lacking:
         severity = Severity.WARN if any(facts.has_tokens_file.values()) else Severity.INFO
         evidence = f"{node_list(others, 'has', 'have')} other tokens than {facts.certificate_folder / TOKENS_FILE}"
         yield Diagnosis(severity=severity, evidence=evidence, fix=fix)

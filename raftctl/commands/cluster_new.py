@@ -71,23 +71,23 @@ def _add_machines(
     session: Session, folder: CertificateFolder, name: str, typed: Sequence[Machine], admin: Wanted, days: int
 ) -> None:
     entry = read_config().contexts.get(name)
-    is_first = not folder.certificate("ca").exists()
-    if is_first and entry is not None:
+    is_first, grows = not folder.certificate("ca").exists(), bool(folder.node_ids())
+    if not grows and entry is not None:
         hint = f"for a further machine, work where its certs directory is; to begin again: raftctl context remove {name}"
         raise CtlError("refused", f"the context {name} exists already; nothing was written", hint=hint)
     with folder.together() as first:
-        grows = bool(folder.node_ids())
         machines = _numbered(folder, typed)
         if is_first:
             folder.make_authority(name)
-        if not has_admin(folder.tokens()):
+        if not has_admin(folder.tokens()) or not (grows or folder.certificate(admin.stem).exists()):
             folder.admit(folder.issue([admin]), "admin")
         places = [
             folder.add_machine(wanted_node(one.node_id, [one.host.strip("[]")], days), settings_of(name, one))
             for one in machines
         ]
-        first.append(lambda: _save_context(folder, name, entry, machines, admin))
-    if entry is None and (winner := next(filter(variable, ("ENDPOINT", "CONTEXT")), None)):
+        if entry is not None or not grows:
+            first.append(lambda: _save_context(folder, name, entry, machines, admin))
+    if not grows and (winner := next(filter(variable, ("ENDPOINT", "CONTEXT")), None)):
         session.output.warn(f"RAFTCTL_{winner} takes precedence over the context; run: unset RAFTCTL_{winner}")
     items = [
         {"node": one.node_id, "folder": str(place), "raft": one.raft, "management": one.url}
@@ -97,7 +97,12 @@ def _add_machines(
     lines = [f"{did} {listed(f'{place}/' for place in places)}."]
     if is_first:
         lines += [f"Keep {folder.path}/ here: it has the key of the authority and that of the admin."]
-    steps = [] if session.flags.dry_run else _next_steps(machines, places, grows=grows)
+    last = ["Form the cluster:", "  raftctl init"]
+    if grows:
+        named = (one.host.strip("[]") if one.has_usual_port else for_shell(one.management) for one in machines)
+        context = "" if entry is None or session.settings.context_name == name else f" -c {name}"
+        last = ["Add to the cluster:", f"  raftctl member add {' '.join(named)} --voter{context}"]
+    steps = [] if session.flags.dry_run else [*_copy_and_start(machines, places), *last]
     view = [*map(session.output.prose, lines), *steps]
     data = {"cluster": name, "certificates": str(folder.path), "items": items}
     session.output.show("plan" if session.flags.dry_run else "machines", data, view, items=items, names=places)
@@ -132,10 +137,10 @@ def _save_context(
     """Add the context and make it the current one, or add the machines to it."""
     urls = tuple(one.url for one in machines)
     authority, certificate = (str(folder.certificate(stem).absolute()) for stem in ("ca", admin.stem))
-    if entry is None and folder.has(folder.certificate(admin.stem)):
+    if entry is None:
         add_context(name, ContextEntry(endpoints=urls, cacert=authority, cert=certificate))
         use_context(name)
-    elif entry is not None and entry.cacert == authority:
+    elif entry.cacert == authority:
         known = recall(name)
         add_context(
             name, msgspec.structs.replace(entry, endpoints=tuple(dict.fromkeys((*entry.endpoints, *urls)))), replace=True
@@ -143,8 +148,8 @@ def _save_context(
         remember(name, known)
 
 
-def _next_steps(machines: Sequence[Machine], places: Sequence[Path], *, grows: bool) -> list[str]:
-    """Return the commands to type next."""
+def _copy_and_start(machines: Sequence[Machine], places: Sequence[Path]) -> list[str]:
+    """Return the commands that get the nodes running."""
     copies, starts = [], []
     for one, place in zip(machines, places, strict=True):
         if not one.is_local:
@@ -153,19 +158,13 @@ def _next_steps(machines: Sequence[Machine], places: Sequence[Path], *, grows: b
         starts.append(
             f"  raft-engine serve --config {for_shell(str(settings))}" + (" &" if one.is_local else f"   # on {one.host}")
         )
-    named = (one.host.strip("[]") if one.has_usual_port else for_shell(one.management) for one in machines)
-    last = (
-        ["Add to the cluster:", f"  raftctl member add {' '.join(named)} --voter"]
-        if grows
-        else ["Form the cluster:", "  raftctl init"]
-    )
-    return ["", *(["Copy each folder to its machine:", *copies] if copies else []), "Start each node:", *starts, *last]
+    return ["", *(["Copy each folder to its machine:", *copies] if copies else []), "Start each node:", *starts]
 
 
 def _renew(session: Session, folder: CertificateFolder, days: int | None) -> None:
     """Renew all certificates but those of the authority and of revoked clients."""
     with folder.together():
-        admitted = {line.host.partition(".")[0] for line in folder.tokens()}
+        admitted = {line.host.partition(".")[0] for line in folder.tokens() if line.host.startswith("client-")}
         wanted = [wanted_node(node_id, (), days or NODE_DAYS) for node_id in folder.node_ids()]
         wanted += [Wanted(file.stem, (), days or CLIENT_DAYS) for file in folder.files() if file.stem in admitted]
         if not wanted:
@@ -174,4 +173,4 @@ def _renew(session: Session, folder: CertificateFolder, days: int | None) -> Non
             )
         made = folder.issue(wanted, renew=True)
     show_made(session, made)
-    session.output.note("copy each certificate with its key to its machine; nodes load them without a restart")
+    session.output.note("copy each certificate and its key to its machine; no restart is needed")

@@ -221,7 +221,7 @@ class CertificateFolder:
 
     def _authority(self) -> Pair:
         certificate, key = self.certificate(_AUTHORITY), self.key(_AUTHORITY)
-        if not self.has(certificate) and not self.has(key):
+        if key not in (self._pending or ()) and not certificate.exists() and not key.exists():
             hint = f"first make one: {self.command('ca --domain NAME')}"
             raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
         return Pair(self._content(certificate), self._content(key))
@@ -288,10 +288,6 @@ class CertificateFolder:
         return _read(path) if pending is None else pending.contents
 
     # -- what is there -----------------------------------------------------------------------------
-
-    def has(self, path: Path) -> bool:
-        """Return whether a file exists, or is about to be written."""
-        return path in (self._pending or ()) or path.exists()
 
     def node_ids(self) -> list[int]:
         """Return the nodes that have a certificate."""

@@ -163,3 +163,10 @@ def test_any_text_is_a_machine_or_a_usage_error():
             machine = parse_machine("".join(rng.choices(parts, k=rng.randint(1, 7))))
             assert parse_machine(f"{machine.management}:{machine.raft_port}")[1:] == machine[1:]
             assert not {*machine.host} & {*'"\n\\ /'}
+
+
+def test_the_next_command_names_the_context_if_another_is_current(raftctl, here):
+    raftctl(NEW)
+    raftctl("context use demo")
+    assert "--voter -c orders" in raftctl("cluster new orders 10.0.0.4").out
+    assert read_config().current_context == "demo"

@@ -535,7 +535,7 @@ ADMIN, SHOP = {"role": "admin", "name": "ann"}, {"role": "write", "name": "shop"
 def test_a_node_that_lacks_a_token_is_named(cluster, raftctl):
     cluster.settings = {1: {"clients": [ADMIN, SHOP]}, 2: {"clients": [ADMIN]}, 3: {"clients": [SHOP, ADMIN]}}
     [one] = found(raftctl).values()
-    assert (one["node"], one["evidence"]) == (2, "lacks shop (write), which other nodes admit")
+    assert one["evidence"] == "node 2 lacks shop (write), which other nodes admit"
 
 
 def test_nodes_without_an_admin_are_a_warning(cluster, raftctl):
