@@ -79,7 +79,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     backup_problem: str = ""
     """What is wrong with the last recorded backup; empty: nothing."""
     settings: Mapping[int, NodeSettings | None] = {}
-    """Those of each node that answers; None: it does not report them."""
+    """Those of each node that answers; None: its version does not report them."""
     has_tokens_file: Mapping[int, bool] = {}
     """Whether a node uses the tokens in `certificate_folder`, as far as that is known."""
     retired: Mapping[int, RetiredList] = {}

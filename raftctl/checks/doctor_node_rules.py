@@ -48,7 +48,8 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(severity=Severity.WARN, node=node.node_id, evidence=f"{who}{node.error.detail}", fix=fix)
             continue
         fix = {
-            "unauthorized": "pass a token: --token-file FILE, or a certificate: --cert FILE --key FILE",
+            "unauthorized": "pass --token-file FILE, or --cert FILE --key FILE; if you did, "
+            "copy the tokens file that has your line to the node",
             "forbidden": "use a token or certificate with a higher role: --token-file FILE, or --cert FILE --key FILE",
             "not_an_endpoint": "correct the endpoint: raftctl context show",
         }.get(node.error.code, "")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,6 @@ from raft_engine.common.token_lines import tag_of
 from raftctl import __version__
 from raftctl.actions import backup_save
 from raftctl.actions.etcd.vitals import vitals_of
-from raftctl.actions.node_reports import Reports
 from raftctl.checks.backup_rules import age_check, dated_ahead
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
@@ -23,7 +23,7 @@ from raftctl.checks.health import EXIT_OF, Check, Condition, Health
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import ending
 from raftctl.cluster.etcd_vitals import Vitals
-from raftctl.cluster.models import Certificate
+from raftctl.cluster.models import Certificate, NodeSettings
 from raftctl.cluster.observation import Observation
 from raftctl.commands.all_contexts import show_all
 from raftctl.commands.options import AllContextsOption
@@ -100,7 +100,7 @@ def _gather(session: Session) -> DoctorInput:
     path, mode = _token_file(session)
     again = _second_poll(session)
     now = before if again is None else again
-    settings = session.client.settings([status.node_id for status in now.statuses])
+    settings = _settings(session, now)
     entry = session.settings.context_or_none
     known = recall(session.settings.context_name or "") if session.settings.endpoints_are_of_context else None
     return DoctorInput(
@@ -122,10 +122,20 @@ def _gather(session: Session) -> DoctorInput:
         etcd=vitals_of(session, now) if now.is_etcd else Vitals(),
         run=current_run(session, now),
         backup_problem=_backup_problem(session, now),
-        settings={node: None if isinstance(one, CtlError) else one for node, one in settings.items()},
-        has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if not isinstance(one, CtlError)]),
-        retired={} if now.is_etcd else Reports(now, "retired data", session.client.retired).found,
+        settings=settings,
+        has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None]),
     )
+
+
+def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings | None]:
+    """Return the settings of the nodes that answer; None for an earlier version."""
+    found: dict[int, NodeSettings | None] = {}
+    for node, one in session.client.settings([status.node_id for status in observed.statuses]).items():
+        if isinstance(one, NodeSettings) or one.status == HTTPStatus.NOT_FOUND:
+            found[node] = one if isinstance(one, NodeSettings) else None
+        elif not observed.is_etcd:
+            session.output.warn(f"the tokens and settings of node {node} are unknown: {one.message}")
+    return found
 
 
 def _has_tokens_file(session: Session, nodes: Sequence[int]) -> dict[int, bool]:

@@ -42,19 +42,21 @@ class Machines(Reader):
                 (state := self._cluster.directory / "var-lib-raft").mkdir()
                 (self.folder(node) / "data").symlink_to(state)
             words = [sys.executable, "-m", "raft_engine", *re.sub(r"\d", str(node), start).split()[1:]]
-            self.processes.append(subprocess.Popen(words, cwd=self.folder(node).parent, env=self._cluster.environment()))
+            with (self.folder(node) / "log").open("w") as log:
+                environment = self._cluster.environment()
+                self.processes.append(subprocess.Popen(words, cwd=self.folder(node).parent, env=environment, stderr=log))
         end = time.monotonic() + DEADLINE_S
         while not all(accepts_connections(f"{self.network}{node}:9101", 1) for node in nodes):
             assert time.monotonic() < end
             time.sleep(0.1)
 
-    def findings(self):
-        found = json.loads(self.type("raftctl doctor -o json", code=None).stdout)["data"]["findings"]
+    def findings(self, options=""):
+        found = json.loads(self.type(f"raftctl doctor -o json {options}", code=None).stdout)["data"]["findings"]
         return {one["rule"]: one["evidence"] for one in found if one["rule"] in {"tokens", "admin", "settings", "endpoints"}}
 
-    def until_doctor_finds(self, wanted):
+    def until_doctor_finds(self, wanted, options=""):
         end = time.monotonic() + DEADLINE_S
-        while (found := self.findings()) != wanted:
+        while (found := self.findings(options)) != wanted:
             assert time.monotonic() < end, found
 
 
@@ -90,3 +92,13 @@ def test_a_secure_cluster_is_formed_and_grown(page):
     for node in range(1, 5):
         page.type(f"scp certs/tokens 10.0.0.{node}:orders-{node}/")
     page.until_doctor_finds({"tokens": f"node 5 has other tokens than {page._cluster.directory}/certs/tokens"})
+
+    page.type("raftctl token revoke admin --override admin-left")
+    for node in range(1, 6):
+        page.type(f"scp certs/tokens 10.0.0.{node}:orders-{node}/")
+    page.until_doctor_finds(
+        {"admin": "nodes 1, 2, 3, 4 and 5 admit no admin, so nobody can change members or rebuild a node"},
+        "--token-file new.token",
+    )
+    assert "no admin is left" in (page.folder(2) / "log").read_text()
+    assert "node 2 of cluster" in page.type(f"raft-engine inspect --config {page.folder(2)}/node.toml", code=None).stdout

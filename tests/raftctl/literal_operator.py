@@ -140,11 +140,10 @@ class Operator:
                 if act(self, node, found):
                     return
                 break
-        if "ID=RAFT,URL" in fix:
+        if "member add HOST" in fix:
             new = max(self.world.nodes) + 1
             self.world.starts_empty(new)
-            address = self.world.address(new)
-            fix = fix.replace("ID=RAFT,URL", f"{new}={address['raft']},{address['management']}").replace("ID", str(new))
+            fix = fix.replace("HOST", self.world.address(new)["management"])
         if "curl " in fix:
             _curl, _h, kind, _d, body, address = shlex.split(fix[fix.index("curl ") :])
             name, _, value = kind.partition(":")
@@ -261,12 +260,17 @@ class Operator:
         self.raftctl(f"backup verify {file} --record")
         return True
 
+    def copy_files(self, _node: int, _found: re.Match[str]) -> bool:
+        self.world.settings.clear()
+        return True
+
     def wait(self, _node: int, _found: re.Match[str]) -> bool:
         return True
 
 
 BY_HAND = {
     r"(?:then|^) ?raftctl (cert ca [^;]*)": Operator.renew_authority,
+    "^copy certs/tokens to every node|the same value into every node.toml": Operator.copy_files,
     "^copy .*ca.crt": Operator.copy_authorities,
     r"^raftctl (cert .*); then copy (node-\d.crt)": Operator.renew_certificate,
     'write .*mode = "([a-z]+)"': Operator.set_tls,

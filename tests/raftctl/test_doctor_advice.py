@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from raftctl import deadline
-from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_tls_rules
+from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_settings_rules, doctor_tls_rules
 from raftctl.client import event_watch
 from raftctl.commands import doctor as command
 from raftctl.config.known_clusters import KnownCluster, remember
@@ -335,6 +335,9 @@ CASES = {
         "two nodes lack the new one": lambda w: new_authority(w, 1),
         "the nodes use the old one": lambda w: new_authority(w, 1, 2, 3),
     },
+    "tokens": {"one node has them": lambda w: w.settings.update({1: {"clients": [{"role": "admin", "name": "ann"}]}})},
+    "admin": {"none": lambda w: w.settings.update({n: {"clients": [{"role": "read", "name": "shop"}]} for n in w.nodes})},
+    "settings": {"they differ": lambda w: w.settings.update({n: {"settings": {"tls.refuse": [n]}} for n in w.nodes})},
     "answers": {"a node is down": lambda w: w.down.update({3: REFUSED})},
     "engine": {
         "stopped": lambda w: w._stop_raft(3, {}),
@@ -381,7 +384,12 @@ EACH = [(rule, case) for rule, cases in CASES.items() for case in cases]
 
 
 def test_every_rule_has_a_case():
-    assert {*doctor_cluster_rules.RULES, *doctor_tls_rules.RULES, *doctor_node_rules.RULES} == CASES.keys()
+    assert {
+        *doctor_cluster_rules.RULES,
+        *doctor_tls_rules.RULES,
+        *doctor_settings_rules.RULES,
+        *doctor_node_rules.RULES,
+    } == CASES.keys()
 
 
 @pytest.mark.sampled(3)

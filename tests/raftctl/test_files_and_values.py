@@ -233,7 +233,7 @@ def test_a_member_is_taken_as_people_type_it(cluster, raftctl, member):
     "member", ["4", "4=127.0.0.1:9204", "4=127.0.0.1,http://127.0.0.1:9104", "n4=127.0.0.1:9204,http://a"]
 )
 def test_what_is_no_member_is_2(cluster, raftctl, member):
-    assert "write ID=RAFT,URL" in raftctl("member add --yes", member, code=2).err
+    assert "or ID=RAFT,URL" in raftctl("member add --yes", member, code=2).err
     assert [] == cluster.requests
 
 

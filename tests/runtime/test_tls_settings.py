@@ -4,6 +4,7 @@ network.
 
 from __future__ import annotations
 
+import json
 import os
 import time
 
@@ -13,7 +14,8 @@ from raft_engine.__main__ import main
 from raft_engine.common.certificates import read_certificates
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import Role, hash_token
-from raft_engine.node_config import load_node_config
+from raft_engine.node_config import load_node_config, settings_by_name
+from raft_engine.node_settings import SETTINGS
 from raft_engine.server.certificate_watch import CertificateWatch, load_or_refuse
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import NodeId
@@ -355,3 +357,10 @@ def test_check_config_judges_wildcards_as_clients_do(tmp_path, capsys, host, war
 def test_a_node_that_requires_tls_advertises_https(tmp_path, text, scheme):
     config = load(tmp_path, f'{text}[advertise]\nmanagement = "http://n1:9101"\n')
     assert config.advertise.management == f"{scheme}://n1:9101"
+
+
+def test_every_setting_is_reported_by_its_name(tmp_path):
+    config = load(tmp_path, f"{FILES}[security]\n{TOKENS}trusted_proxies = ['10.0.0.0/24']\n")
+    reported = json.loads(json.dumps(settings_by_name(config)))
+    assert {name for name in SETTINGS if not name.startswith(("bootstrap.", "security.insecure_"))} < reported.keys()
+    assert (reported["security.trusted_proxies"], reported["raft.heartbeat_interval_ms"]) == (["10.0.0.0/24"], 50)

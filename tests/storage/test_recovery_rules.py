@@ -19,7 +19,7 @@ import pytest
 
 from raft_engine.errors import Damaged, NewerFormat, StorageError, StorageFailed, WrongDirectory
 from raft_engine.storage.directory.data_dir import DataDir
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.log.format import VERSION
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT, REBUILD_NODE_HINT
 from raft_engine.storage.two_slots import SLOT_BYTES
@@ -294,3 +294,8 @@ def test_a_file_of_the_directory_that_is_a_link_is_not_followed(node: Path, tmp_
     (node / "hard_state").symlink_to(tmp_path / "elsewhere")
     with pytest.raises(StorageFailed, match="ELOOP"):
         open_dir(node, Files())
+
+
+def test_a_data_directory_that_cannot_be_created_has_its_own_hint(tmp_path):
+    error = storage_failed(OSError(errno.EACCES, "Permission denied"), "opening the data directory", tmp_path / "none")
+    assert "choose another data_dir" in str(error)
