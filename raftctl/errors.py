@@ -56,6 +56,7 @@ EXIT_CODES: Final[Mapping[str, ExitCode]] = {
     "out_of_time": ExitCode.NOT_OBSERVED,
     "undone": ExitCode.UNDONE,
     "needs_attention": ExitCode.ATTENTION,
+    "needs_operator": ExitCode.ATTENTION,
     "lock_lost": ExitCode.ATTENTION,
     "journal_damaged": ExitCode.ATTENTION,
     "point_of_no_return": ExitCode.ATTENTION,

@@ -6,6 +6,10 @@
 #   stop = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member stop"
 #   wipe = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member wipe"
 #   start = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member start {initial_cluster}"
+#   load = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member load {retired}"
+#   restore = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member restore {retired}"
+#
+# The last two are for raftctl backup restore, and need etcd-data.sh beside this script.
 #
 # A new member list needs a new container. OPTIONS_FILE has its image and its options, and those of
 # etcd:
@@ -32,6 +36,7 @@ wipe)
     echo "there is no $DATA_DIR/member"
   fi
   ;;
+load | restore) exec sh "$(dirname "$0")/etcd-data.sh" "$1" "${2:-}" "$DATA_DIR" ;;
 start)
   if [ -z "${2:-}" ]; then
     exec docker start "$CONTAINER"
@@ -44,7 +49,7 @@ start)
     etcd --data-dir /data $ETCD_OPTIONS --initial-cluster "$2" --initial-cluster-state existing
   ;;
 *)
-  echo "usage: $0 stop | wipe | start INITIAL-CLUSTER" >&2
+  echo "usage: $0 stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
   exit 2
   ;;
 esac

@@ -6,6 +6,10 @@
 #   stop = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member stop"
 #   wipe = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member wipe"
 #   start = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member start {initial_cluster}"
+#   load = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member load {retired}"
+#   restore = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member restore {retired}"
+#
+# The last two are for raftctl backup restore, and need etcd-data.sh beside this script.
 #
 # The unit must read its options from ENV_FILE, and must not have --initial-cluster or
 # --initial-cluster-state on its command line: etcd ends if an option is given as a flag and as a
@@ -33,10 +37,8 @@ retire() {
   fi
 }
 
-case ${1:-} in
-stop) systemctl stop "$UNIT" ;;
-wipe)
-  now=$(date -u +%Y%m%dT%H%M%SZ)
+# Sets data and wal.
+find_directories() {
   data=${DATA_DIR:-$(variable ETCD_DATA_DIR)}
   if [ -z "$data" ]; then
     data=/var/lib/etcd
@@ -47,10 +49,21 @@ wipe)
     fi
   fi
   wal=${WAL_DIR:-$(variable ETCD_WAL_DIR)}
+}
+
+case ${1:-} in
+stop) systemctl stop "$UNIT" ;;
+wipe)
+  now=$(date -u +%Y%m%dT%H%M%SZ)
+  find_directories
   if [ -n "$wal" ]; then
     retire "$wal" "$wal.retired-$now"
   fi
   retire "$data/member" "$data/retired-$now"
+  ;;
+load | restore)
+  find_directories
+  exec sh "$(dirname "$0")/etcd-data.sh" "$1" "${2:-}" "$data" "$wal"
   ;;
 start)
   if [ -n "${2:-}" ]; then
@@ -65,7 +78,7 @@ start)
   systemctl start --no-block "$UNIT"
   ;;
 *)
-  echo "usage: $0 stop | wipe | start INITIAL-CLUSTER" >&2
+  echo "usage: $0 stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
   exit 2
   ;;
 esac

@@ -18,11 +18,13 @@ from raftctl.text import node_list
 
 _NO_QUORUM: Final = "re-adding it empty needs a quorum of the other voters, which is not up; if a majority is destroyed: raftctl recover plan"
 
-TO_RESTORE_ETCD = (
-    "save a survivor's data with raftctl snapshot save FILE, stop all members and Kubernetes API servers, and on every member run "
-    "etcdutl snapshot restore FILE --bump-revision 1000000000 --mark-compacted with the options in docs/etcd.md (Restore)"
+TO_RESTORE_ETCD: Final = "raftctl backup restore --from-survivor, which runs etcdutl and shows its plan first"
+IF_ALL_CORRUPT: Final = "if no majority has sound data: raftctl backup restore FILE"
+FROM_A_DATABASE: Final = (
+    "start the members with their old data; if a majority is destroyed: raftctl backup restore FILE, with a snapshot "
+    "or with a copy of a survivor's member/snap/db"
 )
-"""Without the two options the revision goes back, and clients keep caches of what is gone."""
+"""For etcd when nothing answers: a member that was started without a quorum does not."""
 
 
 def is_older_copy(observed: Observation, status: NodeStatus) -> bool:

@@ -31,7 +31,7 @@ class Page(NamedTuple):
 
 
 _NODE: Final = "Name, number or id of the member."
-_DRIVER: Final = "How to stop and start a member: manual, command or local. Default: from the context, else manual."
+_DRIVER: Final = "How to stop and start a member: kubeadm, command, local or manual. Default: from the context."
 _MEMBER: Final = {"URL": "NAME=PEER-URL", "HOST...": "NAME=PEER-URL"}
 PAGES: Final[Mapping[str, Page]] = {
     "nodes": Page("List the members with their addresses; with -o wide also their ids.", "nodes -o wide"),
@@ -54,7 +54,7 @@ PAGES: Final[Mapping[str, Page]] = {
     "snapshot": Page("Save a snapshot to a file."),
     "snapshot save": Page(
         "Save a snapshot to a file and verify it.\n\nIt needs no quorum. To restore a cluster from it: "
-        "etcdutl snapshot restore with --bump-revision and --mark-compacted; see docs/etcd.md.",
+        "raftctl backup restore FILE",
         options={"node": "Member that makes it; default: the follower that is least behind."},
     ),
     "compact": Page("Delete the history of keys before a revision.", options={"upto": "Oldest revision to keep."}),
@@ -109,7 +109,22 @@ PAGES: Final[Mapping[str, Page]] = {
         "drain cp3 --yes",
         options={"node": _NODE, "undo": None},
     ),
-    "backup": Page("Save a snapshot to a file, as snapshot save does."),
+    "backup": Page("Save, verify and restore snapshots."),
+    "backup restore": Page(
+        "Restore all members from one snapshot, or from the survivor of a lost quorum.\n\n"
+        "It needs etcdutl on this machine. The revision is bumped and marked as compacted, so that no client trusts its "
+        "cache. Old data is set aside. For machines that no driver reaches, it prints the commands and waits.",
+        "backup restore /backups/cp.db --dry-run",
+        {"URL": "NAME"},
+        {
+            "file": "Snapshot, or a copy of a member's database.",
+            "member": "Restore only these; repeatable. At a new place: NAME=PEER-URL,CLIENT-URL.",
+            "from_survivor": "Without a quorum: restore the data of the best member that answers.",
+            "driver": _DRIVER,
+            "etcdutl": "The program; default: that on PATH.",
+            "bump_revision": "Add this to the highest known revision; default: 1000000000.",
+        },
+    ),
     "backup verify": Page(
         "Check the hash of a snapshot. Needs no cluster.\n\nExit code: 0 intact, 14 damaged.",
         "backup verify /backups/cp.db",

@@ -10,9 +10,13 @@ import typer
 from raftctl.actions.backup_file import require_file
 from raftctl.actions.new_cluster import BackupUpload, choose_context, plan_restore
 from raftctl.actions.perform import approve
+from raftctl.commands.etcd_restore import restore_etcd
 from raftctl.commands.member_addresses import ask_members, urls_of
+from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
+from raftctl.errors import usage
 from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
+from raftctl.runbook.etcd.restore import BUMP
 from raftctl.runbook.runner import start
 from raftctl.session import Session
 from raftctl.text import for_shell, node_list, printable
@@ -23,19 +27,41 @@ _CATCH_UP_S: Final = 900.0
 @timeout_means(_CATCH_UP_S, "Time for the upload, and for the catch-up")
 def restore(
     session: Session,
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="Backup.")],
+    file: Annotated[Path | None, typer.Argument(metavar="FILE", help="Backup.")] = None,
     member: Annotated[
-        list[str],
+        list[str] | None,
         typer.Option(
             "--member", metavar="URL", help="An empty node, also as ID=RAFT,URL; repeatable. The first gets the backup."
         ),
-    ],
+    ] = None,
+    from_survivor: Annotated[
+        bool, typer.Option("--from-survivor", help="On etcd: restore a survivor of a lost quorum, not a file.")
+    ] = False,
+    driver: Annotated[
+        str | None, typer.Option("--driver", metavar="DRIVER", help="On etcd: how to stop and start the members.")
+    ] = None,
+    etcdutl: Annotated[Path | None, typer.Option("--etcdutl", metavar="FILE", help="On etcd: that program.")] = None,
+    bump_revision: Annotated[
+        int | None,
+        typer.Option("--bump-revision", min=1, max=1 << 60, metavar="N", help="On etcd: what is added to the revision."),
+    ] = None,
 ) -> None:
     """Create a new cluster from a backup, on empty nodes.
 
     The first node gets the backup and leads alone; then the others join, and the data of all is
     compared. Run it again to resume after an interruption; that restores nothing a second time.
     """
+    if session.settings.engine is Engine.ETCD:
+        if (file is not None) == from_survivor:
+            hint = "raftctl backup restore FILE; after a lost quorum: raftctl backup restore --from-survivor"
+            raise usage("name either a snapshot or --from-survivor", hint)
+        restore_etcd(session, file, member or [], driver=driver, program=etcdutl, bump=bump_revision or BUMP)
+        return
+    if from_survivor or (driver, etcdutl, bump_revision) != (None, None, None):
+        message = "--from-survivor, --driver, --etcdutl and --bump-revision are for contexts of etcd"
+        raise usage(message, "after a lost quorum of raft_engine: raftctl recover plan")
+    if file is None or not member:
+        raise usage(f"missing {'option --member' if file else 'argument FILE'}", "raftctl backup restore FILE --member URL")
     require_file(file, "restore")
     choose_context(session, urls_of(member))
     members = ask_members(session, member)

@@ -16,9 +16,10 @@ from raftctl.config.file import ContextEntry, NodeEntry, no_such_context, parse,
 from raftctl.config.kubeadm import MANIFEST, with_kubeadm
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
-from raftctl.errors import usage, without_passwords
+from raftctl.errors import CtlError, usage, without_passwords
 from raftctl.output.folding import Verbatim
 from raftctl.output.tables import Column, Table
+from raftctl.runbook.etcd.static_pod import data_dir_of
 from raftctl.session import Session
 from raftctl.text import printable
 
@@ -92,15 +93,15 @@ def add(
         ),
     ] = None,
     from_kubeadm: Annotated[
-        bool, typer.Option("--from-kubeadm", help="Take endpoints and certificates from kubeadm's static pod of etcd.")
+        bool, typer.Option("--from-kubeadm", help="Take endpoints, certificates and data directory from etcd's static pod.")
     ] = False,
     manifest: Annotated[
         Path | None, typer.Argument(metavar="[MANIFEST]", help=f"For --from-kubeadm; default: {MANIFEST}.")
     ] = None,
 ) -> None:
     """Add a context for the endpoints given with --endpoint."""
+    path = MANIFEST if manifest is None else path_of(str(manifest), "MANIFEST", code="usage").absolute()
     if from_kubeadm:
-        path = MANIFEST if manifest is None else path_of(str(manifest), "MANIFEST", code="usage")
         session.override_flags(**with_kubeadm(session.flags, path)._asdict())
     elif manifest is not None:
         message = f"unexpected argument {printable(without_passwords(str(manifest)))}"
@@ -121,16 +122,22 @@ def add(
         timeout=flags.timeout,
         request_timeout=flags.request_timeout,
         output=flags.output.value if flags.output else None,
+        manifest=str(path) if from_kubeadm else None,
         nodes={node_id: NodeEntry(driver=word) for node_id, word in drivers.items()},
     )
     if flags.dry_run:
         session.output.show("plan", {"add": name}, [f"would add the context {name}"], names=[name])
         return
     current = add_context(name, entry)
-    message = f"added: {name}{' (current)' if current else ''}"
-    session.output.show(
-        "context", {"name": name, "current": current, "endpoints": list(entry.endpoints)}, [message], names=[name]
-    )
+    view = [f"added: {name}{' (current)' if current else ''}"]
+    data = {"name": name, "current": current, "endpoints": list(entry.endpoints)}
+    if from_kubeadm:
+        try:
+            data["data_dir"] = data_dir_of(path)
+            view.append(printable(f"the member of this machine keeps its data in {data['data_dir']}"))
+        except CtlError as error:
+            session.output.warn(f"{error.message}; to rebuild or restore members, {error.hint}")
+    session.output.show("context", data, view, names=[name])
 
 
 def _parse_driver(text: str) -> tuple[int, str]:

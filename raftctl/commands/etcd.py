@@ -16,7 +16,7 @@ from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
 from raftctl.session import Session
-from raftctl.text import human_bytes, node_list, printable
+from raftctl.text import for_shell, human_bytes, node_list, printable
 
 _REWRITTEN_WITHIN_S: Final = 3600.0
 _SAVED_WITHIN_S: Final = 3600.0
@@ -101,6 +101,7 @@ def save_snapshot(
     text = f"saved by node {chosen}: {printable(str(path))} ({human_bytes(size)}, sha256 {sha256})"
     data = {"node": chosen, "path": str(path), "size_bytes": size, "sha256": sha256}
     session.output.show("snapshot", data, [text], names=[path])
+    session.output.note(f"to restore all members from it: raftctl backup restore {for_shell(str(path))}")
 
 
 def verify_snapshot(session: Session, stream: BinaryIO, name: str, *, record: bool) -> None:

@@ -30,7 +30,7 @@ class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
     """How runbooks stop, wipe and start one node."""
 
     driver: str = "http"
-    """`http`, `local`, `command` or `manual`."""
+    """`http`, `local`, `command` or `manual`; on etcd also `kubeadm`."""
     stop: str | None = None
     """Command that stops the node; for `driver = "command"`, like the next three."""
     wipe: str | None = None
@@ -39,6 +39,8 @@ class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
     """Command that undoes the wipe. Without it, a wipe cannot be undone."""
     start: str | None = None
     """Command that starts it."""
+    load: str | None = None
+    """On etcd: command that replaces its data with the tar file on standard input, for a restore."""
     time_limit: str | None = None
     """For one of these commands: 5m if it is not set."""
     member: str | None = None
@@ -78,6 +80,8 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     """`raftctl health` reports a last backup that is older, or missing: `26h`."""
     sandbox: str | None = None
     """Directory of the nodes that `raftctl dev up` started."""
+    manifest: str | None = None
+    """kubeadm's static pod of etcd, for the driver `kubeadm`; it names the data directory."""
     nodes: dict[int, NodeEntry] = {}
     """How runbooks treat each node, by id: the next table."""
 
@@ -138,8 +142,10 @@ def _node(node_id: str, written: object, where: str) -> tuple[int, NodeEntry]:
     if not node_id.isdecimal():
         raise CtlError("config", f"{where}: a node is named by its id, a positive integer")
     node = _converted(written, NodeEntry, f"{where}.")
-    if node.driver not in DRIVERS:
-        raise CtlError("config", f"{where}.driver is {node.driver!r}", hint=f"known are: {', '.join(DRIVERS)}")
+    if node.driver not in {*DRIVERS, "kubeadm"}:
+        raise CtlError(
+            "config", f"{where}.driver is {node.driver!r}", hint=f"known are: {', '.join(DRIVERS)}; on etcd kubeadm"
+        )
     return int(node_id), node
 
 

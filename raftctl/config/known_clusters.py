@@ -24,13 +24,15 @@ class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
     """The cluster of a context.
 
     `nodes`: the node id at each endpoint and member's URL. `lost`: the id of the cluster that the
-    context reached before, if this one began empty in its place.
+    context reached before, if this one began empty in its place. `peers`: the peer URLs of each voter
+    of etcd.
     """
 
     id: str
     name: str
     nodes: dict[str, int]
     lost: str = ""
+    peers: dict[int, tuple[str, ...]] = {}
 
 
 def recall(context: str) -> KnownCluster | None:

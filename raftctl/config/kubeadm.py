@@ -19,6 +19,16 @@ _OPTION: Final = re.compile(r"""^[ \t]*- +["']?--([\w-]+)=([^\s"']+)""", re.MULT
 _CLIENT: Final = "healthcheck-client"
 
 
+def options_in(manifest: Path) -> dict[str, str]:
+    """Return the options of etcd by name. Raises: CtlError: usage, it cannot be read."""
+    try:
+        with manifest.open("rb") as file:
+            return dict(_OPTION.findall(file.read(_BYTES_MAX).decode("utf-8-sig", "replace")))
+    except OSError as error:
+        hint = "run this as root on a control-plane node, or name the manifest after --from-kubeadm"
+        raise usage(f"{manifest} cannot be read: {error.strerror}", hint) from error
+
+
 def with_kubeadm(flags: Flags, manifest: Path) -> Flags:
     """Return `flags` with what they lack taken from a manifest.
 
@@ -26,12 +36,7 @@ def with_kubeadm(flags: Flags, manifest: Path) -> Flags:
     """
     if flags.engine is Engine.RAFT:
         raise usage("--from-kubeadm is for etcd", "leave out --engine")
-    try:
-        with manifest.open("rb") as file:
-            options = dict(_OPTION.findall(file.read(_BYTES_MAX).decode("utf-8-sig", "replace")))
-    except OSError as error:
-        hint = "run this as root on a control-plane node, or name the manifest after --from-kubeadm"
-        raise usage(f"{manifest} cannot be read: {error.strerror}", hint) from error
+    options = options_in(manifest)
     if "advertise-client-urls" not in options:
         hint = "name the static pod of etcd, or use --engine etcd with --endpoint, --cacert, --cert and --key"
         raise usage(f"{manifest} has no line '- --advertise-client-urls=URL'", hint)

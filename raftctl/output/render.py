@@ -264,8 +264,8 @@ class Output:
 
 
 def _fitted(text: str, stream: TextIO, indent: str | None = None) -> str:
-    """Return text for a stream: folded on a terminal, unless a runbook's command printed it."""
-    is_folded = stream.isatty() and not text.lstrip().startswith("| ")
+    """Return text for a stream: folded on a terminal, unless a runbook's command printed it, or it is one."""
+    is_folded = stream.isatty() and not text.lstrip().startswith(("| ", "$ "))
     return folded(text, terminal_columns(stream), indent) if is_folded else text
 
 

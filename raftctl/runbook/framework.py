@@ -66,8 +66,10 @@ from raftctl.session import Session
 
 T = TypeVar("T")
 Facts = dict[str, Any]
-_STOPS: Final = frozenset({"lock_lost"})
-"""Failures after which nothing is undone, because another run may be changing the cluster."""
+AWAITS_OPERATOR: Final = "needs_operator"
+"""The error of a step whose person has not acted yet."""
+_STOPS: Final = frozenset({"lock_lost", AWAITS_OPERATOR})
+"""Failures after which nothing is undone, because another run or a person may be changing the cluster."""
 LOCAL_FACT: Final = "process_"
 """Begins the names of facts that stay on this machine: they hold commands, and perhaps secrets."""
 _MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where"})
@@ -114,6 +116,9 @@ class Runbook(abc.ABC):
     name: ClassVar[str]
     awaits: ClassVar[frozenset[str]] = frozenset()
     """Rules that begin to hold soon after nodes were started: planning waits for them."""
+    replaces_cluster: ClassVar[bool] = False
+    """Whether it makes a new cluster in place of the context's. No node need answer then, and it takes
+    no lock, which the data that it replaces would have to hold."""
     params: msgspec.Struct
     node: int | None = None
     """The node that the whole run works on."""

@@ -322,3 +322,14 @@ class ClusterLock:
                 if not error.outcome_unknown:
                     break
         self._revision = None
+
+
+class NoLock(ClusterLock):
+    """The lock of a run that replaces the cluster: always held, and written nowhere."""
+
+    def _read(self) -> None:
+        return None
+
+    def _put(self, *_arguments: object) -> bool:
+        self._revision = 0
+        return True

@@ -17,6 +17,7 @@ from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestar
 from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
 from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
 from raftctl.runbook.etcd.restart import EtcdRestart, EtcdRestartParams
+from raftctl.runbook.etcd.restore import EtcdRestore, EtcdRestoreParams
 from raftctl.runbook.framework import Runbook
 from raftctl.runbook.journal import Record
 from raftctl.runbook.toml.runbook import FileParams, FileRunbook
@@ -37,6 +38,10 @@ def _etcd_replace(params: Mapping[str, Any]) -> Runbook:
 
 def _etcd_restart(params: Mapping[str, Any]) -> Runbook:
     return EtcdRestart(msgspec.convert(params, EtcdRestartParams, strict=False))
+
+
+def _etcd_restore(params: Mapping[str, Any]) -> Runbook:
+    return EtcdRestore(msgspec.convert(params, EtcdRestoreParams, strict=False))
 
 
 def _drain(params: Mapping[str, Any]) -> Runbook:
@@ -65,6 +70,7 @@ RUNBOOKS: Final[Mapping[str, Callable[[Mapping[str, Any]], Runbook]]] = {
     "etcd-rejoin-node": _etcd_rejoin,
     "etcd-replace-node": _etcd_replace,
     "etcd-rolling-restart": _etcd_restart,
+    "etcd-restore": _etcd_restore,
     "rolling-restart": _rolling_restart,
     "drain": _drain,
     "recover-finish": _recover_finish,

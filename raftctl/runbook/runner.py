@@ -26,7 +26,7 @@ from raftctl.output.tables import Table, Tone
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import Plan, Run, Runbook
 from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, unfinished_run
-from raftctl.runbook.lock import ClusterLock
+from raftctl.runbook.lock import ClusterLock, NoLock
 from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, write_receipt
 from raftctl.runbook.registry import runbook_of
 from raftctl.runbook.takeover import Takeover, current_run, plan_run
@@ -68,7 +68,7 @@ def start(session: Session, runbook: Runbook) -> None:
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
     session.changes.run = journal.run_id
     try:
-        lock = ClusterLock(session.client, journal.run_id, runbook.name, earlier.lock.holder if earlier else None)
+        lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name, earlier.lock.holder if earlier else None)
         run = Run(session, runbook, journal, lock, RunProgress(), session.flags.override)
         began = _began(session, runbook, plan, findings) | {"cluster_id": observed.cluster_id, "run": journal.run_id}
         run.progress.facts |= plan.facts
@@ -116,16 +116,17 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
     is_noted = False
     with_full_timeout = False
     seen = session.seen  # the command has just polled
+    observe = session.client.observe if runbook.replaces_cluster else session.observe
     while True:
         try:
-            observed = seen or session.observe(full_timeout_for=ALL_NODES if with_full_timeout else ())
+            observed = seen or observe(full_timeout_for=ALL_NODES if with_full_timeout else ())
         except CtlError as error:
             may_start = error.code == "unreachable" and bool(runbook.awaits) and not session.flags.dry_run
             if not may_start or starting.is_over or not session.deadline.again(every_s=0.5):
                 raise
             continue
         seen = None
-        session.check_name(observed.cluster)
+        session.check_name(observed.cluster or session.settings.context_name or "")
         plan, findings, earlier = plan_run(session, runbook, observed)
         failed = {item.rule for item in findings if item.verdict.refuses}
         if (
@@ -169,6 +170,10 @@ def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:
     rules = listed(error.rule_ids)
     message = f"{plan.what} is refused, nothing was changed: {rules} {'does' if len(error.rule_ids) == 1 else 'do'} not hold"
     return CtlError(error.code, message, hint=error.hint, rule_ids=error.rule_ids, measured=error.measured)
+
+
+def _lock_type(runbook: Runbook) -> type[ClusterLock]:
+    return NoLock if runbook.replaces_cluster else ClusterLock
 
 
 def _began(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Finding]) -> dict[str, object]:
@@ -261,15 +266,15 @@ def _go_on(session: Session, run_id: str, *, undo: bool) -> None:
         runbook = runbook_of(file.began)
         _check_receipt(file)
         if file.outcome not in RESUMABLE:
-            ClusterLock(session.client, journal.run_id, runbook.name).release_leftover()
+            _lock_type(runbook)(session.client, journal.run_id, runbook.name).release_leftover()
             _is_over(session, runbook, journal, file, undo=undo)
             return
-        _check_cluster(session, file)
+        _check_cluster(session, file, by_name=runbook.replaces_cluster)
         progress = RunProgress()
         for record in file.records:
             progress.take(record)
         overrides = [*file.began.get("overrides", []), *session.flags.override]
-        lock = ClusterLock(session.client, journal.run_id, runbook.name)
+        lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name)
         run = Run(session, runbook, journal, lock, progress, overrides)
         _check_steps(runbook, run, file)
         run.show_progress()
@@ -308,8 +313,15 @@ def _check_receipt(file: RunFile) -> None:
         raise CtlError("journal_damaged", message, hint=f"check with: raftctl runs show {file.run_id}")
 
 
-def _check_cluster(session: Session, file: RunFile) -> None:
-    """Raises: CtlError: this is not the cluster of the run, or not the one named by `--confirm`."""
+def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> None:
+    """Raises: CtlError: this is not the cluster of the run, or not the one named by `--confirm`.
+
+    Args:
+        by_name: the run changes the id, so the name of the context must do.
+    """
+    if by_name and session.settings.context_name == file.began.get("cluster"):
+        session.check_name(str(file.began["cluster"]))
+        return
     if isinstance(session.client, EtcdClient):  # the run may have stopped the only endpoint
         session.client.resume(file.began.get("cluster_id", ""), file.began.get("members", []))
     observed = session.observe()

@@ -27,6 +27,9 @@ from tests.ports import free_ports, is_free
 PROGRAM = shutil.which("etcd", path=os.environ.get("ETCD_BIN")) or shutil.which("etcd")
 OTHER_PROGRAMS = [path for path in (Path(sys.prefix, "etcd-3.5", "etcd"),) if path.exists()]
 """Versions beside the usual one: `sh scripts/install_etcd.sh`."""
+CURRENT = next((path for path in (Path(PROGRAM or "etcd"), *OTHER_PROGRAMS) if path.with_name("etcdutl").exists()), None)
+"""A version with etcdutl beside it."""
+needs_etcdutl = pytest.mark.skipif(CURRENT is None, reason="there is no etcd with etcdutl: sh scripts/install_etcd.sh")
 needs_etcdctl = pytest.mark.skipif(
     shutil.which("etcdctl") is None, reason="there is no etcdctl on PATH (Debian: etcd-client)"
 )
@@ -80,11 +83,10 @@ class EtcdCluster:
     def __exit__(self, *_error: object) -> None:
         for number in list(self.running):
             self.kill(number)
-        for file in self.folder.glob("*.pid"):  # started by raftctl's commands
-            pid = file.read_text("utf-8").strip()
+        for process in Path("/proc").glob("[0-9]*"):  # started by raftctl's drivers, in the folder of this cluster
             with suppress(OSError):
-                if pid and Path(f"/proc/{pid}/cwd").readlink() == self.folder:
-                    os.kill(int(pid), signal.SIGKILL)
+                if (process / "cwd").readlink() == self.folder and (process / "exe").samefile(self.program):
+                    os.kill(int(process.name), signal.SIGKILL)
 
     def fill(self, count: int, size: int = 10) -> bool:
         """Write values of this size to some keys; return whether all were accepted."""

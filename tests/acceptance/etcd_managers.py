@@ -8,13 +8,14 @@ import os
 import shutil
 import subprocess
 import threading
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
 import yaml
 
 from tests.acceptance.cluster import ROOT
-from tests.acceptance.etcd_cluster import EtcdCluster, environment
+from tests.acceptance.etcd_cluster import CURRENT, EtcdCluster, environment
 
 _COMMON = """\
 #!/bin/sh
@@ -81,7 +82,7 @@ class ManagedCluster(EtcdCluster):
     """Three members that a service manager runs; raftctl uses its script."""
 
     def __init__(self, folder: Path, manager: str) -> None:
-        super().__init__(folder)
+        super().__init__(folder, program=CURRENT)
         self.manager = manager
         programs = folder / "bin"
         programs.mkdir()
@@ -93,6 +94,7 @@ class ManagedCluster(EtcdCluster):
         script = ROOT / "examples" / "etcd" / f"{manager}.sh"
         self.command = f"env PATH={programs}:{os.environ['PATH']} {variables} sh {script}"
         self.commands = {verb: f"{self.command} {verb}" for verb in ("stop", "wipe", "start")}
+        self.commands |= {verb: f"{self.command} {verb} {{retired}}" for verb in ("load", "restore")}
         self._kubelet = Kubelet(folder, self.program)
 
     def __enter__(self) -> Self:
@@ -137,7 +139,7 @@ class ManagedCluster(EtcdCluster):
 
 
 class Kubelet:
-    """Runs a member for each manifest, and ends it when the manifest is gone."""
+    """Runs a member for each manifest, and ends it when the manifest is gone or was moved."""
 
     def __init__(self, folder: Path, program: str) -> None:
         self._folder = folder
@@ -145,6 +147,7 @@ class Kubelet:
         self._manifests = folder / "manifests"
         self._manifests.mkdir()
         self._running: dict[str, subprocess.Popen[bytes]] = {}
+        self._changed_at: dict[str, int] = {}
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._run)
 
@@ -163,14 +166,21 @@ class Kubelet:
             self._look()
 
     def _look(self) -> None:
-        wanted = {path.stem: path for path in self._manifests.glob("*.yaml")}
-        for name in [name for name in self._running if name not in wanted]:
+        wanted = {}
+        for path in self._manifests.glob("*.yaml"):
+            with suppress(FileNotFoundError):
+                wanted[path.stem] = path.stat().st_ctime_ns, path.read_text("utf-8")
+        for name in [name for name in self._running if name not in wanted or wanted[name][0] != self._changed_at[name]]:
             process = self._running.pop(name)
             process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(2)  # the grace period
+            process.kill()
             process.wait()
             (self._folder / f"{name}.pid").unlink()
         for name in [name for name in wanted if name not in self._running]:
-            pod = yaml.safe_load(wanted[name].read_text("utf-8"))
+            self._changed_at[name], text = wanted[name]
+            pod = yaml.safe_load(text)
             words = [self._program, *pod["spec"]["containers"][0]["command"][1:]]
             with (self._folder / f"{name}.log").open("ab") as log:
                 process = subprocess.Popen(words, stdout=log, stderr=log, env=environment(self._folder), cwd=self._folder)

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.cluster import ROOT
-from tests.acceptance.etcd_cluster import needs_etcd
+from tests.acceptance.etcd_cluster import CURRENT, needs_etcd
 from tests.acceptance.etcd_managers import COMMANDS, ManagedCluster
 
 
 @pytest.mark.exhaustive
 @needs_etcd
 @pytest.mark.parametrize("manager", COMMANDS)
-def test_a_member_is_rebuilt_by_the_script_of_its_service_manager(tmp_path: Path, manager: str):
+def test_a_member_is_rebuilt_and_all_are_restored_by_the_script_of_its_service_manager(tmp_path: Path, manager: str):
     with ManagedCluster(tmp_path, manager) as cluster:
         cluster.create()
         cluster.add_context()
@@ -31,6 +31,10 @@ def test_a_member_is_rebuilt_by_the_script_of_its_service_manager(tmp_path: Path
         assert receipt["new_id"] != receipt["old_id"]
         assert len([*(tmp_path / "m2").glob("retired-*/snap/db")]) == 1
         assert cluster.data("verify", "digest")["equal"] is True
+        if CURRENT is not None:
+            etcdutl = str(CURRENT.with_name("etcdutl"))
+            restored = cluster.data("backup", "restore", receipt["backup"], "--etcdutl", etcdutl, "--yes", "--confirm", "cp")
+            assert len([*tmp_path.glob(f"m?/{restored['retired']}/snap/db")]) == 3
 
 
 _MANIFEST = """\

@@ -30,6 +30,7 @@ class Kubernetes:
         self.directory, self._stack = directory, stack
         self._files = ":"
         self._servers: list[subprocess.Popen[bytes]] = []
+        self._watches: dict[Path, subprocess.Popen[bytes]] = {}
         self._environment = {
             "PATH": f"{sys.prefix}/bin:{os.environ['PATH']}",
             "HOME": str(directory),
@@ -38,7 +39,21 @@ class Kubernetes:
         (directory / "deploy").symlink_to(ROOT / "deploy")
 
     def start(self) -> None:
-        clients, peers, api = (f"127.0.0.1:{port}" for port in free_ports(3))
+        clients, peers = (f"127.0.0.1:{port}" for port in free_ports(2))
+        self._launch(
+            f"etcd --listen-client-urls=http://{clients} --advertise-client-urls=http://{clients} "
+            f"--listen-peer-urls=http://{peers}"
+        )
+        self.start_api_server(f"--etcd-servers=http://{clients}")
+        self._launch(
+            f"kube-controller-manager --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false --controllers={CONTROLLERS}"
+        )
+        self.must("kubectl create namespace data")
+        self.must("kubectl label namespace data pod-security.kubernetes.io/{enforce,warn}=restricted")
+
+    def start_api_server(self, store: str) -> None:
+        """`store`: its options for etcd."""
+        api = f"127.0.0.1:{free_ports(1)[0]}"
         authority, token = Authority(self.directory / "pki"), secrets.token_hex()
         cert, key = authority.issue("api", "127.0.0.1")
         (self.directory / "users.csv").write_text(f"{token},admin,1,system:masters\n")
@@ -52,21 +67,12 @@ class Kubernetes:
         }
         (self.directory / "kubeconfig").write_text(json.dumps(config))
         self._launch(
-            f"etcd --listen-client-urls=http://{clients} --advertise-client-urls=http://{clients} "
-            f"--listen-peer-urls=http://{peers}"
-        )
-        self._launch(
-            f"kube-apiserver --etcd-servers=http://{clients} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 "
+            f"kube-apiserver {store} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 "
             f"--secure-port={api.partition(':')[2]} --endpoint-reconciler-type=none --token-auth-file=users.csv "
             f"--tls-cert-file={cert} --tls-private-key-file={key} --service-cluster-ip-range=10.96.0.0/24 "
             f"--service-account-issuer=https://{api} --service-account-key-file={cert} --service-account-signing-key-file={key}"
         )
         wait_until(lambda: self.run("kubectl get --raw /readyz || sleep 0.5").stdout == "ok", "the API server is ready")
-        self._launch(
-            f"kube-controller-manager --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false --controllers={CONTROLLERS}"
-        )
-        self.must("kubectl create namespace data")
-        self.must("kubectl label namespace data pod-security.kubernetes.io/{enforce,warn}=restricted")
 
     def _launch(self, line: str) -> None:
         words = line.split()
@@ -83,6 +89,19 @@ class Kubernetes:
         return subprocess.run(
             command, cwd=self.directory, env=self._environment, capture_output=True, text=True, timeout=120, check=False
         )
+
+    def watch(self, path: str) -> Path:
+        """Begin one watch, which is not renewed; return the file of its events."""
+        file = self.directory / f"watch-{len(self._watches)}.json"
+        with file.open("wb") as events:
+            command = ["kubectl", "get", "--raw", f"{path}?watch=1"]
+            self._watches[file] = subprocess.Popen(command, env=self._environment, stdout=events, stderr=events)
+        self._stack.callback(self._watches[file].wait)
+        self._stack.callback(self._watches[file].kill)
+        return file
+
+    def has_ended(self, watch: Path) -> bool:
+        return wait_until(lambda: self._watches[watch].poll() is not None, "the watch has ended")
 
     def must(self, line: str) -> str:
         done = self.run(line)

@@ -51,10 +51,8 @@ def test_the_old_address_of_a_member_of_etcd_is_no_problem_of_the_cluster():
     assert {"endpoints": "raftctl context refresh -c cp"} == {one.rule: one.fix for one in found}
 
 
-def test_the_advice_for_a_lost_quorum_saves_the_survivor_and_bumps_the_revision():
-    advice = to_restore_quorum(healthy())
-    assert advice.index("raftctl snapshot save") < advice.index("etcdutl snapshot restore")
-    assert "--bump-revision 1000000000 --mark-compacted" in advice
+def test_the_advice_for_a_lost_quorum_leads_to_the_restore_of_a_survivor():
+    assert "raftctl backup restore --from-survivor" in to_restore_quorum(healthy())
 
 
 def diagnoses(**changes):

@@ -79,6 +79,11 @@ def is_snapshot(stream: BinaryIO) -> bool:
     return isinstance(stream, io.BufferedReader) and stream.peek(20)[16:20] == _MAGIC
 
 
+def has_hash(size: int) -> bool:
+    """Return whether a file of this size can end with a hash; a database itself is whole blocks."""
+    return size % _BLOCK_BYTES != 0
+
+
 def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
     """Check the hash at the end of a snapshot; return its size and SHA-256.
 

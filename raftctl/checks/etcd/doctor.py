@@ -14,7 +14,7 @@ from typing import Final
 from raft_engine.common.certificates import renewal_due, seconds
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
-from raftctl.checks.recovery_advice import is_retired, no_leader, to_restore_quorum
+from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader, to_restore_quorum
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.text import expiry, human_bytes, human_ms, human_seconds, listed, node_list, printable
@@ -88,13 +88,16 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     if quorum.is_lost:
         evidence = f"{quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed: writes are impossible"
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=to_restore_quorum(facts.now))
+    elif facts.now.nodes and all(node.error is not None and node.error.code == "unreachable" for node in facts.now.nodes):
+        evidence = "no member answers; one that was started without a quorum does not until there is one"
+        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=FROM_A_DATABASE)
 
 
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         for alarm in status.alarms:
             rebuild = _TO_REBUILD.replace("N", str(alarm.node or "N"))
-            fix = {"nospace": _to_free_space(facts), "corrupt": f"raftctl verify digest; {rebuild}"}.get(
+            fix = {"nospace": _to_free_space(facts), "corrupt": f"raftctl verify digest; {rebuild}; {IF_ALL_CORRUPT}"}.get(
                 alarm.code, alarm.hint
             )
             evidence = f"{alarm.code}: {alarm.detail}"

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown
 from raftctl.checks.limits import LAG_MAX
 from raftctl.checks.member_rules import no_lock
-from raftctl.checks.recovery_advice import TO_RESTORE_ETCD
+from raftctl.checks.recovery_advice import IF_ALL_CORRUPT, TO_RESTORE_ETCD
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import Observation
@@ -71,6 +71,8 @@ def data_agrees(digests: Digests, threshold: str, *, overridable: bool = False) 
     hint = "raftctl verify digest"
     if len(hashes) > 1 or (hashes and not missing):
         measured = "equal hashes" if len(hashes) == 1 else f"{len(hashes)} different hashes"
-        return finding("data-agrees", len(hashes) == 1, measured, threshold, hint=hint, overridable=overridable)
+        return finding(
+            "data-agrees", len(hashes) == 1, measured, threshold, hint=f"{hint}; {IF_ALL_CORRUPT}", overridable=overridable
+        )
     why = f"no hash of {listed(missing) or 'any member'}"
     return unknown("data-agrees", why, threshold, hint=hint, overridable=overridable)

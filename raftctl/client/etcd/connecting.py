@@ -72,6 +72,7 @@ def _keep(context: str, new: Mapping[str, int]) -> None:
     with contextlib.suppress(CtlError):
         entry = read_config().contexts[context]
         nodes = dict(entry.nodes)
+        default = NodeEntry(driver="kubeadm" if entry.manifest else "manual")
         for member, number in new.items():
-            nodes[number] = msgspec.structs.replace(nodes.get(number, NodeEntry(driver="manual")), member=member)
+            nodes[number] = msgspec.structs.replace(nodes.get(number, default), member=member)
         add_context(context, msgspec.structs.replace(entry, nodes=nodes), replace=True)

@@ -23,7 +23,7 @@ from raftctl.client.server_sent_events import RawEvent
 from raftctl.cluster import models
 from raftctl.cluster.etcd_vitals import Metrics, PrefixUsage
 from raftctl.cluster.models import ActionReply, DigestReply, Expect, NodeSettings, NodeStatus
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.text import counted, human_bytes
@@ -80,6 +80,16 @@ class EtcdClient:
     def resume(self, cluster_id: str, urls: Sequence[str]) -> None:
         """Also look for a cluster where the journal of a run has seen its members."""
         self._poller.identity.resume(cluster_id, urls)
+
+    def follow(self, cluster_id: str, urls: Sequence[str]) -> None:
+        """Work with the cluster that a restore has made, and let the context remember it."""
+        self._poller.identity.follow(cluster_id, urls)
+        self.observe(full_timeout_for=ALL_NODES)
+
+    def listed_members(self) -> dict[int, Member]:
+        """Return the members by number, as last listed, also without a quorum."""
+        poller = self._poller
+        return {node: msgspec.structs.replace(one, client_urls=poller.urls_of(one)) for node, one in poller.members.items()}
 
     def node_named(self, typed: str) -> int:
         """Return the number of the member that a person means, among those last listed. Raises:
@@ -314,6 +324,15 @@ class EtcdClient:
         except CtlError:
             return False
 
+    def cluster_at(self, url: str) -> str | None:
+        """Return the id of the cluster that answers at a URL. Raises: CtlError: it refuses this user."""
+        try:
+            return f"{self._ask_status(url).header.cluster:x}"
+        except CtlError as error:
+            if error.code in {"unauthorized", "forbidden"}:
+                raise
+            return None
+
     # -- keys: the lock of runbooks ----------------------------------------------------------------
 
     def kv_get(self, key: bytes, *, consistency: str) -> models.Value:  # noqa: ARG002 (always linearizable)
@@ -437,6 +456,10 @@ class EtcdClient:
         of different data may name any member or none, and end when the one that differed is gone.
         """
         self._clear(lambda member, name: member == member_id or name == "corrupt")
+
+    def clear_inherited_alarms(self) -> int:
+        """Clear the alarms that a snapshot has brought along; return how many there were."""
+        return self._clear(lambda member, _name: member not in self._poller.ids.values())
 
     def _clear(self, is_meant: Callable[[int, str], bool]) -> int:
         """Return how many alarms were cleared. `is_meant` gets the id of the member and the

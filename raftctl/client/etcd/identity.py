@@ -35,12 +35,14 @@ class Identity:
             self.id = most
         return most
 
-    def learn(self, nodes: Mapping[str, int]) -> None:
-        """Take note of the current members: the node number at each client URL."""
+    def learn(self, nodes: Mapping[str, int], peers: Mapping[int, tuple[str, ...]]) -> None:
+        """Take note of the current members: the node number at each client URL, and the peer URLs
+        of each voter.
+        """
         if not self.id:
             return
         self.urls, self.is_in_use = tuple(nodes), True
-        known = KnownCluster(self.id, self._context or self.id, dict(nodes))
+        known = KnownCluster(self.id, self._context or self.id, dict(nodes), peers=dict(peers))
         if self._context is not None and known != self._known:
             remember(self._context, known)
         self._known = known
@@ -49,6 +51,10 @@ class Identity:
         """Add the members from the journal of a run, unless another cluster is meant."""
         if self.id in {"", cluster_id}:
             self.id, self.urls, self.is_in_use = cluster_id, (*self.urls, *urls), True
+
+    def follow(self, cluster_id: str, urls: Iterable[str]) -> None:
+        """Mean the cluster that has taken the place of the known one."""
+        self.id, self.urls, self.is_in_use = cluster_id, tuple(urls), True
 
     @property
     def hint(self) -> str:

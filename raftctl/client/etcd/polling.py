@@ -108,7 +108,8 @@ class Poller:
         self.urls |= {numbers[member]: reply.url for member, reply in at.items() if member in numbers}
         members = tuple(msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in members)
         if members:
-            self.identity.learn({url: numbers[member.id] for member in members for url in member.client_urls})
+            peers = {numbers[member.id]: member.peer_urls for member in members if not member.is_learner}
+            self.identity.learn({url: numbers[member.id] for member in members for url in member.client_urls}, peers)
         view = _view(own, members, numbers)
         rows = [self._row(member, at.get(member.id), failed, view) for member in members]
         absent = {url for member in members if member.id not in at for url in member.client_urls}

@@ -13,7 +13,7 @@ SUPPORTED: Final = frozenset(
         *("trigger.transfer_leader", "trigger.heartbeat", "explain.transfer_leader", "explain.heartbeat"),
         *("member.add", "member.promote", "member.remove", "explain.add", "explain.promote", "explain.remove"),
         *("etcd.compact", "etcd.defragment", "etcd.clear_alarms", "etcd.save_snapshot", "backup.save", "backup.status"),
-        "backup.verify",
+        *("backup.verify", "backup_restore.restore"),
         "support_bundle.support_bundle",
         *("rejoin.rejoin_node", "explain.rejoin_node", "runs.resume", "runs.abort"),
         *(
@@ -46,7 +46,7 @@ _BY_MODULE: Final[Mapping[str, str]] = {
     "history": "etcd keeps its history in the logs of its members; from now on: raftctl watch",
     "retired": "remove retired-TIME in the member's data directory once it is healthy; see docs/etcd.md",
     "kv": "etcdctl get, put and del",
-    "backup": "raftctl backup verify FILE checks a snapshot; to restore: etcdutl snapshot restore, with the options in docs/etcd.md",
+    "backup": "raftctl backup verify FILE checks a snapshot; to restore it: raftctl backup restore FILE",
 }
 
 

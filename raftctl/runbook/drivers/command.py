@@ -20,6 +20,7 @@ import string
 import subprocess
 import time
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import IO, Final
 
 from raftctl.client.interface import ClusterClient
@@ -104,21 +105,24 @@ def warn_of_templates(output: Output, entry: NodeEntry, node: int) -> None:
                 output.warn(warning)
 
 
-def run_words(words: list[str], where: str, limit_s: float, poll: Poll, report: Callable[[str], None]) -> str:
+def run_words(
+    words: list[str], where: str, limit_s: float, poll: Poll, report: Callable[[str], None], stdin: Path | None = None
+) -> str:
     """Run one command, show its output as it arrives, and return it.
 
     Raises: CtlError: `command_failed`, with its exit status and last lines.
     """
     report(f"$ {shlex.join(words)}")
     try:
-        process = subprocess.Popen(  # noqa: S603 (a command from the operator's own file, without a shell)
-            words,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-            env=_environment(words[0]),
-        )
+        with (stdin or Path(os.devnull)).open("rb") as source:
+            process = subprocess.Popen(  # noqa: S603 (a command from the operator's own file, without a shell)
+                words,
+                stdin=source,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+                env=_environment(words[0]),
+            )
     except OSError as error:
         raise CtlError("command_failed", f"{where}: {words[0]} cannot be started: {error}") from error
     output, in_time = _watch(process, poll(limit_s), report)

@@ -1,12 +1,15 @@
-"""Stops, wipes and starts a member of etcd: with commands from the context, as a process of this
-machine, or by asking a person.
+"""Stops, wipes, loads and starts a member of etcd: with commands from the context, as a process or
+static pod of this machine, or by asking a person.
 
 Every command may be repeated. A start gets the options that the member needs now.
 """
 
 from __future__ import annotations
 
+import shlex
+from collections import defaultdict
 from collections.abc import Callable, Mapping
+from pathlib import Path
 
 import msgspec
 
@@ -15,35 +18,42 @@ from raftctl.errors import CtlError, usage
 from raftctl.runbook.drivers.command import TIME_LIMIT_S, check_templates, run_words, warn_of_templates, words_of
 from raftctl.runbook.drivers.selection import check_commands_are_ours
 from raftctl.runbook.etcd.local_driver import LocalMember, MemberProcess, process_of
-from raftctl.runbook.framework import Run
+from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, StaticPod, manifest_of, static_pod
+from raftctl.runbook.framework import Facts, Run
 from raftctl.session import Session
-from raftctl.text import human_seconds
+from raftctl.text import for_shell, human_seconds, printable
 
-DRIVERS = ("command", "local", "manual")
+DRIVERS = ("command", "kubeadm", "local", "manual")
 _EXAMPLES = {
     "stop": "ssh root@HOST /usr/local/sbin/etcd-member stop",
     "wipe": "ssh root@HOST /usr/local/sbin/etcd-member wipe",
     "start": "ssh root@HOST /usr/local/sbin/etcd-member start {initial_cluster}",
+    "load": "ssh root@HOST /usr/local/sbin/etcd-member load {retired}",
+    "restore": "ssh root@HOST /usr/local/sbin/etcd-member restore {retired}",
 }
 """The scripts in `examples/etcd/` take these words."""
+_ARGUMENTS = {"start": "initial_cluster", "load": "retired", "restore": "retired"}
 POLLS_UNTIL_DOWN = 3
 """A single reply may get lost."""
 
 
-def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool) -> str:
-    """Return the name of a member's driver: by option, else from the context, else `manual`.
+def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool, loads: bool = False) -> str:
+    """Return the name of a member's driver: by option, else from the context, else `manual`, or
+    `kubeadm` if the context has a manifest.
 
     Args:
         wipes: whether the member is going to lose its data.
+        loads: whether it is going to get that of a snapshot.
     Raises: CtlError: usage, etcd has no such driver; config, commands are missing or wrong.
     """
     name = asked or session.settings.node(node).driver
-    name = "manual" if asked is None and name == "http" else name
-    check_member_driver(session, node, name, wipes=wipes)
+    if asked is None and name == "http":
+        name = "kubeadm" if session.settings.context and session.settings.context.manifest else "manual"
+    check_member_driver(session, node, name, wipes=wipes, loads=loads)
     return name
 
 
-def check_member_driver(session: Session, node: int, name: str, *, wipes: bool = True) -> None:
+def check_member_driver(session: Session, node: int, name: str, *, wipes: bool = True, loads: bool = False) -> None:
     """Raises: CtlError: as `member_driver`."""
     if name not in DRIVERS:
         raise usage(f"the driver {name!r} does not work on etcd", f"use one of: {', '.join(DRIVERS)}")
@@ -51,22 +61,25 @@ def check_member_driver(session: Session, node: int, name: str, *, wipes: bool =
         check_commands_are_ours()
     if name == "command":
         entry = session.settings.node(node)
-        for verb in ("stop", "wipe", "start") if wipes else ("stop", "start"):
+        for verb in ("stop", "start", *["wipe"] * wipes, *["load", "restore"] * loads):
             if getattr(entry, verb) is None:
                 message = f"the driver command needs contexts.{session.settings.context_name}.nodes.{node}.{verb}"
                 raise CtlError("config", message, hint=f"for example: {verb} = {_EXAMPLES[verb]!r}; or use --driver manual")
+            words_of(getattr(entry, verb), defaultdict(lambda: "x"), f"{verb} of node {node}")
         check_templates(entry, node, wipes=wipes)
         warn_of_templates(session.output, entry, node)
 
 
-def driver_facts(session: Session, node: int, driver: str, member: Mapping[str, str]) -> dict[str, MemberProcess]:
-    """Return what a driver must know of a member before it is stopped: its command line, for
-    `local`.
+def driver_facts(session: Session, node: int, driver: str, member: Mapping[str, str]) -> Facts:
+    """Return what a driver must know of a member before it is stopped: its command line for
+    `local`, its pod for `kubeadm`.
 
     Args:
-        member: its `name` and `client_url`.
+        member: its `name`, `client_url` and `peer_url`.
     Raises: CtlError: refused, it is not known.
     """
+    if driver == "kubeadm":
+        return {f"process_pod_{node}": static_pod(manifest_of(session), member["name"], member["peer_url"])}
     if driver != "local":
         return {}
     entry = session.settings.node(node)
@@ -74,12 +87,22 @@ def driver_facts(session: Session, node: int, driver: str, member: Mapping[str, 
     return {f"process_{node}": process_of(member["name"], member["client_url"], start)}
 
 
+def how_driven(facts: Facts, node: int, driver: str) -> str:
+    """Return for a plan who acts on a member, and where. `facts`: with those of `driver_facts`."""
+    known = facts.get(f"process_{node}") or facts.get(f"process_pod_{node}")
+    if known is not None and known.data_dir is not None:
+        return f"in {known.data_dir}"
+    return {"command": "by the context's commands", "kubeadm": "by commands that you type"}.get(driver, "by hand")
+
+
 class MemberDriver:
-    """Args:
-    client_url: of the member.
-    limit_s: how long to wait until a stop or a start is observed.
-    wipes: as for `member_driver`.
-    as_before: start it with the command line with which it ran.
+    """The driver of one member. `asks`: whether a person has to act.
+
+    Args:
+        client_url: of the member.
+        limit_s: how long to wait until a stop or a start is observed.
+        wipes: as for `member_driver`.
+        as_before: start it with the command line with which it ran.
     """
 
     def __init__(
@@ -98,39 +121,66 @@ class MemberDriver:
         if as_before and process is not None and process.before is not None:
             process = msgspec.structs.replace(process, words=process.before)
         self._local = LocalMember(process, client_url) if name == "local" and process is not None else None
+        self._pod = run.fact(f"process_pod_{node}", StaticPod)
         self._run = run
         self._node = node
-        self._asks = name == "manual"
         self._limit_s = limit_s
+        self.asks = name == "manual" or (self._pod is not None and self._pod.data_dir is None)
 
     def act(
-        self, verb: str, values: Mapping[str, str], request: str, seen: Callable[[], bool] | None = None, *, polls: int = 1
+        self, verbs: str, values: Mapping[str, str], request: str, seen: Callable[[], bool] | None = None, *, polls: int = 1
     ) -> None:
-        """Do `verb`, and wait until `seen` is true `polls` times in a row.
+        """Do `verbs`, separated by spaces, and wait until `seen` is true `polls` times in a row.
 
         Args:
+            values: the placeholders of commands; for `load` also `archive`, the file that it reads.
             request: what a person is asked to do.
         Raises: CtlError: command_failed, not_observed.
         """
-        run, entry = self._run, self._run.session.settings.node(self._node)
-        if self._asks:
-            run.output.say(f"please {request}")
-        elif self._local is not None:
-            self._act_here(self._local, verb, values["initial_cluster"])
-        else:
-            where = f"{verb} of node {self._node}"
-            words = words_of(getattr(entry, verb) or "", {"node": self._node, **values}, where)
-            limit_s = parse_duration(entry.time_limit, "time-limit") if entry.time_limit else TIME_LIMIT_S
-            run_words(words, where, limit_s, run.poll, lambda line: run.output.note(f"      | {line}"))
-        again, count = run.poll(self._limit_s), 0
+        if self.asks:
+            self._run.output.say(printable(f"please {request}"))
+        for verb in verbs.split():
+            self._do(verb, values)
+        again, count = self._run.poll(self._limit_s), 0
         while seen is not None:
             count = count + 1 if seen() else 0
             if count >= polls:
                 return
-            if self._local is not None:
-                self._local.check_runs()
+            self.check_runs()
             if not again():
                 raise CtlError("not_observed", f"not observed within {human_seconds(self._limit_s)}: {request}")
+
+    def check_runs(self) -> None:
+        """Raises: CtlError: command_failed, a process that this driver has started has ended."""
+        if self._local is not None:
+            self._local.check_runs()
+
+    def _do(self, verb: str, values: Mapping[str, str]) -> None:
+        run, local, where = self._run, self._local, f"{verb} of node {self._node}"
+        entry = run.session.settings.node(self._node)
+        argument = values[_ARGUMENTS[verb]] if verb in _ARGUMENTS else ""
+        archive = Path(values["archive"]) if verb == "load" else None
+        exchange = ["sh", str(DATA_SCRIPT), verb, argument] if verb in {"load", "restore"} else None
+        if self.asks:
+            own = (
+                [f"{shlex.join(exchange)} DATA-DIR" + (f" < {for_shell(str(archive))}" if archive else "")]
+                if exchange
+                else []
+            )
+            for command in self._pod.commands(verb, argument, archive) if self._pod else own:
+                run.output.say(printable(f"  $ {command}"))
+            return
+        if self._pod is not None:
+            words = self._pod.words(verb, argument)
+        elif local is None:
+            words = words_of(getattr(entry, verb) or "", {"node": self._node, **values}, where)
+        elif exchange is not None:
+            words = [*exchange, *local.directories]
+        else:
+            self._act_here(local, verb, argument)
+            return
+        limit_s = parse_duration(entry.time_limit, "time-limit") if entry.time_limit else TIME_LIMIT_S
+        run_words(words, where, limit_s, run.poll, lambda line: run.output.note(f"      | {line}"), archive)
 
     def _act_here(self, member: LocalMember, verb: str, initial_cluster: str) -> None:
         match verb:

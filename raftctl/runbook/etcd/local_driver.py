@@ -198,6 +198,11 @@ class LocalMember:
         self._port = (host_and_port(client_url) or ("", 0))[1]
         self._started: subprocess.Popen[bytes] | None = None
 
+    @property
+    def directories(self) -> list[str]:
+        """That of its data, and that of --wal-dir, if it has one."""
+        return [str(path) for path in (self._process.data_dir, self._process.path("wal-dir")) if path is not None]
+
     def stop(self) -> None:
         """Stop it with SIGTERM, then with SIGKILL. Raises: CtlError: not_observed."""
         pid = _pid_at(self._port)

@@ -30,11 +30,11 @@ from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.selection import driver_option
-from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts
+from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts, how_driven
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
 from raftctl.session import Session
-from raftctl.text import human_bytes, printable
+from raftctl.text import counted, human_bytes, printable
 
 T = TypeVar("T")
 _SETTLED_S: Final = 30.0
@@ -101,7 +101,7 @@ class EtcdRejoin(Runbook):
             f"save a snapshot{f' to {self.params.backup}' if self.params.backup else ''}; if node {node} leads, it hands over",
             f"stop node {node}",
             f"remove its id {facts.get('old_id', '')} from the cluster: from here on there is no way back",
-            "empty its data directory",
+            f"empty its data directory, {how_driven(facts, node, self.params.driver)}",
             f"add the same peer URL as a {role}",
             f"start node {node} with the new member list",
             "wait until it has caught up" + (", and promote it" if role == "learner" else ""),
@@ -261,7 +261,7 @@ def why_removed_for_good(run: Run, what: str) -> str | None:
     return f"{what} is removed, and etcd refuses its old directory for ever" if is_removed else None
 
 
-def _until(run: Run, attempt: Callable[[], T | None]) -> T:
+def until_accepted(run: Run, attempt: Callable[[], T | None]) -> T:
     """Repeat `attempt` until it returns something, also while members elect a leader or have just
     returned. Raises: CtlError: its last error; not_observed.
     """
@@ -294,7 +294,7 @@ def remove_old(run: Run) -> Facts:
         client.clear_alarms_of(int(old_id, 16))
         return {"summary": f"{old_id} is no longer a member"}
 
-    return _until(run, removed)
+    return until_accepted(run, removed)
 
 
 def add_again(run: Run) -> Facts:
@@ -323,19 +323,20 @@ def add_again(run: Run) -> Facts:
             "summary": f"its new id is {new_id}",
         }
 
-    return _until(run, added)
+    return until_accepted(run, added)
 
 
-def prove_equal(run: Run, node: int) -> Facts:
+def prove_equal(run: Run, *needed: int) -> Facts:
     """Compare the data of all members. Raises: CtlError: digest_mismatch; needs_attention, there
-    were too few hashes.
+    were too few hashes, or none of a member in `needed`.
     """
     client = client_of(run)
-    nodes = [status.node_id for status in client.observe(full_timeout_for=ALL_NODES).of_members]
+    observed = client.observe(full_timeout_for=ALL_NODES)
+    nodes = [status.node_id for status in observed.of_members]
     found = client.digests(nodes, None, wait_s=_HASH_WAIT_S)
     hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
-    if node not in hashes or len(hashes) < 2:
+    if not {*needed} <= {*hashes} or len(hashes) < min(2, len(observed.membership.voters)):
         raise CtlError("needs_attention", "too few members returned a hash, so nothing is proved", hint="raftctl status")
     if len(set(hashes.values())) > 1:
         raise CtlError("digest_mismatch", f"the members have different data: {hashes}", hint="raftctl verify digest")
-    return {"hash": hashes[node], "summary": f"equal on {len(hashes)} members: {hashes[node]}"}
+    return {"hash": hashes[needed[0]], "summary": f"equal on {counted(len(hashes), 'member')}: {hashes[needed[0]]}"}

@@ -1,0 +1,1 @@
+../../raftctl/runbook/etcd/scripts/etcd-data.sh

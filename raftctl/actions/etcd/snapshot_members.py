@@ -1,0 +1,59 @@
+"""Reads the members of a cluster from its snapshot, which etcdutl does not show.
+
+Source: bbolt's internal/common (page.go, meta.go, bucket.go); etcd's server/storage/schema.
+"""
+
+from __future__ import annotations
+
+import mmap
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from raftctl.client.etcd.messages import Member
+
+_HEADER_BYTES: Final = 16
+"""Of a page, of each of its elements, and of a bucket."""
+_BRANCH: Final = 1
+_ELEMENTS_MAX: Final = 1000
+"""Of a tree of buckets or members, which has some ten."""
+
+
+class _Stored(msgspec.Struct, rename={"peer_urls": "peerURLs", "client_urls": "clientURLs", "is_learner": "isLearner"}):
+    id: int
+    name: str = ""
+    peer_urls: tuple[str, ...] = ()
+    client_urls: tuple[str, ...] = ()
+    is_learner: bool = False
+
+
+def members_in(database: bytes | mmap.mmap) -> list[Member]:
+    """Return the members that a bbolt database of etcd lists; none if they cannot be read."""
+    try:
+        (page_bytes,) = struct.unpack_from("<I", database, 24)
+        _transaction, root = max(struct.unpack_from("<Q24xQ", database, at + 32)[::-1] for at in (0, page_bytes))
+        bucket, _end = dict(_leaves(database, root * page_bytes, page_bytes))[b"members"]
+        (root,) = struct.unpack_from("<Q", database, bucket)
+        first = root * page_bytes or bucket + _HEADER_BYTES  # a small bucket holds its only page
+        values = [database[start:end] for _key, (start, end) in _leaves(database, first, page_bytes)]
+        return [Member(*msgspec.structs.astuple(msgspec.json.decode(value, type=_Stored))) for value in values]
+    except (struct.error, KeyError, OverflowError, ValueError):
+        return []
+
+
+def _leaves(database: bytes | mmap.mmap, first: int, page_bytes: int) -> Iterator[tuple[bytes, tuple[int, int]]]:
+    """Yield each key of a tree with the place of its value. Raises: ValueError, struct.error."""
+    pages, seen = [first], 0
+    for page in pages:
+        flags, count = struct.unpack_from("<HH", database, page + 8)
+        if (seen := seen + count) > _ELEMENTS_MAX:
+            raise ValueError("too many elements")
+        for element in range(page + _HEADER_BYTES, page + _HEADER_BYTES * (count + 1), _HEADER_BYTES):
+            if flags & _BRANCH:
+                pages.append(struct.unpack_from("<8xQ", database, element)[0] * page_bytes)
+            else:
+                offset, key_bytes, value_bytes = struct.unpack_from("<4xIII", database, element)
+                value = element + offset + key_bytes
+                yield database[element + offset : value], (value, value + value_bytes)

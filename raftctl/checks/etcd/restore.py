@@ -1,0 +1,93 @@
+"""The rules before the members of etcd are restored from one snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from raftctl.checks.findings import Finding, finding, unknown
+from raftctl.cluster.models import NodeStatus, index_of
+from raftctl.cluster.observation import Observation
+from raftctl.text import listed, node_list
+
+
+def best_copy(observed: Observation) -> NodeStatus | None:
+    """Return the voter that has applied most; what is applied is committed. A learner sends no
+    snapshot.
+    """
+    voters = [status for status in observed.of_members if status.state != "learner"]
+    return max(voters, key=lambda status: index_of(status.applied), default=None)
+
+
+def quorum_lost(observed: Observation) -> Finding:
+    """Return the rule for a restore from a survivor."""
+    quorum, wanted = observed.quorum, "too few voters answer to elect a leader"
+    measured = f"{quorum.reachable} of {quorum.voters} voters answer"
+    if quorum.reached:
+        return finding("quorum-lost", False, measured, wanted, hint="raftctl doctor names the members to rebuild")
+    if observed.doubt_of_lost_quorum or not quorum.is_lost:
+        return unknown("quorum-lost", observed.doubt_of_lost_quorum or measured, wanted, hint="raftctl status")
+    return finding("quorum-lost", True, measured, wanted)
+
+
+def liveness_rules(observed: Observation, listening: Mapping[int, str], restored: Sequence[int]) -> list[Finding]:
+    """Return the rules that nothing is overlooked that still runs.
+
+    Args:
+        listening: by member, an address of it that accepts connections.
+    """
+    mute = [url for node, url in listening.items() if observed.status(node) is None and node in restored]
+    left = sorted({*listening} - {*restored})
+    wanted = "every member answers, or accepts no connection"
+    hint = (
+        "it may have newer data, or belong to another cluster; a member that was started without a quorum does not answer "
+        "either; to replace its data: --override members-known"
+    )
+    return [
+        unknown("members-known", f"something runs at {listed(mute)}", wanted, hint=hint, overridable=True)
+        if mute
+        else finding("members-known", True, f"running: {listed(listening) or 'none'}", wanted),
+        finding(
+            "left-out-stopped",
+            not left,
+            node_list(left, "runs", "run") if left else "none that is left out runs",
+            "members that are not restored are stopped",
+            hint="stop them, or name them with --member",
+        ),
+    ]
+
+
+def same_cluster(in_snapshot: Sequence[str], known: Sequence[str]) -> Finding:
+    """Return the rule that a snapshot is of this cluster, by peer URLs: it holds no id of its cluster."""
+    others = [url for url in in_snapshot if url not in known]
+    wanted = "its members are members of this cluster"
+    hint = "is it the right file? if it is, and its members that are no longer listed are stopped: --override same-cluster"
+    if not in_snapshot:
+        return unknown("same-cluster", "it lists no members", wanted, hint=hint, overridable=True)
+    measured = f"it also lists {listed(others)}" if others else "it lists no other member"
+    return finding("same-cluster", not others, measured, wanted, hint=hint, overridable=True)
+
+
+def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: str) -> list[Finding]:
+    """Return the rules for the program that restores. `hint`: how to get another one."""
+    theirs = sorted({status.version for status in observed.statuses})
+    own = version.split(".")[:2]
+    fits = all(other.split(".")[:2] == own or (other.startswith("3.4.") and own == ["3", "5"]) for other in theirs)
+    goes_back = "the revision would go back, so clients that are not restarted keep keys that no longer exist"
+    return [
+        finding(
+            "etcdutl-fits",
+            fits,
+            f"etcdutl {version}; members: {listed(theirs) or 'unknown'}",
+            "the same minor version, or 3.5 for 3.4",
+            hint=hint,
+            overridable=True,
+        ),
+        finding(
+            "revision-bumped",
+            bumps,
+            f"version {version} can" if bumps else f"version {version} cannot: {goes_back}",
+            "etcdutl has --bump-revision",
+            hint=f"{hint}; or restart every client afterwards, and add --override revision-bumped",
+            overridable=True,
+        ),
+    ]

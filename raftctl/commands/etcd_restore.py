@@ -1,0 +1,161 @@
+"""backup restore on etcd: finds the snapshot, the members and their drivers for its runbook."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import mmap
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final, cast
+
+from raftctl.actions.backup_file import opened, require_file
+from raftctl.actions.etcd.members import parse_member
+from raftctl.actions.etcd.snapshot import has_hash, is_snapshot, verify
+from raftctl.actions.etcd.snapshot_members import members_in
+from raftctl.checks.recovery_advice import FROM_A_DATABASE
+from raftctl.client.etcd.channel import PORT
+from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.client.etcd.messages import Member
+from raftctl.client.etcd.naming import node_named
+from raftctl.client.etcd.numbering import Numbering
+from raftctl.cluster.observation import ALL_NODES
+from raftctl.config.endpoint_url import endpoint_url, host_and_port
+from raftctl.config.known_clusters import recall
+from raftctl.deadline import poll
+from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.runbook.etcd.driver import member_driver
+from raftctl.runbook.etcd.etcdutl import Etcdutl, find_etcdutl
+from raftctl.runbook.etcd.restore import EtcdRestore, EtcdRestoreParams, SnapshotFile
+from raftctl.runbook.etcd.static_pod import manifest_of, options_of_pod
+from raftctl.runbook.runner import start
+from raftctl.runbook.shell_values import check_harmless
+from raftctl.session import Session, no_answer_error
+from raftctl.text import for_shell
+
+_FORGETS_S: Final = 10.0
+"""Until a follower has forgotten a leader that has just died."""
+
+
+def restore_etcd(
+    session: Session, file: Path | None, named: Sequence[str], *, driver: str | None, program: Path | None, bump: int
+) -> None:
+    """Restore from `file`, or without one from a survivor. `named`: the values of --member."""
+    entry = session.settings.context
+    if entry is None:
+        hint = "raftctl context add NAME --from-kubeadm, or raftctl context add NAME --engine etcd --endpoint URL"
+        raise CtlError("config", "restoring etcd needs a context, which keeps the numbers of its members", hint=hint)
+    etcdutl = find_etcdutl(program)
+    snapshot = None if file is None else _snapshot(file, etcdutl)
+    client = cast("EtcdClient", session.client)
+    observed = client.observe(full_timeout_for=ALL_NODES)
+    again = poll(_FORGETS_S, every_s=0.5)
+    while snapshot is None and observed.doubt_of_lost_quorum and again():
+        observed = client.observe(full_timeout_for=ALL_NODES)
+    if not observed.statuses:
+        error = no_answer_error(observed)
+        if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:  # the new cluster could not be seen either
+            raise error
+        if snapshot is None:
+            raise CtlError(error.code, f"there is no survivor to save: {error.message}", hint=FROM_A_DATABASE)
+    numbers = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
+    listed = client.listed_members()
+    numbering = Numbering(numbers | {member.name: number for number, member in listed.items()}, lambda _new: None)
+    known = listed or _remembered(session) or _numbered(numbering, _completed(session, snapshot.members if snapshot else []))
+    known = {number: member for number, member in known.items() if member.name and member.peer_urls and member.client_urls}
+    members = _numbered(numbering, [_member(text, known, -at) for at, text in enumerate(named, start=1)])
+    members = members or {number: member for number, member in known.items() if not member.is_learner}
+    _check_members([*members.values()])
+    params = EtcdRestoreParams(
+        file=snapshot,
+        members=members,
+        left_out={number: member for number, member in known.items() if number not in members},
+        drivers={number: member_driver(session, number, driver, wipes=False, loads=True) for number in members},
+        etcdutl=etcdutl,
+        bump=bump,
+        timeout_s=session.timeout_s,
+    )
+    session.seen = observed
+    start(session, EtcdRestore(params))
+
+
+def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
+    """Raises: CtlError: usage, it is in use; damaged."""
+    require_file(file, "restore")
+    with opened(file) as (stream, name):
+        path = Path(name).absolute()
+        if not is_snapshot(stream):
+            raise CtlError("damaged", f"{name} is no snapshot of etcd", hint="name a file of: raftctl snapshot save FILE")
+        try:
+            fcntl.flock(stream, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise usage(f"etcd is running on {name}", f"restore a copy: cp {for_shell(name)} FILE") from None
+        size = path.stat().st_size
+        with mmap.mmap(stream.fileno(), 0, access=mmap.ACCESS_READ) as database:
+            sha256 = verify(stream, name)[1] if has_hash(size) else hashlib.sha256(database).hexdigest()
+            members = members_in(database)
+    revision = etcdutl.revision_of(path)
+    return SnapshotFile(
+        path=str(path), size_bytes=size, sha256=sha256, has_hash=has_hash(size), revision=revision, members=members
+    )
+
+
+def _remembered(session: Session) -> dict[int, Member]:
+    """Return the voters that the context has last seen."""
+    settings = session.settings
+    known = recall(settings.context_name or "") if settings.endpoints_are_of_context else None
+    return (
+        {
+            node: Member(
+                node, settings.node(node).member or "", peers, tuple(url for url, at in known.nodes.items() if at == node)
+            )
+            for node, peers in known.peers.items()
+        }
+        if known
+        else {}
+    )
+
+
+def _completed(session: Session, members: Sequence[Member]) -> Iterator[Member]:
+    """Yield the members of a snapshot, in which etcd 3.5 keeps no client URLs and only some names.
+    The context's port stands in for the former, the manifest or the host for the latter.
+    """
+    endpoint, pod = session.settings.endpoints[0], options_of_pod(manifest_of(session))
+    port = (host_and_port(endpoint) or ("", PORT))[1]
+    for member in members:
+        for peer_url in member.peer_urls[:1]:
+            host = peer_url.partition("://")[2].rpartition(":")[0]
+            own = pod.get("name") if pod.get("initial-advertise-peer-urls") == peer_url else None
+            client_urls = member.client_urls or (f"{endpoint.partition(':')[0]}://{host}:{port}",)
+            yield Member(member.id, own or member.name or host, member.peer_urls, client_urls, member.is_learner)
+
+
+def _numbered(numbering: Numbering, members: Iterable[Member]) -> dict[int, Member]:
+    by_id = {member.id: member for member in members}
+    return {
+        number: by_id[member] for member, number in sorted(numbering.of(by_id.values()).items(), key=lambda pair: pair[1])
+    }
+
+
+def _member(text: str, known: Mapping[int, Member], new_id: int) -> Member:
+    """Return the member that a value of --member names. Raises: CtlError: usage, not_found_here."""
+    if "=" not in text:
+        if (member := known.get(node_named(text, known))) is None:
+            raise CtlError("not_found_here", f"--member {text}: there is no such member", hint="raftctl nodes")
+        return member
+    first, _, client_url = text.partition(",")
+    name, peer_url = parse_member(first)
+    if not client_url:
+        raise usage(f"--member {text} has no client URL", "write NAME, or NAME=PEER-URL,CLIENT-URL")
+    return Member(new_id, name, (peer_url,), (endpoint_url(client_url, "--member"),))
+
+
+def _check_members(members: Sequence[Member]) -> None:
+    """Names and URLs may come from a file, and reach the shells of other machines."""
+    if not members:
+        raise usage("the members are not known", "name each: --member NAME=PEER-URL,CLIENT-URL")
+    words = [word for member in members for word in (member.name, *member.peer_urls, member.client_urls[0])]
+    for word in words:
+        check_harmless(word.replace("[", "").replace("]", ""), "a member's name or URL", "restore")
+        if words.count(word) > 1:
+            raise usage(f"two members have {word}", "name each member once, with addresses of its own")

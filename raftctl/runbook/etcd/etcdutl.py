@@ -1,0 +1,76 @@
+"""etcd's own program that makes the data directory of a member from a snapshot.
+
+Source: etcd's etcdutl/snapshot/v3_snapshot.go; its guide to disaster recovery (revision bump).
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import tarfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raftctl.config.paths import path_of
+from raftctl.deadline import poll
+from raftctl.errors import CtlError
+from raftctl.runbook.drivers.command import run_words
+from raftctl.runbook.drivers.interface import Poll
+
+_LIMIT_S: Final = 3600.0
+TO_GET_ETCDUTL: Final = (
+    "etcd's release archives and images have etcdutl; put that of the members' version on PATH, or name it: --etcdutl FILE"
+)
+
+
+class Etcdutl(msgspec.Struct, frozen=True):
+    """`bumps`: whether it has --bump-revision and --mark-compacted."""
+
+    program: str
+    version: str
+    bumps: bool
+
+    def revision_of(self, snapshot: Path, again: Poll = poll) -> int:
+        """Return the latest revision in a snapshot. Raises: CtlError: damaged."""
+        try:
+            found = re.search(r'"revision":(\d+)', _run(self.program, ["snapshot", "status", "-w", "json", snapshot], again))
+        except CtlError as error:
+            raise CtlError("damaged", f"{snapshot} cannot be used: {error.message}", hint="use another snapshot") from error
+        return int(found[1]) if found is not None else 0
+
+    def build(self, snapshot: Path, options: Sequence[str], archive: Path, again: Poll) -> None:
+        """Write the directory `member` of one member as a tar file. Raises: CtlError: command_failed;
+        OSError.
+        """
+        data = archive.with_suffix("")
+        shutil.rmtree(data, ignore_errors=True)
+        _run(self.program, ["snapshot", "restore", snapshot, "--data-dir", data, *options], again)
+        with tarfile.open(archive, "w") as file:
+            file.add(data / "member", "member")
+        shutil.rmtree(data)
+
+
+def find_etcdutl(named: Path | None) -> Etcdutl:
+    """Return the named program, else that on PATH. Before etcd 3.6 etcdctl has the same commands.
+
+    Raises: CtlError: config, there is none.
+    """
+    names = ["etcdutl", "etcdctl"] if named is None else [str(path_of(str(named), "--etcdutl", code="usage").absolute())]
+    for program in filter(None, map(shutil.which, names)):
+        try:
+            version = re.search(r"version: (\d+\.\d+\S*)", _run(program, ["version"]))
+            options = _run(program, ["snapshot", "restore", "--help"])
+        except CtlError:
+            continue
+        if version is not None and "--initial-cluster-token" in options:
+            return Etcdutl(str(Path(program).absolute()), version[1], "--bump-revision" in options)
+    what = "there is no etcdutl on PATH" if named is None else f"{names[0]} is no etcdutl"
+    raise CtlError("config", f"a restore needs etcdutl on this machine, and {what}", hint=TO_GET_ETCDUTL)
+
+
+def _run(program: str, words: Sequence[str | Path], again: Poll = poll) -> str:
+    """Its output is a log in JSON, which is shown only after a failure."""
+    return run_words([program, *map(str, words)], Path(program).name, _LIMIT_S, again, lambda _line: None)

@@ -1,0 +1,64 @@
+#!/bin/sh
+# Exchanges the data of a stopped member of etcd, for: raftctl backup restore
+#
+#   etcd-data.sh load RETIRED DATA-DIR [WAL-DIR] < ARCHIVE   renames `member` to RETIRED, and unpacks the new one
+#   etcd-data.sh restore RETIRED DATA-DIR [WAL-DIR]          undoes that
+#
+# Nothing is deleted. A repeated load changes nothing: by then the member may have voted.
+set -eu
+usage="usage: $0 load | restore RETIRED DATA-DIR [WAL-DIR]"
+verb=${1:?$usage} retired=${2:?$usage} data=${3:?$usage} wal=${4:-}
+
+# Renames what is there, and never onto something else: move FROM TO
+move() {
+  if [ -e "$1" ] && [ ! -e "$2" ]; then
+    mv "$1" "$2"
+    echo "moved $1 to $2"
+  fi
+}
+
+check_stopped() {
+  if [ -e "$data/member/snap/db" ] && ! flock --nonblock "$data/member/snap/db" true; then
+    echo "etcd is running on $data: stop it first" >&2
+    exit 1
+  fi
+}
+
+case $verb in
+load)
+  if [ -e "$data/$retired" ] && [ -e "$data/member" ]; then
+    echo "$data has the restored data already"
+    exit 0
+  fi
+  check_stopped
+  new=$data/incoming
+  if [ ! -e "$data/$retired" ] || [ ! -e "$new" ]; then # else it was interrupted after unpacking
+    umask 077
+    rm -rf "$new"
+    mkdir -p "$new"
+    tar -x -f - -C "$new" member
+    chown -R --reference="$data" "$new"
+    [ -z "$wal" ] || move "$wal" "$wal.$retired"
+    move "$data/member" "$data/$retired"
+    mkdir -p "$data/$retired" # empty if the data was lost
+  fi
+  [ -z "$wal" ] || move "$new/member/wal" "$wal"
+  mv "$new/member" "$data/member"
+  rmdir "$new"
+  sync "$data" "$data"/member/*/*
+  ;;
+restore)
+  if [ -e "$data/$retired" ]; then
+    check_stopped
+    undone=undone-${retired#retired-}
+    [ -z "$wal" ] || move "$wal" "$wal.$undone"
+    move "$data/member" "$data/$undone"
+  fi
+  [ -z "$wal" ] || move "$wal.$retired" "$wal"
+  rmdir "$data/$retired" 2> /dev/null || move "$data/$retired" "$data/member"
+  ;;
+*)
+  echo "$usage" >&2
+  exit 2
+  ;;
+esac

@@ -1,0 +1,128 @@
+"""Three control-plane nodes as kubeadm makes them, on loopback: static pods with TLS and a kubelet
+each. raftctl runs on cp1, and an operator types what it prints for the others.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import Self
+
+import yaml
+
+from tests.acceptance.cluster import wait_until
+from tests.acceptance.etcd_cluster import CURRENT, EtcdCluster, environment
+from tests.acceptance.etcd_managers import Kubelet
+from tests.certificates import Authority
+
+_STAND_INS = {
+    "ssh": 'node=cp${1##*.}; shift; cd "$NODES/$node" && exec sh -c "$(echo "$*" | sed "s#/cp1/#/$node/#g")"',
+    "scp": 'node=${3%:}; exec cp "$1" "$2" "$NODES/cp${node##*.}"',
+}
+"""The node cpN has the address 127.0.0.N, and its files are below cpN where those of cp1 are below cp1."""
+
+
+class ControlPlane(EtcdCluster):
+    def __init__(self, folder: Path, options: tuple[str, ...] = ()) -> None:
+        super().__init__(folder, options=options, scheme="https", program=CURRENT)
+        self.clients = {number: self.clients[1].replace(".1:", f".{number}:") for number in self.clients}
+        self.peers = {number: url.replace(".1:", f".{number}:") for number, url in self.peers.items()}
+        authority = Authority(folder / "etcd-pki")
+        self._server = authority.issue("server", "127.0.0.1", "127.0.0.2", "127.0.0.3")
+        self.tls = dict(
+            zip(("cacert", "cert", "key"), (authority.file, *authority.issue("healthcheck-client")), strict=True)
+        )
+        for name in ("bin", "cp1", "cp2", "cp3"):
+            (folder / name).mkdir()
+        for name, line in _STAND_INS.items():
+            (folder / "bin" / name).write_text(f"#!/bin/sh\n{line}\n", "utf-8")
+            (folder / "bin" / name).chmod(0o755)
+        self._kubelets = [Kubelet(folder / f"cp{number}", self.program) for number in self.clients]
+        path = f"{folder}/bin:{Path(self.program).parent}:{os.environ['PATH']}"
+        self._environment = environment(folder) | {"PATH": path, "NODES": str(folder)}
+
+    def __enter__(self) -> Self:
+        for number in self.clients:
+            self.manifest(number).write_text(yaml.safe_dump(self._pod(number)), "utf-8")
+        for kubelet in self._kubelets:
+            kubelet.start()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        for kubelet in self._kubelets:
+            kubelet.end()
+
+    def _pod(self, number: int) -> dict[str, object]:
+        data = str(self.folder / f"cp{number}" / "data")
+        options = self.urls_of(number) | {
+            "name": f"cp{number}",
+            "data-dir": data,
+            "initial-cluster": self.initial.replace("m", "cp"),
+            "cert-file": self._server[0],
+            "key-file": self._server[1],
+            "client-cert-auth": "true",
+            "trusted-ca-file": self.tls["cacert"],
+        }
+        command = ["etcd", *(f"--{name}={value}" for name, value in options.items()), *self.options]
+        container = {"command": command, "name": "etcd", "volumeMounts": [{"mountPath": data, "name": "etcd-data"}]}
+        return {"spec": {"containers": [container], "volumes": [{"hostPath": {"path": data}, "name": "etcd-data"}]}}
+
+    def manifest(self, number: int) -> Path:
+        return self.folder / f"cp{number}" / "manifests" / "etcd.yaml"
+
+    def form(self) -> None:
+        self.done("context", "add", "cp", "--from-kubeadm", str(self.manifest(1)))
+        self.wait_for_health()
+
+    def destroy(self, number: int) -> None:
+        """Cut the power of a member, and damage its database, so that it cannot start."""
+        pid = int((self.folder / f"cp{number}" / "etcd.pid").read_text("utf-8"))
+        os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: not Path(f"/proc/{pid}/cmdline").read_bytes(), f"cp{number} has ended")
+        (self.folder / f"cp{number}" / "data/member/snap/db").write_bytes(b"?" * 32768)
+
+    def etcdctl(self, *words: str) -> subprocess.CompletedProcess[str]:
+        command = [
+            "etcdctl",
+            f"--endpoints={self.clients[1]}",
+            *(f"--{name}={path}" for name, path in self.tls.items()),
+            *words,
+        ]
+        return subprocess.run(command, env=self._environment, check=False, capture_output=True, text=True, timeout=60)
+
+    def advice(self, *beginnings: str) -> list[str]:
+        """Return the commands of `raftctl doctor` that begin so."""
+        printed = " ".join(self.raftctl("doctor").stdout.split())
+        found = [re.search(rf"raftctl {beginning}( --[a-z-]+| \d+)*", printed) for beginning in beginnings]
+        assert all(found), printed
+        return [one[0] for one in found]
+
+    def follow(self, line: str, *, code: int = 0, types: bool = True) -> str:
+        """Run a command of raftctl, and type the commands that it prints; return all of its output.
+
+        Args:
+            types: if false, Ctrl-C is pressed when the first member is to be started.
+        """
+        words = [sys.executable, "-m", *shlex.split(line), "--yes", "--confirm", "cp"]
+        printed = ""
+        with subprocess.Popen(
+            words, env=self._environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ) as run:
+            try:
+                for text in run.stdout:
+                    printed += text
+                    if text.startswith("  $ ") and types:
+                        subprocess.run(text[4:], shell=True, env=self._environment, check=True, timeout=60)
+                    elif not types and text.startswith("waiting"):
+                        run.send_signal(signal.SIGINT)
+                run.wait()
+            finally:
+                run.kill()
+        print(printed)  # noqa: T201 (shown after a failure)
+        assert run.returncode == code
+        return printed

@@ -1,0 +1,105 @@
+"""backup restore on real members of etcd."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.acceptance.etcd_cluster import CURRENT, EtcdCluster, needs_etcdutl
+from tests.acceptance.etcd_control_plane import ControlPlane
+
+pytestmark = [needs_etcdutl, pytest.mark.exhaustive]
+RESTORE = ("backup", "restore", "--etcdutl", str(CURRENT and CURRENT.with_name("etcdutl")))
+YES = ("--yes", "--confirm", "cp")
+
+
+def keys(cluster: EtcdCluster) -> list[str]:
+    return cluster.etcdctl("get", "--prefix", "--keys-only", "key").stdout.split()
+
+
+def refused_by(cluster: EtcdCluster, *words: str) -> list[str]:
+    result = cluster.raftctl("-o", "json", *words, *YES)
+    assert result.returncode == 5, result.stderr
+    return json.loads(result.stderr)["rule_ids"]
+
+
+def test_a_lost_quorum_is_restored_from_one_node_with_the_commands_that_are_printed(tmp_path: Path):
+    with ControlPlane(tmp_path) as plane:
+        plane.form()
+        plane.etcdctl("put", "key-1", "x")
+        assert refused_by(plane, *RESTORE, "--from-survivor") == ["quorum-lost"]
+        plane.destroy(2)
+        plane.destroy(3)
+        (line,) = plane.advice("backup restore")
+
+        run = re.search(r"raftctl runs resume (\S+)", plane.follow(line, code=9, types=False))[1]
+        plane.follow(f"raftctl runs abort {run}")
+        assert [path.name for path in (tmp_path / "cp1/data").glob("[mr]*")] == ["member"]
+        assert plane.manifest(1).exists()
+
+        # Started without a quorum, cp1 answers nobody.
+        assert "member/snap/db" in plane.raftctl("doctor").stdout
+        assert "etcd is running" in plane.raftctl(*RESTORE, f"{tmp_path}/cp1/data/member/snap/db").stderr
+        copy = shutil.copy(tmp_path / "cp1/data/member/snap/db", tmp_path / "copy.db")
+        plane.done("context", "remove", "cp")  # as if raftctl were installed only now
+        plane.done("context", "add", "cp", "--from-kubeadm", str(plane.manifest(1)), "--request-timeout", "2s")
+        line = f"raftctl backup restore {copy} --override snapshot-intact --override members-known"
+        plane.follow(re.search(r"raftctl runs resume \S+", plane.follow(line, code=9, types=False))[0])
+        assert keys(plane) == ["key-1"]
+        assert plane.data("status")["failure_tolerance"] == 1
+        assert not [*tmp_path.glob("state/runs/*.members")]
+
+
+def test_a_snapshot_replaces_the_data_and_the_revision_never_goes_back(tmp_path: Path):
+    with EtcdCluster(tmp_path) as cluster:
+        cluster.form()
+        cluster.etcdctl("put", "key-1", "x")
+        cluster.done("snapshot", "save", f"{tmp_path}/cp.db")
+        cluster.etcdctl("put", "key-2", "x")
+        config = tmp_path / "config.toml"
+        named = f'engine = "etcd"\ncluster-id = "{cluster.data("nodes")["nodes"][0]["status"]["cluster_id"]}"'
+        config.write_text(config.read_text("utf-8").replace('engine = "etcd"', named), "utf-8")
+        restore = (*RESTORE, f"{tmp_path}/cp.db", "--driver", "local")
+        assert refused_by(cluster, *restore, "--member", "m1") == ["left-out-stopped"]
+
+        first = cluster.data(*restore, *YES)
+        assert keys(cluster) == ["key-1"]
+        assert "compacted" in cluster.etcdctl("watch", "key-1", "--rev", "3").stderr
+        assert first["cluster_id"] in config.read_text("utf-8")
+
+        second = cluster.data(*RESTORE, first["backup"], "--driver", "local", *YES)
+        assert second["revision"] > first["revision"] + 999_999_999 > 1_999_999_999
+        assert keys(cluster) == ["key-1", "key-2"]
+        assert cluster.data("verify", "digest")["equal"] is True
+
+
+def test_a_survivor_goes_on_alone_if_the_other_machines_are_gone(tmp_path: Path):
+    with EtcdCluster(tmp_path, program=CURRENT) as cluster:
+        cluster.form()
+        cluster.etcdctl("put", "key-1", "x")
+        cluster.kill(2)
+        cluster.kill(3)
+        cluster.data(*RESTORE, "--from-survivor", "--member", "m1", "--driver", "local", *YES)
+        assert keys(cluster) == ["key-1"]
+        assert cluster.data("context", "show")["endpoints"] == [cluster.clients[1]]
+        assert cluster.raftctl("health").returncode == 0
+
+
+def test_a_failed_load_puts_the_old_data_back(tmp_path: Path):
+    with EtcdCluster(tmp_path, program=CURRENT) as cluster:
+        cluster.form()
+        cluster.done("snapshot", "save", f"{tmp_path}/cp.db")
+        cluster.etcdctl("put", "key-1", "x")
+        cluster.add_driver()
+        script = Path(__file__).parents[2] / "examples/etcd/etcd-data.sh"
+        load = f"sh -c 'sh {script} load {{retired}} {tmp_path}/{{name}} && test {{name}} != m3'"
+        lines = f'driver = "command"\nload = "{load}"\nrestore = "sh {script} restore {{retired}} {tmp_path}/{{name}}"'
+        config = tmp_path / "config.toml"
+        config.write_text(config.read_text("utf-8").replace('driver = "command"', lines), "utf-8")
+        assert cluster.raftctl(*RESTORE, f"{tmp_path}/cp.db", *YES).returncode == 8
+        cluster.wait_for_health()
+        assert keys(cluster) == ["key-1"]

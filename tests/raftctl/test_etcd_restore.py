@@ -1,0 +1,132 @@
+"""The parts of a restore of etcd that need no member: the snapshot's members, the rules, the script."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import random
+import struct
+import subprocess
+import tarfile
+
+import pytest
+
+from raftctl.actions.etcd.snapshot_members import members_in
+from raftctl.checks.etcd.restore import etcdutl_rules, liveness_rules, same_cluster
+from raftctl.client.etcd.messages import Member
+from raftctl.cluster.observation import Observation
+from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, static_pod
+
+PAGE = 512
+CP1, CP2 = Member(1, "cp1", ("https://10.0.0.1:2380",)), Member(2, "", ("https://10.0.0.2:2380",))
+NOBODY = Observation(nodes=(), is_etcd=True)
+
+
+def leaf(*pairs: tuple[bytes, bytes]) -> bytes:
+    elements, data = b"", b""
+    for at, (key, value) in enumerate(pairs):
+        elements += struct.pack("<4xIII", 16 * (len(pairs) - at) + len(data), len(key), len(value))
+        data += key + value
+    return struct.pack("<8xHH4x", 2, len(pairs)) + elements + data
+
+
+def stored(member: Member) -> tuple[bytes, bytes]:
+    return b"%x" % member.id, json.dumps({"id": member.id, "name": member.name, "peerURLs": member.peer_urls}).encode()
+
+
+def database(*, second_child: int = 6) -> bytes:
+    """The older transaction has its one member inline, the newer one two below a branch."""
+    pages = [
+        struct.pack("<24xI4xQ24xQ", PAGE, 2, 7),
+        struct.pack("<24xI4xQ24xQ", PAGE, 3, 8),
+        leaf((b"members", bytes(16) + leaf(stored(CP1)))),
+        leaf((b"key", bytes(16)), (b"members", struct.pack("<Q8x", 4))),
+        struct.pack("<8xHH4x8xQ8xQ", 1, 2, 5, second_child),
+        leaf(stored(CP1)),
+        leaf(stored(CP2)),
+    ]
+    return b"".join(page.ljust(PAGE, b"\0") for page in pages)
+
+
+def test_the_members_are_those_of_the_latest_transaction():
+    data = bytearray(database())
+    assert members_in(bytes(data)) == [CP1, CP2]
+    data[64] = 9
+    assert members_in(bytes(data)) == [CP1]
+
+
+def test_a_damaged_database_raises_nothing():
+    assert members_in(database(second_child=4)) == []
+    generator = random.Random(1)
+    for _ in range(2000):
+        data = bytearray(database())
+        for _ in range(3):
+            data[generator.randrange(7) * PAGE + generator.randrange(100)] = generator.randrange(256)
+        assert len(members_in(bytes(data[: generator.randrange(2 * len(data))]))) <= 1000
+
+
+def test_a_snapshot_with_other_or_no_members_is_refused():
+    assert [same_cluster(listed, ["a"]).verdict for listed in (["a"], ["a", "b"], [])] == ["ok", "fail", "unknown"]
+
+
+def test_what_runs_and_does_not_answer_is_not_taken_for_dead():
+    assert [rule.verdict for rule in liveness_rules(NOBODY, {1: "https://10.0.0.1:2379"}, [1])] == ["unknown", "ok"]
+    assert [rule.verdict for rule in liveness_rules(NOBODY, {2: "https://10.0.0.2:2379"}, [1])] == ["ok", "fail"]
+
+
+def test_a_version_that_cannot_bump_says_what_happens():
+    _fits, bumped = etcdutl_rules(NOBODY, "3.4.23", bumps=False, hint="")
+    assert (bumped.verdict, bumped.overridable) == ("fail", True)
+    assert "keys that no longer exist" in bumped.measured
+
+
+def test_only_the_member_of_the_manifest_is_on_this_machine(tmp_path):
+    manifest = tmp_path / "etcd.yaml"
+    options = ("name=cp1", f"initial-advertise-peer-urls={CP1.peer_urls[0]}", "data-dir=/var/lib/etcd")
+    mount = "- mountPath: /var/lib\n  name: data\n- name: data\n  hostPath:\n    path: /srv\n"
+    manifest.write_text("".join(f"- --{option}\n" for option in options) + mount, "utf-8")
+    assert static_pod(manifest, "cp1", CP1.peer_urls[0]).data_dir == "/srv/etcd"
+    assert static_pod(manifest, "cp1", CP2.peer_urls[0]).data_dir is None
+
+
+@pytest.fixture
+def exchange(tmp_path):
+    for place, text in (
+        ("new/member/snap/db", "new"),
+        ("new/member/wal/0", "new"),
+        ("data/member/snap/db", "old"),
+        ("wal/0", "old"),
+    ):
+        (tmp_path / place).parent.mkdir(parents=True)
+        (tmp_path / place).write_text(text, "utf-8")
+    with tarfile.open(tmp_path / "1.tar", "w") as file:
+        file.add(tmp_path / "new/member", "member")
+
+    def run(verb: str) -> tuple[int, str, str]:
+        with (tmp_path / "1.tar").open("rb") as archive:
+            done = subprocess.run(
+                ["sh", DATA_SCRIPT, verb, "retired-1", "data", "wal"], cwd=tmp_path, stdin=archive, check=False
+            )
+        return done.returncode, *((tmp_path / place).read_text("utf-8") for place in ("data/member/snap/db", "wal/0"))
+
+    return run
+
+
+def test_a_repeated_load_keeps_what_the_member_has_written_since(tmp_path, exchange):
+    assert exchange("load") == (0, "new", "new")
+    (tmp_path / "wal/0").write_text("voted", "utf-8")
+    assert exchange("load") == (0, "new", "voted")
+    assert exchange("restore") == exchange("restore") == (0, "old", "old")
+
+
+def test_nothing_is_loaded_under_a_running_member_or_from_a_cut_archive(tmp_path, exchange):
+    with (tmp_path / "data/member/snap/db").open() as held:
+        fcntl.flock(held, fcntl.LOCK_EX)
+        assert exchange("load") == (1, "old", "old")
+    (tmp_path / "1.tar").write_bytes((tmp_path / "1.tar").read_bytes()[:700])
+    assert exchange("load") == (2, "old", "old")
+
+
+@pytest.mark.parametrize("line", ["", "cp.db --from-survivor"])
+def test_it_takes_either_a_file_or_a_survivor(raftctl, line):
+    assert "either" in raftctl(f"--engine etcd -e http://127.0.0.1:1 backup restore {line}", code=2).err
