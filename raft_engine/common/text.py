@@ -59,10 +59,13 @@ def decode(data: bytes, name: str) -> str:
 
     Raises: UnreadableTextError.
     """
-    for mark, encoding in _MARKS:
-        if data.startswith(mark):
-            return _decoded(data[len(mark) :], encoding, name)
-    return _decoded(data, _without_mark(data), name)
+    encoding, mark_bytes = encoding_of(data)
+    return _decoded(data[mark_bytes:], encoding, name)
+
+
+def encoding_of(head: bytes) -> tuple[str, int]:
+    """Return the encoding of a file that begins with `head`, and the length of its byte-order mark."""
+    return next(((encoding, len(mark)) for mark, encoding in _MARKS if head.startswith(mark)), (_without_mark(head), 0))
 
 
 def read_text(path: Path) -> str:

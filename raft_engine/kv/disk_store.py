@@ -28,7 +28,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -37,7 +37,7 @@ from raft_engine.kv.building import build_database
 from raft_engine.kv.commands import Result
 from raft_engine.kv.database import Database, Numbered
 from raft_engine.kv.disk_view import DiskView, open_view
-from raft_engine.kv.listing import Lister, changes_from, merged
+from raft_engine.kv.listing import Lister, Span, changes_from
 from raft_engine.kv.plain_puts import update_items
 from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent, ReadCache
 from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row
@@ -46,6 +46,8 @@ from raft_engine.kv.views import Item, Remembered, View
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.types.entry import Entry
 from raft_engine.types.log_id import LogId
+
+T = TypeVar("T")
 
 WRITE_AFTER_S: Final = 2.0
 """How long changes are collected before they are written. The longer, the more of them change the
@@ -66,8 +68,6 @@ CHECKPOINT_BYTES: Final = 16 * 1024 * 1024
 """The size at which the write-ahead log is moved into the file."""
 COUNTED_ITEMS_MAX: Final = 1000
 """The number of keys includes at most this many waiting changes; counting more would take long."""
-PAGE_BYTES: Final = 4 * 1024 * 1024
-"""A page of a list ends with the row that reaches this."""
 SLOW_READ_S: Final = 0.005
 """A read that takes longer may have waited for the disk. With the page in memory, a key takes a
 hundredth of it."""
@@ -315,8 +315,16 @@ class DiskStore(KeyValueStore):
 
     def scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
         assert limit >= 1
-        from_prefix = after < prefix
-        start = prefix if from_prefix else after
+        return self._read_span(prefix, after, lambda span: span.rows(limit))
+
+    def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
+        return self._read_span(prefix, after, lambda span: span.keys(limit))
+
+    def count_with_prefix(self, prefix: bytes, after: bytes = b"") -> int:
+        return self._read_span(prefix, after, Span.count)
+
+    def _read_span(self, prefix: bytes, after: bytes, read: Callable[[Span], T]) -> T:
+        start = max(prefix, after + b"\0")
         while True:
             self._check_open()
             # read first, so that the layers contain at least these entries
@@ -325,13 +333,11 @@ class DiskStore(KeyValueStore):
             # The newest layer may be changed concurrently. Copying it is atomic, as its keys are
             # plain bytes.
             changes = changes_from([now.layers[0].items.copy(), *(layer.items for layer in now.layers[1:])], start, prefix)
-            if not from_prefix:
-                changes.pop(after, None)
             try:
-                with now.lister.rows(start, inclusive=from_prefix) as (written, rows):
+                with now.lister.span(start, prefix, changes) as (written, span):
                     # otherwise a layer was written that this read saw only in part
                     if written <= applied:
-                        return _page(merged(rows, changes), prefix, limit)
+                        return read(span)
             except sqlite3.ProgrammingError:
                 self._check_replaced(now.database)
 
@@ -533,22 +539,6 @@ def _growth(key_count: int) -> int:
 
 def _numbered_files(directory: Path) -> dict[Path, int]:
     return {path: int(found[1]) for path in directory.iterdir() if (found := _FILE_PATTERN.fullmatch(path.name))}
-
-
-def _page(rows: Iterator[Row], prefix: bytes, limit: int) -> tuple[list[Row], bytes | None]:
-    """Return the first of `rows` that begin with `prefix`, and the key to continue after (None: no
-    more).
-    """
-    page: list[Row] = []
-    size = 0
-    for row in rows:
-        if not row[0].startswith(prefix):
-            break
-        if len(page) == limit or size >= PAGE_BYTES:
-            return page, page[-1][0]
-        page.append(row)
-        size += len(row[0]) + len(row[1])
-    return page, None
 
 
 def newest_file(directory: Path) -> Path | None:

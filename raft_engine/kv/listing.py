@@ -11,19 +11,90 @@ import contextlib
 import sqlite3
 import threading
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from raft_engine.kv.database import ROWS_PER_STATEMENT, checked_item, connect, raise_translated, read_meta, size_of
+import msgspec
+
+from raft_engine.kv.blocks import BLOCK_ROWS_MAX, LENGTH, Row
+from raft_engine.kv.commands import KEY_BYTES_MAX
+from raft_engine.kv.database import ROWS_PER_STATEMENT, connect, raise_translated, read_blocks, read_meta, read_rows, size_of
 from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
-Row = tuple[bytes, bytes, int]
-"""A key, its value and its revision."""
-
+PAGE_BYTES: Final = 4 * 1024 * 1024
+"""A page of rows ends with the one that reaches this."""
 _CACHE_KIB: Final = 1024
-_FROM: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? ORDER BY key"
-_AFTER: Final = "SELECT key, value, revision, crc FROM items WHERE key > ? ORDER BY key"
+_BEYOND_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
+_COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
+_KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
+_JOINED_KEYS: Final = f"SELECT count(*), sum(length(key)), CAST(group_concat(key, char(10)) AS BLOB) FROM ({_KEYS})"  # noqa: S608 (constants)
+_decode_block = msgspec.msgpack.Decoder(tuple[int, list[Row]]).decode
+
+
+class Span(msgspec.Struct, frozen=True):
+    """The keys with a prefix from `start` on, in a read transaction, and the newer changes to them."""
+
+    connection: sqlite3.Connection
+    path: Path
+    start: bytes
+    prefix: bytes
+    changes: Mapping[bytes, Item | None]
+
+    @property
+    def end(self) -> bytes:
+        """A bound above all keys with the prefix, and below every other greater key."""
+        return self.prefix + _BEYOND_KEYS
+
+    def rows(self, limit: int) -> tuple[list[Row], bytes | None]:
+        """Return the first rows, and the key to continue after (None: no more)."""
+        if limit <= BLOCK_ROWS_MAX:
+            rows = read_rows(self.connection, self.path, self.start, self.end)
+        else:
+            blocks = read_blocks(self.connection, self.path, self.start, self.end)
+            rows = chain.from_iterable(_decode_block(memoryview(block.data)[LENGTH.size :])[1] for block in blocks)
+        page: list[Row] = []
+        size = 0
+        for row in merged(rows, self.changes) if self.changes else rows:
+            if len(page) == limit or size >= PAGE_BYTES:
+                return page, page[-1][0]
+            page.append(row)
+            size += len(row[0]) + len(row[1])
+        return page, None
+
+    def keys(self, limit: int) -> tuple[list[bytes], bytes | None]:
+        """As `rows`, from the index alone, which has no checksums. Deletions may shorten the page.
+
+        SQLite joins the keys, as each row that it returns would wait for the interpreter's lock.
+        """
+        bounds = (self.start, self.end, limit + 1)
+        count, size, joined = self.connection.execute(_JOINED_KEYS, bounds).fetchone()
+        keys: list[bytes] = joined.split(b"\n") if count and joined else []
+        if count and (len(keys) != count or len(joined) != size + count - 1):  # a key is not a line of text
+            keys = [key for (key,) in self.connection.execute(_KEYS, bounds)]
+        keys.sort()  # SQLite does not promise the order of what it joins
+        last = keys[limit - 1] if count > limit else self.end
+        changes = {key: item for key, item in self.changes.items() if key <= last}
+        keys = keys[:limit]
+        if changes:
+            keys = sorted([*(key for key in keys if key not in changes), *(key for key, item in changes.items() if item)])
+        return keys[:limit], keys[limit - 1] if len(keys) > limit else last if count > limit else None
+
+    def count(self) -> int:
+        """Return the number of keys."""
+        stored: int = self.connection.execute(_COUNT, (self.start, self.end)).fetchone()[0]
+        return stored + _growth(self.connection, self.changes)[0]
+
+
+def _growth(connection: sqlite3.Connection, changes: Mapping[bytes, Item | None]) -> tuple[int, int]:
+    """Return by how many keys and bytes `changes` enlarge the database, which may contain some of them."""
+    keys = [*map(bytearray, changes)]
+    old = [
+        size_of(connection, keys[start : start + ROWS_PER_STATEMENT]) for start in range(0, len(keys), ROWS_PER_STATEMENT)
+    ]
+    sizes = [len(key) + len(item[0]) for key, item in changes.items() if item is not None]
+    return len(sizes) - sum(count for count, _ in old), sum(sizes) - sum(size for _, size in old)
 
 
 class Lister:
@@ -36,9 +107,8 @@ class Lister:
         self._lock = threading.Lock()
 
     @contextlib.contextmanager
-    def rows(self, start: bytes, *, inclusive: bool) -> Iterator[tuple[LogId, Iterator[Row]]]:
-        """Yield the last entry in the database and its rows from `start`, both from the same
-        moment.
+    def span(self, start: bytes, prefix: bytes, changes: Mapping[bytes, Item | None]) -> Iterator[tuple[LogId, Span]]:
+        """Yield the last entry in the database and a span of its keys, both from the same moment.
 
         Raises:
             Damaged: Stored data is corrupt.
@@ -46,28 +116,16 @@ class Lister:
             sqlite3.ProgrammingError: It is closed.
         """
         with self._transaction() as connection:
-            cursor = connection.execute(_FROM if inclusive else _AFTER, (bytearray(start),))
-            yield read_meta(connection, self._path).applied, self._checked(cursor)
-            cursor.close()
+            yield read_meta(connection, self._path).applied, Span(connection, self._path, start, prefix, changes)
 
     def counts_after(self, changes: Mapping[bytes, Item | None]) -> tuple[LogId, int, int]:
         """Return the last entry in the database, and number and size of the keys after `changes`.
-
-        The database may already contain some of the changes. Fails as `rows`.
+        Fails as `span`.
         """
-        keys = [*map(bytearray, changes)]
         with self._transaction() as connection:
             meta = read_meta(connection, self._path)
-            key_count, data_bytes = meta.key_count, meta.data_bytes
-            for start in range(0, len(keys), ROWS_PER_STATEMENT):
-                old_count, old_bytes = size_of(connection, keys[start : start + ROWS_PER_STATEMENT])
-                key_count -= old_count
-                data_bytes -= old_bytes
-        for key, item in changes.items():
-            if item is not None:
-                key_count += 1
-                data_bytes += len(key) + len(item[0])
-        return meta.applied, key_count, data_bytes
+            keys, size = _growth(connection, changes)
+        return meta.applied, meta.key_count + keys, meta.data_bytes + size
 
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
@@ -84,10 +142,6 @@ class Lister:
                     self._connection.execute("COMMIT")
             except sqlite3.Error as error:
                 raise_translated(error, "reading the state machine", self._path)
-
-    def _checked(self, cursor: sqlite3.Cursor) -> Iterator[Row]:
-        for key, value, revision, crc in cursor:
-            yield key, *checked_item(key, value, revision, crc, self._path)
 
     def close(self) -> None:
         """Wait for the current caller, then close. May be called repeatedly."""

@@ -144,6 +144,20 @@ class KeyValueStore(ABC):
             The items, and the key to continue after (None: no more).
         """
 
+    def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
+        """As `scan`, without values and revisions. A page may be short, or empty, and still not the last."""
+        rows, following = self.scan(prefix, after, limit)
+        return [row[0] for row in rows], following
+
+    def count_with_prefix(self, prefix: bytes, after: bytes = b"") -> int:
+        """Return the number of keys that `scan` would list. It may take long: call it in a thread."""
+        count = 0
+        following: bytes | None = after
+        while following is not None:
+            rows, following = self.scan(prefix, following, 1000)
+            count += len(rows)
+        return count
+
     @property
     @abstractmethod
     def key_count(self) -> int: ...

@@ -161,7 +161,7 @@ def opened(path: Path) -> Iterator[tuple[BinaryIO, str]]:
     """
     if str(path) == "-":
         if sys.stdin.isatty():
-            raise usage("- reads a backup from standard input, which is a terminal", "raftctl backup verify - < FILE")
+            raise usage("- reads standard input, which is a terminal", "name a file, or add < FILE")
         yield sys.stdin.buffer, "standard input"
         return
     path = path_of(str(path), "FILE", code="usage")

@@ -7,34 +7,23 @@ temporary file, so memory does not grow with the number of keys, and the backup 
 
 from __future__ import annotations
 
-import contextlib
 import enum
-import tempfile
 from collections.abc import Iterator, Mapping
 from functools import partial
-from typing import IO, Final, NamedTuple
-
-import msgspec
+from typing import Final, NamedTuple
 
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import BackupFile, Row
 from raftctl.actions.backup_history import History
-from raftctl.actions.restore_keys import Change, Repeat
+from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys
+from raftctl.actions.key_requests import pages, until_decided
 from raftctl.checks.findings import Finding, finding
 from raftctl.errors import CtlError
 from raftctl.session import Session
 from raftctl.text import counted, printable
 
-OWN_PREFIX: Final = b"raftctl/"
-"""The lock of the runbooks and the like: never restored or deleted."""
-NAMES_MAX: Final = 10_000
-"""The number of keys of each kind that are named in JSON."""
-_NAMES_IN_TEXT: Final = 5
 _MANY_KEYS: Final = 100
 """From this number on, replacing most keys of the backup counts as rolling back the cluster."""
-_PAGE: Final = 1000
-_IN_MEMORY_BYTES: Final = 8 * 1024 * 1024
-_LENGTH_BYTES: Final = 4
 
 
 class Request(NamedTuple):
@@ -71,55 +60,6 @@ class Fate(enum.StrEnum):
     UNCONFIRMED = "unconfirmed"
     ABANDONED = "abandoned"
     LEFT = "left"
-
-
-class Keys:
-    """A number of keys, and the names of the first ones."""
-
-    def __init__(self) -> None:
-        self.count = 0
-        self.names: list[str] = []
-
-    def add(self, key: bytes) -> None:
-        self.count += 1
-        if len(self.names) < NAMES_MAX:
-            self.names.append(key.decode("utf-8", "backslashreplace"))
-
-    def line(self, what: str) -> str:
-        """Return `7 keys WHAT: a, b, c, d, e and 2 more`."""
-        more = f" and {self.count - _NAMES_IN_TEXT:,} more" if self.count > _NAMES_IN_TEXT else ""
-        return f"{counted(self.count, 'key')} {what}: {', '.join(map(printable, self.names[:_NAMES_IN_TEXT]))}{more}"
-
-
-class Changes:
-    """Changes in a private temporary file. Raises: CtlError: `target_failed`."""
-
-    def __init__(self) -> None:
-        self._file: IO[bytes] = tempfile.SpooledTemporaryFile(_IN_MEMORY_BYTES)  # noqa: SIM115 (see close)
-
-    def add(self, change: Change) -> None:
-        encoded = msgspec.msgpack.encode(change)
-        with self._stored():
-            self._file.write(len(encoded).to_bytes(_LENGTH_BYTES) + encoded)
-
-    def __iter__(self) -> Iterator[Change]:
-        decode = msgspec.msgpack.Decoder(Change).decode
-        with self._stored():
-            self._file.seek(0)
-            while length := self._file.read(_LENGTH_BYTES):
-                yield decode(self._file.read(int.from_bytes(length)))
-
-    def close(self) -> None:
-        with contextlib.suppress(OSError):
-            self._file.close()
-
-    @contextlib.contextmanager
-    def _stored(self) -> Iterator[None]:
-        try:
-            yield
-        except OSError as error:
-            message = f"the planned changes cannot be kept in a temporary file: {error.strerror}"
-            raise CtlError("target_failed", message, hint="set TMPDIR to a directory with more space") from error
 
 
 class RestorePlan(Plan, frozen=True, kw_only=True):
@@ -163,12 +103,11 @@ def _fate_of_extra_key(revision: int, request: Request, history: History, end: i
 class Planner:
     """Makes the plan of one `backup restore-keys`. Nothing is changed."""
 
-    def __init__(self, session: Session, backup: BackupFile, request: Request, history: History, repeat: Repeat) -> None:
+    def __init__(self, session: Session, backup: BackupFile, request: Request, history: History) -> None:
         self._session = session
         self._backup = backup
         self._request = request
         self._history = history
-        self._repeat = repeat
         self._keys = {fate: Keys() for fate in Fate}
         self._not_in_backup = set(request.only)
         self._selected = 0
@@ -290,7 +229,7 @@ class Planner:
         for key in sorted(self._request.only):
             self._session.deadline.restart()
             try:
-                found = self._repeat(partial(self._session.client.kv_get, key, consistency="linearizable"))
+                found = until_decided(self._session, partial(self._session.client.kv_get, key, consistency="linearizable"))
             except CtlError as error:
                 if error.code != "key_not_found":
                     raise
@@ -298,15 +237,7 @@ class Planner:
                 yield Row(key, found.value, found.revision)
 
     def _present_below_prefix(self) -> Iterator[Row]:
-        list_keys = partial(self._session.client.kv_list, self._request.prefix, limit=_PAGE, consistency="linearizable")
-        after: bytes | None = None
-        while True:
-            self._session.deadline.restart()
-            page = self._repeat(partial(list_keys, after=after))
-            yield from (Row(item.key_bytes, item.value_base64, item.revision) for item in page.items)
-            if page.next is None:
-                return
-            after = page.next.encode() if page.next_base64 is None else page.next_base64
+        return (Row(*row) for page in pages(self._session, self._request.prefix, "rows") for row in page.rows)
 
 
 def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Change]:

@@ -80,6 +80,8 @@ EXAMPLES: Final = {
     "kv put": "raftctl kv put greeting hello",
     "kv delete": "raftctl kv delete greeting",
     "kv list": "raftctl kv list config/",
+    "kv export": "raftctl kv export config/ --to config.jsonl",
+    "kv import": "raftctl kv import config.jsonl --dry-run",
     "backup save": "raftctl backup save /backup/orders/ --keep 7 --keep-within 14d",
     "backup verify": "raftctl backup verify orders-20261218T140007Z-18204.raftbackup",
     "backup list": "raftctl backup list orders-20261218T140007Z-18204.raftbackup config/",

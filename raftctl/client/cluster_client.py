@@ -29,6 +29,7 @@ from raftctl.client.replies import (
     cannot_serve,
     code_of,
     decoded,
+    key_page,
     not_an_endpoint,
     require_endpoint,
     require_explanation,
@@ -45,6 +46,7 @@ T = TypeVar("T")
 
 _STATUS: Final = "/v1/status"
 _JSON: Final = {"content-type": "application/json"}
+_JSON_KEYS_MAX: Final = 1000
 _PART_WITHIN_S: Final = 60.0
 """A part of a backup may be large and the way to the node slow."""
 _DISK_WAIT_S: Final = 5.0
@@ -57,6 +59,8 @@ class HttpClusterClient:
     def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None) -> None:
         self._http = http
         self._nodes = Discovery(http, endpoints, identity or ClusterIdentity())
+        self._gets_packed = True
+        """False once a node of version 0.2.0 was asked for a list."""
 
     def close(self) -> None:
         self._http.close()
@@ -273,11 +277,14 @@ class HttpClusterClient:
         require_success(reply, "the node")
         return models.Value(reply.body, int(reply.headers.get("etag", "0").removeprefix("W/").strip('"') or 0))
 
-    def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str) -> models.ItemList:
-        query: dict[str, str | bytes] = {"prefix": prefix, "limit": str(limit), "consistency": consistency}
-        if after is not None:
-            query["after"] = after
-        return decoded(self._try_nodes("GET", f"/v1/kv?{urlencode(query)}"), models.ItemList, "the node")
+    def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> models.KeyPage:
+        path = f"/v1/kv?{urlencode({'prefix': prefix, 'after': after or b'', 'consistency': consistency})}"
+        if self._gets_packed:
+            reply = self._try_nodes("GET", f"{path}&limit={limit}&packed={content}")
+            if reply.status != 400 or code_of(reply) != "unknown_parameter":
+                return key_page(reply)
+            self._gets_packed = False
+        return key_page(self._try_nodes("GET", f"{path}&limit={min(limit, _JSON_KEYS_MAX)}"))
 
     def _try_nodes(
         self, method: str, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None

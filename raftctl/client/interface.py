@@ -22,7 +22,7 @@ from raftctl.cluster.models import (
     DigestReply,
     EngineRun,
     Expect,
-    ItemList,
+    KeyPage,
     LogId,
     NewClusterReply,
     NodeSettings,
@@ -161,6 +161,7 @@ class ClusterClient(Protocol):
 
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> WriteReply: ...
 
-    def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str) -> ItemList: ...
+    def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> KeyPage:
+        """Return a page of keys. `content`: `rows`, `revisions` (rows without values), `keys` or `count`."""
 
     def close(self) -> None: ...

@@ -15,6 +15,7 @@ from raftctl.text import printable
 
 T = TypeVar("T")
 
+_PACKED: Final = "application/vnd.msgpack"
 _CHECK_ENDPOINTS: Final = "check the endpoints: raftctl context list"
 _CANNOT_SERVE: Final = frozenset({"no_leader", "raft_stopped", "recovering", "blank", "shutting_down", "other_cluster"})
 """Error codes of a node that did nothing; another node may be able to."""
@@ -37,6 +38,19 @@ def decoded(reply: Reply, kind: type[T], where: str) -> T:
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise not_an_endpoint(where, str(error)) from error
     return converted(decoded, kind, where)
+
+
+def key_page(reply: Reply) -> models.KeyPage:
+    """Return a page of keys, whether it came packed or as JSON."""
+    if reply.headers.get("content-type") != _PACKED:
+        page = decoded(reply, models.ItemList, "the node")
+        rows = [(item.key_bytes, item.value_base64, item.revision) for item in page.items]
+        return models.KeyPage(rows, [row[0] for row in rows], len(rows), page.after)
+    try:
+        with signals.deferred():
+            return msgspec.msgpack.decode(reply.body, type=models.KeyPage)
+    except msgspec.MsgspecError as error:
+        raise not_an_endpoint("the node", str(error)) from error
 
 
 def converted(raw: object, kind: type[T], where: str) -> T:
@@ -85,6 +99,8 @@ def require_endpoint(reply: Reply, method: str, url: str, path: str) -> Reply:
 
 def _reads_as_ours(reply: Reply, method: str, path: str) -> bool:
     """Whether the reply has the form of ours, although a proxy removed the headers."""
+    if reply.headers.get("content-type") == _PACKED:
+        return True
     if method == "GET" and not path.startswith("/v1/kv?"):
         is_page = reply.headers.get("content-type", "").startswith("text/html")
         return not is_page and reply.headers.get("etag", "").strip('"').isdecimal()

@@ -406,6 +406,17 @@ class ItemList(msgspec.Struct, frozen=True):
         return self.next.encode() if self.next is not None and self.next_base64 is None else self.next_base64
 
 
+class KeyPage(msgspec.Struct, frozen=True):
+    """A part of a list, with `rows` (key, value, revision), `keys` or a `count`, as was asked for.
+    `next`: the key to continue after; None: there are no more.
+    """
+
+    rows: list[tuple[bytes, bytes, int]] = []
+    keys: list[bytes] = []
+    count: int = 0
+    next: bytes | None = None
+
+
 class ProblemLeader(msgspec.Struct, frozen=True):
     id: int
     management: str | None = None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import os
 from contextlib import closing
 from pathlib import Path
@@ -12,10 +11,9 @@ import typer
 
 from raftctl.actions.backup_file import BackupFile, opened
 from raftctl.actions.backup_history import history_of
+from raftctl.actions.key_changes import Changes, KeyWriter
 from raftctl.actions.perform import approve
-from raftctl.actions.restore_keys import KeyWriter, Repeat
-from raftctl.actions.restore_plan import Changes, Fate, Keys, Planner, Request, RestorePlan
-from raftctl.commands.kv import until_decided
+from raftctl.actions.restore_plan import Fate, Planner, Request, RestorePlan
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.session import Session
@@ -63,11 +61,10 @@ def restore_keys(
         deletes=delete_newer or deletions,
         unconfirmed=unconfirmed,
     )
-    repeat = functools.partial(until_decided, session)
     with closing(Changes()) as changes:
-        plan = _plan(session, file, request, changes, repeat)
+        plan = _plan(session, file, request, changes)
         if approve(session, plan):
-            _carry_out(session, plan, repeat)
+            _carry_out(session, plan)
 
 
 def _refuse_contradictions(after: int | None, *, missing: bool, delete_newer: bool, deletions: bool) -> None:
@@ -79,7 +76,7 @@ def _refuse_contradictions(after: int | None, *, missing: bool, delete_newer: bo
         raise usage("--missing only adds keys, so it cannot be combined with an option that deletes some")
 
 
-def _plan(session: Session, file: Path, request: Request, changes: Changes, repeat: Repeat) -> RestorePlan:
+def _plan(session: Session, file: Path, request: Request, changes: Changes) -> RestorePlan:
     with opened(file) as (stream, name):
         with session.deadline.paused():  # a pipe may be slow to begin
             backup = BackupFile(stream, name)
@@ -91,23 +88,13 @@ def _plan(session: Session, file: Path, request: Request, changes: Changes, repe
             message = f"the backup is of cluster {backup.about.cluster}, and this is {cluster}; nothing was changed"
             raise CtlError("confirmation_mismatch", message, hint=f"if that is intended, add --confirm {cluster}")
         history = history_of(backup.about, observed.of_members, replays=request.after is not None)
-        return Planner(session, backup, request, history, repeat).plan(cluster, changes)
+        return Planner(session, backup, request, history).plan(cluster, changes)
 
 
-def _carry_out(session: Session, plan: RestorePlan, repeat: Repeat) -> None:
-    raced = Keys()
-    writer = KeyWriter(session, repeat, raced.add)
-    try:
-        writer.apply(plan.changes)
-    except CtlError as error:
-        error.message += f"; {_progress(plan, writer)}"
-        error.hint = "repeat the command when the cluster takes writes: it does the rest"
-        error.measured |= {"written": writer.written, "deleted": writer.deleted}
-        raise
-    except KeyboardInterrupt:
-        session.output.note(_progress(plan, writer))
-        raise
-    session.changes.seen()
+def _carry_out(session: Session, plan: RestorePlan) -> None:
+    writer = KeyWriter(session)
+    writer.apply(plan.changes, f"backup restore-keys: {plan.what}", "restored")
+    raced = writer.raced
     skipped = [raced, plan.keys[Fate.KEPT], plan.keys[Fate.UNCONFIRMED]]
     names = [name for keys in skipped for name in keys.names]
     count = sum(keys.count for keys in skipped)
@@ -121,8 +108,3 @@ def _carry_out(session: Session, plan: RestorePlan, repeat: Repeat) -> None:
         session.exit_code = ExitCode.DEGRADED
     prose = session.output.prose
     session.output.show("backup-restored", data, [view[0], *(prose(f"  {line}", " " * 4) for line in view[1:])], names=names)
-
-
-def _progress(plan: RestorePlan, writer: KeyWriter) -> str:
-    planned = sum(plan.keys[fate].count for fate in (Fate.ADDED, Fate.REPLACED, Fate.DELETED))
-    return f"{writer.written + writer.deleted:,} of {counted(planned, 'key')} are known to be restored"

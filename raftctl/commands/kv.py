@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import base64
-import functools
 import sys
-import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated, Final, TypeVar
+from typing import Annotated
 
 import typer
 
-from raftctl.client.http import NoTimeLeftError
-from raftctl.cluster.models import Item, ItemList, WriteReply
+from raftctl.actions.key_requests import count_keys, pages, until_decided
+from raftctl.cluster.models import WriteReply
 from raftctl.commands.options import ConsistencyOption, KeyArgument
 from raftctl.config.paths import path_of
 from raftctl.config.reading import read_bytes
+from raftctl.config.settings import OutputFormat
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.output.render import Page
@@ -25,15 +24,10 @@ from raftctl.output.tables import Column
 from raftctl.session import Session
 from raftctl.text import for_shell, printable
 
-T = TypeVar("T")
-
-_PAGE = 1000
-"""Keys of one request: the most that an endpoint returns."""
+_ON_TERMINAL = 1000
+"""The keys of one page, so that the first ones are drawn at once."""
 _TRY_FOR_S = 10.0
 """Long enough for an election and a slow disk; --timeout changes it."""
-_REPORT_AFTER_S = 1.0
-"""After this time the user is informed of the retries."""
-_NODES_RUNNING = "are the nodes running? see: raftctl status"
 _LONGER = "a longer --timeout retries it, and the write still happens only once"
 
 
@@ -67,15 +61,8 @@ def put(
     _show_write(session, key, "written", reply)
 
 
-@timeout_means(_TRY_FOR_S)
-def delete(
-    session: Session,
-    key: KeyArgument,
-    if_revision: Annotated[
-        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Only if this is the revision of the key.")
-    ] = None,
-) -> None:
-    """Delete a key. Exit code 0 also if it does not exist."""
+def delete_one(session: Session, key: str, if_revision: int | None) -> None:
+    """Carry out `kv delete KEY`."""
     request_id = str(uuid.uuid4())
     if session.flags.dry_run:
         session.output.show("plan", {"key": key}, [f"would delete {key}"], names=[key])
@@ -124,67 +111,68 @@ def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "li
     session.output.show("kv", data, [], names=[key])
 
 
-@timeout_means(_TRY_FOR_S, f"Time for each {_PAGE} keys")
+@timeout_means(_TRY_FOR_S, "Time for each page of keys")
 def list_keys(
     session: Session,
     prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Only keys with this prefix.")] = "",
     limit: Annotated[
         int | None, typer.Option("--limit", min=1, metavar="N", help="Maximum number of keys; default: all.")
     ] = None,
+    count: Annotated[bool, typer.Option("--count", help="Print only the number of keys.")] = False,
     consistency: ConsistencyOption = "linearizable",
 ) -> None:
-    """List keys and values, in byte order."""
+    """List keys and values, in byte order.
+
+    With -o name no value is read. A long list is read in pages, each at a moment of its own.
+    """
     _check_consistency(consistency)
-    listing = _Listing(session, _bytes(prefix), limit, consistency)
+    if count and limit is not None:
+        raise usage("--count and --limit are mutually exclusive")
+    if count:
+        number = count_keys(session, _bytes(prefix), consistency)
+        session.output.show("kv-count", {"prefix": prefix, "count": number}, [str(number)], names=[number])
+        return
+    is_names = session.settings.output is OutputFormat.NAME
+    ending: dict[str, object] = {"complete": True}
+
+    def shown() -> Iterator[Page]:
+        left = limit
+        content, size = "keys" if is_names else "rows", _ON_TERMINAL if sys.stdout.isatty() else None
+        for page in pages(session, _bytes(prefix), content, limit=limit, page_keys=size, consistency=consistency):
+            left = left and left - len(page.rows or page.keys)
+            if left == 0 and page.next is not None:
+                ending["complete"] = False
+                session.output.warn(f"there are more keys than {limit}")
+            yield Page(names=_texts(page.keys)) if is_names else _page(page.rows, for_people=session.output.for_people)
+
     columns = [Column("KEY"), Column("REVISION", right=True), Column("VALUE")]
-    session.output.show_pages("kv-list", columns, listing.pages(), lambda: {"complete": not listing.has_more})
+    session.output.show_pages("kv-list", columns, shown(), lambda: ending)
 
 
-class _Listing:
-    """All keys with a prefix, page by page. `has_more`: the limit has cut it off."""
-
-    def __init__(self, session: Session, prefix: bytes, limit: int | None, consistency: str) -> None:
-        self._session = session
-        self._prefix = prefix
-        self._limit = limit
-        self._consistency = consistency
-        self.has_more = False
-
-    def pages(self) -> Iterator[Page]:
-        after: bytes | None = None
-        left = self._limit
-        while left is None or left > 0:
-            self._session.deadline.restart()
-            size = _PAGE if left is None else min(_PAGE, left)
-            found = until_decided(self._session, functools.partial(self._page, after, size))
-            left = None if left is None else left - len(found.items)
-            after = found.after
-            is_last = after is None or not found.items
-            self.has_more = not is_last and left == 0
-            if self.has_more:
-                self._session.output.warn(f"there are more keys than {self._limit}")
-            yield _page(found.items)
-            if is_last:
-                return
-
-    def _page(self, after: bytes | None, size: int) -> ItemList:
-        return self._session.client.kv_list(self._prefix, after=after, limit=size, consistency=self._consistency)
-
-
-def _page(items: Sequence[Item]) -> Page:
+def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page:
+    if for_people:
+        keys, values, revisions = zip(*rows, strict=True) if rows else ((), (), ())
+        return Page(rows=list(zip(_texts(keys), map(str, revisions), _texts(values), strict=True)))
     return Page(
         [
             {
-                "key": item.key,
-                "value_base64": _base64(item.value_base64),
-                "value": _text(item.value_base64),
-                "revision": item.revision,
+                "key": key.decode("utf-8", "replace"),
+                "value_base64": _base64(value),
+                "value": _text(value),
+                "revision": revision,
             }
-            for item in items
-        ],
-        [[item.key, str(item.revision), item.value_base64.decode("utf-8", "backslashreplace")] for item in items],
-        [item.key for item in items],
+            | ({"key_base64": _base64(key)} if _text(key) is None else {})
+            for key, value, revision in rows
+        ]
     )
+
+
+def _texts(some: Sequence[bytes]) -> list[str]:
+    """Return keys or values as text, with escapes for bytes that are not UTF-8."""
+    try:
+        return list(map(bytes.decode, some))
+    except UnicodeDecodeError:
+        return [one.decode("utf-8", "backslashreplace") for one in some]
 
 
 def _check_cluster_name(session: Session) -> None:
@@ -228,47 +216,6 @@ def _written(session: Session, key: str, attempt: Callable[[], WriteReply]) -> W
         raise
     session.changes.seen()
     return reply
-
-
-_RESTARTING: Final = frozenset({"raft_stopped", "shutting_down"})
-"""Refusals of a node that is being restarted, while the others elect a leader."""
-
-
-def until_decided(session: Session, attempt: Callable[[], T]) -> T:
-    """Retry until the answer is final. Repeating a write is safe: its request id makes it happen
-    once.
-
-    Raises: CtlError: the final answer, or the last one at the deadline. An attempt that may have
-        been carried out takes precedence over a later one that was not.
-    """
-    try_for_s = session.timeout_s
-    last: CtlError | None = None
-    report_at: float | None = time.monotonic() + _REPORT_AFTER_S
-    unknown: CtlError | None = None
-    while True:
-        try:
-            return attempt()
-        except CtlError as error:
-            if not (error.is_transient or error.code in _RESTARTING):
-                raise
-            unknown = error if error.outcome_unknown else unknown
-            if last is None or not isinstance(error, NoTimeLeftError):  # that would say nothing about the cluster
-                last = error
-            if not session.deadline.again(every_s=0.2):
-                raise _deadline_error(last, unknown, try_for_s) from error
-            if report_at is not None and time.monotonic() >= report_at:
-                session.output.note(f"{error.message}; retrying for up to {try_for_s:g} s")
-                report_at = None
-
-
-def _deadline_error(last: CtlError, unknown: CtlError | None, tried_for_s: float) -> CtlError:
-    """Return the error at the deadline."""
-    whole = unknown or last
-    message = whole.message if whole is last else f"{whole.message}; then: {last.message}"
-    if tried_for_s:
-        message += f"; gave up after {tried_for_s:g} s (--timeout)"
-    hint = whole.hint or last.hint or _NODES_RUNNING
-    return CtlError(whole.code, message, hint=hint, rule_ids=whole.rule_ids, status=whole.status)
 
 
 def _show_write(session: Session, key: str, verb: str, reply: WriteReply) -> None:

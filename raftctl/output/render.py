@@ -16,7 +16,7 @@ from raftctl.config.settings import ColorChoice, OutputFormat, Settings
 from raftctl.errors import CtlError
 from raftctl.output import document, streams
 from raftctl.output.folding import folded
-from raftctl.output.tables import Cell, Column, Table, Tone, drawn, paint, plain, widened
+from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, paint, plain, widened
 from raftctl.text import printable
 
 View = Sequence[Table | str]
@@ -24,11 +24,11 @@ View = Sequence[Table | str]
 
 
 class Page(NamedTuple):
-    """A part of a long list: for JSON, for people, and for `-o name`."""
+    """A part of a long list: for JSON, for people, or for `-o name`."""
 
-    items: Sequence[object]
-    rows: Sequence[Sequence[Cell | str]]
-    names: Sequence[object]
+    items: Sequence[object] = ()
+    rows: Sequence[Sequence[Cell | str]] = ()
+    names: Sequence[str] = ()
 
 
 _MARK: Final = "the items"
@@ -105,11 +105,11 @@ class Output:
             elif output is OutputFormat.JSONL:
                 self._write_lines(kind, page.items)
             elif output is OutputFormat.NAME:
-                self._write("".join(f"{printable(str(name))}\n" for name in page.names))
+                self._write("\n".join([*cell_texts(page.names), ""]))
             else:
                 table = Table(columns, page.rows)
                 drawn = self._drawn(table, sys.stdout)
-                self._write((drawn if number == 0 else drawn.partition("\n")[2]) + "\n")
+                self._write(f"{drawn}\n" if number == 0 else f"{drawn}\n".partition("\n")[2])
                 columns = widened(table)
             if self.is_unread:
                 return

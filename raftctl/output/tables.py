@@ -8,7 +8,9 @@ from __future__ import annotations
 import enum
 import io
 from collections.abc import Collection, Sequence
-from typing import Final, NamedTuple
+from contextlib import suppress
+from operator import itemgetter
+from typing import Final, NamedTuple, cast
 
 from raftctl.output.folding import folded, pieces
 from raftctl.text import listed, printable
@@ -66,22 +68,28 @@ def paint(text: str, tone: Tone, *, color: bool) -> str:
 
 def plain(table: Table) -> str:
     """Return the table as aligned text, two spaces between columns, nothing cut off."""
-    lines = [[column.title for column in table.columns], *([_text(cell) for cell in row] for row in table.rows)]
-    widths = [max(column.least, *(len(line[number]) for line in lines)) for number, column in enumerate(table.columns)]
-    return "\n".join(
-        "  ".join(
-            text.rjust(width) if column.right else text.ljust(width)
-            for text, width, column in zip(line, widths, table.columns, strict=True)
-        ).rstrip()
-        for line in lines
+    texts = [cell_texts([column.title, *map(itemgetter(at), table.rows)]) for at, column in enumerate(table.columns)]
+    form = "  ".join(
+        f"%{'' if column.right else '-'}{max(column.least, *map(len, cells))}s"
+        for column, cells in zip(table.columns, texts, strict=True)
     )
+    return "\n".join(map(str.rstrip, map(form.__mod__, zip(*texts, strict=True))))
+
+
+def cell_texts(cells: Sequence[Cell | str]) -> Sequence[str]:
+    """Return the cells as printable text. There may be millions, most of which need no change."""
+    texts = cast("Sequence[str]", cells)
+    with suppress(TypeError):  # one is a `Cell`
+        if "".join(texts).isprintable():
+            return texts
+    return list(map(_text, cells))
 
 
 def widened(table: Table) -> list[Column]:
     """Return the columns, at least as wide as in this table: for the next part of a list. The last
     one ends the line.
     """
-    widths = [max((len(_text(row[at])) for row in table.rows), default=0) for at in range(len(table.columns) - 1)]
+    widths = [max(map(len, cell_texts([row[at] for row in table.rows])), default=0) for at in range(len(table.columns) - 1)]
     return [
         column._replace(least=max(column.least, width)) for column, width in zip(table.columns, [*widths, 0], strict=True)
     ]

@@ -78,3 +78,18 @@ def test_a_bundle_has_all_nodes_that_answer_and_no_secret(lived_in):
     whole = b"".join(files.values())
     assert [] == [secret for secret in secrets if secret in whole or base64.b64encode(secret).rstrip(b"=") in whole]
     assert 0o600 == (lived_in.directory / "bundle.tar.gz").stat().st_mode & 0o777
+
+
+def test_keys_are_exported_deleted_and_imported_again(lived_in):
+    lines = [{"key": f"bulk/{number:05}", "value": f"ü {number}"} for number in range(25_000)]
+    lines.append({"key_base64": base64.b64encode(b"bulk/\xff\n").decode(), "value_base64": "AP8="})
+    text = "".join(json.dumps(line) + "\n" for line in lines)
+    lived_in.raftctl("kv", "import", "-", "--yes", stdin=text)
+    assert "25001\n" == lived_in.raftctl("kv", "list", "bulk/", "--count").stdout
+    assert 25_001 == len(lived_in.raftctl("kv", "list", "bulk/", "-o", "name").stdout.splitlines())
+    assert lines == [json.loads(line) for line in lived_in.raftctl("kv", "export", "bulk/").stdout.splitlines()]
+    lived_in.raftctl("kv", "delete", "--prefix", "bulk/", "--reason", "tidy", *CONFIRMED)
+    assert "0\n" == lived_in.raftctl("kv", "list", "bulk/", "--count").stdout
+    assert str(len(KEYS)) == lived_in.raftctl("kv", "list", "config/", "--count").stdout.strip()
+    deletions = [(one["what"], one["who"]) for one in events(lived_in) if one["reason"] == "tidy"]
+    assert [("kv delete --prefix bulk/: 25,001 keys", "alice")] == deletions

@@ -24,7 +24,7 @@ from hypothesis import strategies as st
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, NewerFormat, Stopped, StorageFailed
-from raft_engine.kv import database, disk_store
+from raft_engine.kv import database, disk_store, listing
 from raft_engine.kv.commands import Applied, Delete, Put, encode_operations, encode_put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
@@ -426,7 +426,7 @@ def test_a_later_format_is_refused(open_store, tmp_path, monkeypatch):
 def test_entries_are_applied_and_keys_read_while_a_list_is_made(open_store, monkeypatch):
     store = filled(open_store(), 10)
     store.apply([nth(11)])
-    made = disk_store.merged
+    made = listing.merged
 
     def merged(rows, changes):
         store.apply([nth(12)])
@@ -434,7 +434,7 @@ def test_entries_are_applied_and_keys_read_while_a_list_is_made(open_store, monk
         store.flush()  # the database has more by now than this list shows
         return made(rows, changes)
 
-    monkeypatch.setattr(disk_store, "merged", merged)
+    monkeypatch.setattr(listing, "merged", merged)
     items, _ = store.scan(b"", b"", 1000)
     assert contents(state_after(11)) == {key: (value, revision) for key, value, revision in items}
 
@@ -456,7 +456,7 @@ def test_a_list_begins_again_when_the_database_went_on_before_it_was_read(open_s
 
 
 def test_a_page_ends_where_its_values_are_large(open_store, monkeypatch):
-    monkeypatch.setattr(disk_store, "PAGE_BYTES", 1000)
+    monkeypatch.setattr(listing, "PAGE_BYTES", 1000)
     store = open_store()
     store.apply([entry(index, encode_put(b"%02d" % index, bytes(400))) for index in range(1, 11)])
     items, following = store.scan(b"", b"", 1000)

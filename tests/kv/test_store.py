@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 import pytest
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raft_engine.kv.commands import (
@@ -348,3 +348,35 @@ def test_what_one_entry_wrote_is_there_for_other_threads_all_at_once(eager_threa
     stop.set()
     reader.join()
     assert older == []
+
+
+_ODD_KEYS = st.lists(st.sampled_from([b"a", b"\n", b"\0", b"\xff"]), min_size=1, max_size=3).map(b"".join)
+
+
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], derandomize=True, deadline=None)
+@given(
+    st.sets(_ODD_KEYS), st.dictionaries(_ODD_KEYS, st.booleans()), st.sampled_from([b"", b"a", b"\xff"]), st.integers(1, 4)
+)
+def test_keys_counts_and_large_pages_agree_with_the_contents(stored, changes, prefix, limit):
+    store = new_store()
+    operations = [
+        [Put(key, b"") for key in stored],
+        [Put(key, b"") if is_put else Delete(key) for key, is_put in changes.items()],
+    ]
+    for index, some in enumerate(operations, 1):
+        if some:
+            store.apply([entry(index, encode_operations(some))])
+        if index == 1 and store.is_on_disk:
+            store.flush()
+    expected = sorted(key for key in {*stored, *changes} if changes.get(key, True) and key.startswith(prefix))
+    found, after = [], b""
+    while after is not None:
+        keys, after = store.scan_keys(prefix, after, limit)
+        assert len(keys) <= limit
+        found += keys
+    assert (expected, expected, len(expected)) == (
+        found,
+        keys_of(store.scan(prefix, b"", 5000)),
+        store.count_with_prefix(prefix),
+    )
+    store.close()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 
+import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -463,3 +464,26 @@ async def test_any_key_and_value_come_back_as_they_went(client, key, value):
     path = "/v1/kv/" + "".join(f"%{byte:02x}" for byte in key)
     assert (await client.put(path, content=value)).status_code == 200
     assert (await client.get(path)).content == value
+
+
+@pytest.mark.parametrize(
+    ("packed", "body"),
+    [
+        ("keys", {"keys": [b"b/1"], "next": b"b/1"}),
+        ("rows", {"rows": [[b"b/1", b"value", 14]], "next": b"b/1"}),
+        ("revisions", {"rows": [[b"b/1", b"", 14]], "next": b"b/1"}),
+        ("count", {"count": 2}),
+    ],
+)
+async def test_a_packed_list_has_only_what_was_asked_for(client, packed, body):
+    for key in ("a", "b/1", "b/2"):
+        await put(client, key, b"value")
+    reply = await client.get("/v1/kv", params={"prefix": "b/", "limit": "1", "packed": packed})
+    assert body == msgspec.msgpack.decode(reply.content)
+
+
+async def test_a_packed_page_ends_at_four_mebibytes(client):
+    for number in range(6):
+        await put(client, str(number), bytes(1024 * 1024))
+    body = msgspec.msgpack.decode((await client.get("/v1/kv", params={"limit": "20000", "packed": "rows"})).content)
+    assert (4, b"3") == (len(body["rows"]), body["next"])

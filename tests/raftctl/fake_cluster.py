@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Self
 from unittest import mock
-from urllib.parse import unquote_to_bytes
+from urllib.parse import parse_qsl, unquote_to_bytes
 
 import httpx
 import msgspec
@@ -361,6 +361,9 @@ class FakeCluster:
         if not key and request.method == "POST":
             return self._write_all(json.loads(request.content)["ops"])
         if not key:
+            query = {
+                name: value.encode("latin-1") for name, value in parse_qsl(request.url.query.decode(), encoding="latin-1")
+            }
             items = [
                 {
                     "key": name.decode("utf-8", "replace"),
@@ -369,11 +372,11 @@ class FakeCluster:
                     "revision": revision,
                 }
                 for name, (value, revision) in sorted(self.keys.items())
-                if name.startswith(request.url.params.get("prefix", "").encode())
-                and name > request.url.params.get("after", "").encode()
+                if name.startswith(query.get("prefix", b"")) and name > query.get("after", b"")
             ]
             page = items[: int(request.url.params.get("limit", 1000))]
-            return httpx.Response(200, json={"items": page, "next": page[-1]["key"] if len(page) < len(items) else None})
+            last = page[-1] if len(page) < len(items) else {}
+            return httpx.Response(200, json={"items": page, "next": last.get("key"), "next_base64": last.get("key_base64")})
         value, revision = self.keys.get(key, (b"", 0))
         if request.method == "GET":
             if not revision:

@@ -11,9 +11,9 @@ import httpx
 import pytest
 
 from raftctl import deadline
+from raftctl.actions import key_requests
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
-from raftctl.commands import kv
 from raftctl.output.render import Output
 from tests.raftctl.fake_cluster import problem, timeout_of, url
 from tests.raftctl.killing import Clock
@@ -156,7 +156,7 @@ def test_nodes_are_probed_for_a_second_and_in_parallel_when_one_is_silent(cluste
 
 
 def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, monkeypatch):
-    monkeypatch.setattr(kv, "_REPORT_AFTER_S", 0.0)
+    monkeypatch.setattr(key_requests, "_REPORT_AFTER_S", 0.0)
     monkeypatch.setattr(deadline, "time", Clock())
     cluster.down |= dict.fromkeys((1, 2, 3), httpx.ConnectError("[Errno 111] Connection refused"))
     stderr = raftctl("kv get colour --timeout 5s", code=4).err
@@ -271,7 +271,7 @@ def test_a_read_that_is_not_answered_in_time_says_what_to_check(cluster, raftctl
 @pytest.fixture
 def many(cluster, monkeypatch):
     """More keys than one page has; pages of 10 keys."""
-    monkeypatch.setattr(kv, "_PAGE", 10)
+    monkeypatch.setattr(key_requests, "PAGE_KEYS", 10)
     cluster.keys |= {f"key{number:0{3 + number // 20}}".encode(): (b"v\nw" * number, number + 1) for number in range(35)}
     return cluster
 

@@ -10,9 +10,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft_engine.types.log_id import LogId
-from raftctl.actions import restore_keys, restore_plan
+from raftctl.actions import key_changes
 from raftctl.actions.backup_file import Row
-from raftctl.actions.restore_keys import _batches
+from raftctl.actions.key_changes import _batches
 from raftctl.actions.restore_plan import differences
 from raftctl.session import Session
 from tests.raftctl.fake_cluster import log_id, problem
@@ -148,7 +148,7 @@ def test_a_misspelt_key_gets_no_invented_cause(raftctl, cluster, file):
 
 
 def test_a_pipe_is_restored_through_a_temporary_file(raftctl, cluster, file, monkeypatch):
-    monkeypatch.setattr(restore_plan, "_IN_MEMORY_BYTES", 10)
+    monkeypatch.setattr(key_changes, "_IN_MEMORY_BYTES", 10)
     reading, writing = os.pipe()
     os.write(writing, file.read_bytes())
     os.close(writing)
@@ -166,7 +166,7 @@ def test_damage_at_the_end_of_the_file_changes_nothing(raftctl, cluster, file):
 
 
 def test_a_failure_says_how_much_was_written(raftctl, cluster, file, monkeypatch, clock):
-    monkeypatch.setattr(restore_keys, "_BATCH_KEYS_MAX", 1)
+    monkeypatch.setattr(key_changes, "_BATCH_KEYS_MAX", 1)
     cluster.answers("/v1/kv", cluster._key_value, *[lambda _: problem(503, "no_leader")] * 1000)
     assert "1 of 4 keys are known to be restored" in raftctl(f"backup restore-keys {file} --all --yes", code=None).err
 

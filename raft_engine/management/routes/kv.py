@@ -56,9 +56,11 @@ from raft_engine.management.request_response import (
 )
 from raft_engine.management.routes.kv_operations import operations_of
 from raft_engine.management.routes.kv_replies import (
+    PACKED,
     check_has_data,
     condition_failed,
     found_reply,
+    packed_page,
     page,
     unreadable,
     write_timed_out,
@@ -82,6 +84,7 @@ ROUND_BYTES: Final = 256 * 1024
 milliseconds."""
 LIST_DEFAULT: Final = 100
 LIST_MAX: Final = 1000
+PACKED_MAX: Final = 20_000
 _CONSISTENCIES: Final = (b"linearizable", b"lease", b"stale")
 
 
@@ -270,9 +273,15 @@ class KeyValueRoutes:
         query = read_query(scope["query_string"], LIST_QUERY)
         prefix = _key_in_query(query, "prefix")
         after = _key_in_query(query, "after")
-        limit = parse_count(query["limit"], "limit", 1, LIST_MAX) if "limit" in query else LIST_DEFAULT
+        packed = query.get("packed")
+        if packed is not None and packed not in PACKED:
+            raise malformed(f"packed={printable(packed.decode('latin-1'))} is none of rows, revisions, keys, count")
+        most = LIST_MAX if packed is None else PACKED_MAX
+        limit = parse_count(query["limit"], "limit", 1, most) if "limit" in query else LIST_DEFAULT
         await self._until_readable(query)
         store = self._context.node.store
+        if packed is not None:
+            return await asyncio.to_thread(packed_page, store, packed, prefix, after, limit)
         return await ask(store, lambda: json_reply(page(*store.scan(prefix, after, limit))))
 
     async def _until_readable(self, query: dict[str, bytes]) -> None:

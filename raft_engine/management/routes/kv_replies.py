@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final
 
+import msgspec
+
+from raft_engine.common.pacer import Pacer
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
+from raft_engine.kv.store import KeyValueStore
 from raft_engine.management import schema
 from raft_engine.management.conditions import Preconditions
 from raft_engine.management.control import NodeControl
@@ -18,6 +24,7 @@ from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 LIST_BYTES_MAX: Final = 4 * 1024 * 1024
 """A page ends earlier if its keys and values exceed this size."""
+PACKED: Final = (b"rows", b"revisions", b"keys", b"count")
 
 
 def written_reply(outcome: WriteOutcome, repeat_key: bytes | None) -> Reply:
@@ -120,6 +127,28 @@ def page(found: Sequence[tuple[bytes, bytes, int]], following: bytes | None) -> 
     if following is None:
         return schema.KeyValueList(items, None)
     return schema.KeyValueList(items, *_key_as_text(following))
+
+
+def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: bytes, limit: int) -> Reply:
+    """Return a page in msgpack with no more than `content`, one of `PACKED`. Blocks."""
+    pacer = Pacer()
+    body: dict[str, object] = {}
+    if content == b"count":
+        body["count"] = store.count_with_prefix(prefix, after)
+    elif content == b"keys":
+        body["keys"], body["next"] = store.scan_keys(prefix, after, limit)
+    else:
+        rows, following = store.scan(prefix, after, limit)
+        if content == b"revisions":
+            rows = [(key, b"", revision) for key, _, revision in rows]
+        elif not store.is_on_disk:  # which limits the size itself
+            sizes = list(accumulate(len(row[0]) + len(row[1]) for row in rows))
+            if (fit := bisect_left(sizes, LIST_BYTES_MAX) + 1) < len(rows):
+                rows, following = rows[:fit], rows[fit - 1][0]
+        body = {"rows": rows, "next": following}
+    reply = Reply(200, msgspec.msgpack.encode(body), b"application/vnd.msgpack")
+    pacer.pause()
+    return reply
 
 
 def _key_as_text(key: bytes) -> tuple[str, bytes | None]:

@@ -15,7 +15,7 @@ OCTETS: Final = "application/octet-stream"
 
 WRITE_QUERY: Final = ("timeout", "forward", "expect")
 READ_QUERY: Final = ("consistency", "timeout")
-LIST_QUERY: Final = ("prefix", "limit", "after", "prefix_base64", "after_base64", *READ_QUERY)
+LIST_QUERY: Final = ("prefix", "limit", "after", "prefix_base64", "after_base64", "packed", *READ_QUERY)
 
 
 class KeyValueEndpoint(msgspec.Struct, frozen=True, kw_only=True):

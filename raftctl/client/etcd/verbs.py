@@ -45,6 +45,7 @@ _INSTEAD: Final[Mapping[str, str]] = {
 _BY_MODULE: Final[Mapping[str, str]] = {
     "history": "etcd keeps its history in the logs of its members; from now on: raftctl watch",
     "retired": "remove retired-TIME in the member's data directory once it is healthy; see docs/etcd.md",
+    "kv_bulk": "etcdctl get, put and del, with --prefix",
     "kv": "etcdctl get, put and del",
     "backup": "raftctl backup verify FILE checks a snapshot; to restore it: raftctl backup restore FILE",
 }

@@ -1,0 +1,200 @@
+"""Changes to many keys: kept in a temporary file while they are planned, then written in batches, each
+only if its key still has the revision that the plan saw.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain
+from typing import IO, Final, NamedTuple
+
+import msgspec
+
+from raft_engine.common.progress import ProgressBar
+from raftctl.actions.key_requests import until_decided
+from raftctl.errors import CtlError
+from raftctl.session import Session
+from raftctl.text import counted, printable
+
+OWN_PREFIX: Final = b"raftctl/"
+"""The lock of the runbooks and the like: never exported, imported, restored or deleted in bulk."""
+NAMES_MAX: Final = 10_000
+"""The number of keys of each kind that are named in JSON."""
+_NAMES_IN_TEXT: Final = 5
+_IN_MEMORY_BYTES: Final = 8 * 1024 * 1024
+_LENGTH_BYTES: Final = 4
+_BATCH_KEYS_MAX: Final = 2000
+"""A write takes two operations, and a request at most 4,096."""
+_BATCH_BYTES_MAX: Final = 1024 * 1024 - 64 * 1024
+"""Of JSON; an endpoint takes 1 MiB."""
+_PER_KEY_BYTES: Final = 160
+
+
+class Change(NamedTuple):
+    """A change to one key. `value` None: delete it. `revision` None: the cluster
+    does not have it. `saved`: its revision in a backup.
+    """
+
+    key: bytes
+    value: bytes | None
+    revision: int | None
+    saved: int | None = None
+
+    @property
+    def json_bytes(self) -> int:
+        return _PER_KEY_BYTES + (len(self.key) * 2 + len(self.value or b"")) * 4 // 3
+
+
+class Keys:
+    """A number of keys, and the names of the first ones."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.names: list[str] = []
+
+    def add(self, key: bytes) -> None:
+        self.count += 1
+        if len(self.names) < NAMES_MAX:
+            self.names.append(key.decode("utf-8", "backslashreplace"))
+
+    def line(self, what: str) -> str:
+        """Return `7 keys WHAT: a, b, c, d, e and 2 more`."""
+        more = f" and {self.count - _NAMES_IN_TEXT:,} more" if self.count > _NAMES_IN_TEXT else ""
+        return f"{counted(self.count, 'key')} {what}: {', '.join(map(printable, self.names[:_NAMES_IN_TEXT]))}{more}"
+
+
+class Changes:
+    """Changes in a private temporary file. Raises: CtlError: `target_failed`."""
+
+    def __init__(self) -> None:
+        self._file: IO[bytes] = tempfile.SpooledTemporaryFile(_IN_MEMORY_BYTES)  # noqa: SIM115 (see close)
+        self.count = 0
+
+    def add(self, change: Change) -> None:
+        encoded = msgspec.msgpack.encode(change)
+        try:
+            self._file.write(len(encoded).to_bytes(_LENGTH_BYTES) + encoded)
+        except OSError as error:
+            raise no_room(error.strerror) from error
+        self.count += 1
+
+    def __iter__(self) -> Iterator[Change]:
+        decode = msgspec.msgpack.Decoder(Change).decode
+        try:
+            self._file.seek(0)
+            while length := self._file.read(_LENGTH_BYTES):
+                yield decode(self._file.read(int.from_bytes(length)))
+        except OSError as error:
+            raise no_room(error.strerror) from error
+
+    def close(self) -> None:
+        with contextlib.suppress(OSError):
+            self._file.close()
+
+
+def no_room(why: object) -> CtlError:
+    """Return the error for a temporary file that cannot be written."""
+    message = f"the planned changes cannot be kept in a temporary file: {why}"
+    return CtlError("target_failed", message, hint="set TMPDIR to a directory with more space")
+
+
+def key_progress(session: Session, title: str, total: int) -> ProgressBar:
+    """Return the bar for work on `total` keys; a few keys get none."""
+    quiet = session.flags.quiet or not session.output.for_people or total <= _BATCH_KEYS_MAX
+    return ProgressBar(quiet=quiet, color=session.output.colors_stderr, title=title)
+
+
+class KeyWriter:
+    """Carries out changes, and counts those that were acknowledged. `raced`: the keys that were
+    skipped, as a client has changed them since the plan.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.written = 0
+        self.deleted = 0
+        self.raced = Keys()
+
+    def apply(self, changes: Changes, command: str, participle: str) -> None:
+        """Write in atomic batches.
+
+        Args:
+            changes: Those of an approved plan.
+            command: Describes the whole in the history of the cluster.
+            participle: What is done to the keys, as in "12 keys are restored".
+
+        Raises:
+            CtlError: What was done until then stays done; the message says how much that is.
+        """
+        session = self._session
+        session.changes.command = command
+        try:
+            with key_progress(session, "writing", changes.count) as bar:
+                for batch in _batches(changes):
+                    session.deadline.restart()
+                    self._write(batch)
+                    bar.update(self.written + self.deleted + self.raced.count, changes.count, "keys")
+                bar.finish()
+        except (CtlError, KeyboardInterrupt) as error:
+            progress = f"{self.written + self.deleted:,} of {counted(changes.count, 'key')} are known to be {participle}"
+            if isinstance(error, CtlError):
+                error.message += f"; {progress}"
+                error.hint = "repeat the command when the cluster takes writes: it does the rest"
+                error.measured |= {"written": self.written, "deleted": self.deleted}
+            else:
+                session.output.note(progress)
+            raise
+        session.changes.seen()
+
+    def _write(self, batch: Sequence[Change]) -> None:
+        """Write a batch. If a key in it was changed meanwhile, split the batch until only that key
+        is skipped.
+        """
+        request_id = secrets.token_hex(16)
+        change, client = batch[0], self._session.client
+        if len(batch) == 1 and change.value is not None and change.json_bytes > _BATCH_BYTES_MAX:
+            revision = change.revision
+            send = partial(client.kv_put, change.key, change.value, revision=revision, create=revision is None)
+        else:
+            send = partial(client.kv_write_all, list(chain.from_iterable(map(_operations, batch))))
+        try:
+            until_decided(self._session, partial(send, request_id=request_id))
+        except CtlError as error:
+            if error.code != "precondition_failed":
+                raise
+            if len(batch) == 1:
+                self.raced.add(change.key)
+                return
+            middle = len(batch) // 2
+            self._write(batch[:middle])
+            self._write(batch[middle:])
+        else:
+            self._session.changes.command = ""
+            deleted = sum(change.value is None for change in batch)
+            self.deleted += deleted
+            self.written += len(batch) - deleted
+
+
+def _batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
+    batch: list[Change] = []
+    size = 0
+    for change in changes:
+        if batch and (size + change.json_bytes > _BATCH_BYTES_MAX or len(batch) == _BATCH_KEYS_MAX):
+            yield batch
+            batch, size = [], 0
+        batch.append(change)
+        size += change.json_bytes
+    if batch:
+        yield batch
+
+
+def _operations(change: Change) -> list[dict[str, object]]:
+    key = change.key  # bytes become base64 in JSON
+    check: dict[str, object] = {"op": "check", "key_base64": key, "revision": change.revision}
+    if change.value is None:
+        return [check, {"op": "delete", "key_base64": key}]
+    return [check, {"op": "put", "key_base64": key, "value_base64": change.value}]

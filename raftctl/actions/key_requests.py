@@ -1,0 +1,94 @@
+"""Requests about keys: repeated until their answer is final, and continued page by page."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, TypeVar
+
+from raftctl.client.http import NoTimeLeftError
+from raftctl.cluster.models import KeyPage
+from raftctl.errors import CtlError
+from raftctl.session import Session
+
+T = TypeVar("T")
+
+PAGE_KEYS = 20_000
+"""The most that an endpoint returns."""
+_REPORT_AFTER_S = 1.0
+"""After this time the user is informed of the retries."""
+_NODES_RUNNING = "are the nodes running? see: raftctl status"
+_RESTARTING: Final = frozenset({"raft_stopped", "shutting_down"})
+"""Refusals of a node that is being restarted, while the others elect a leader."""
+
+
+def until_decided(session: Session, attempt: Callable[[], T]) -> T:
+    """Retry until the answer is final. Repeating a write is safe: its request id makes it happen
+    once.
+
+    Raises: CtlError: the final answer, or the last one at the deadline. An attempt that may have
+        been carried out takes precedence over a later one that was not.
+    """
+    try_for_s = session.timeout_s
+    last: CtlError | None = None
+    report_at: float | None = time.monotonic() + _REPORT_AFTER_S
+    unknown: CtlError | None = None
+    while True:
+        try:
+            return attempt()
+        except CtlError as error:
+            if not (error.is_transient or error.code in _RESTARTING):
+                raise
+            unknown = error if error.outcome_unknown else unknown
+            if last is None or not isinstance(error, NoTimeLeftError):  # that would say nothing about the cluster
+                last = error
+            if not session.deadline.again(every_s=0.2):
+                raise _deadline_error(last, unknown, try_for_s) from error
+            if report_at is not None and time.monotonic() >= report_at:
+                session.output.note(f"{error.message}; retrying for up to {try_for_s:g} s")
+                report_at = None
+
+
+def _deadline_error(last: CtlError, unknown: CtlError | None, tried_for_s: float) -> CtlError:
+    """Return the error at the deadline."""
+    whole = unknown or last
+    message = whole.message if whole is last else f"{whole.message}; then: {last.message}"
+    if tried_for_s:
+        message += f"; gave up after {tried_for_s:g} s (--timeout)"
+    hint = whole.hint or last.hint or _NODES_RUNNING
+    return CtlError(whole.code, message, hint=hint, rule_ids=whole.rule_ids, status=whole.status)
+
+
+def pages(
+    session: Session,
+    prefix: bytes,
+    content: str,
+    *,
+    after: bytes | None = None,
+    limit: int | None = None,
+    page_keys: int | None = None,
+    consistency: str = "linearizable",
+) -> Iterator[KeyPage]:
+    """Yield the keys with a prefix in order, each page within `--timeout` and of a moment of its own.
+
+    Args:
+        content: As in `ClusterClient.kv_list`.
+        after: Begin after this key.
+        limit: End after this many keys; the last page then has a `next` if there may be more.
+        page_keys: Less than `PAGE_KEYS`, for smaller pages.
+    """
+    while limit is None or limit > 0:
+        session.deadline.restart()
+        size = min(page_keys or PAGE_KEYS, limit or PAGE_KEYS)
+        ask = partial(session.client.kv_list, prefix, after=after, limit=size, consistency=consistency, content=content)
+        page = until_decided(session, ask)
+        yield page
+        if page.next is None:
+            return
+        after, limit = page.next, limit and limit - len(page.rows or page.keys)
+
+
+def count_keys(session: Session, prefix: bytes, consistency: str = "linearizable") -> int:
+    """Return the number of keys with a prefix."""
+    return sum(page.count for page in pages(session, prefix, "count", consistency=consistency))

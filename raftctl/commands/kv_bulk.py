@@ -1,0 +1,214 @@
+"""kv delete, export and import: the commands that may change or copy many keys. Those below
+raftctl/ are always left out.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from raftctl.actions.action import Effect, Plan
+from raftctl.actions.backup_file import opened
+from raftctl.actions.backup_target import PartFile
+from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
+from raftctl.actions.key_lines import encode_line, read_sorted
+from raftctl.actions.key_requests import count_keys, pages
+from raftctl.actions.perform import approve
+from raftctl.checks.findings import finding
+from raftctl.cluster.models import KeyPage, index_of
+from raftctl.commands.kv import delete_one
+from raftctl.config.paths import path_of
+from raftctl.credentials.secret_files import check_absent
+from raftctl.deadline import timeout_means
+from raftctl.errors import ExitCode, usage
+from raftctl.session import Session
+from raftctl.text import counted, for_shell, printable
+
+_each_request = timeout_means(10.0, "Time for each request")
+_MANY_KEYS: Final = 100
+"""From this number on, an import that replaces most keys of the cluster needs the cluster's name."""
+_LEFT_OUT: Final = "left out, as they belong to raftctl"
+
+
+@_each_request
+def delete(
+    session: Session,
+    key: Annotated[str | None, typer.Argument(metavar="[KEY]")] = None,
+    prefix: Annotated[str | None, typer.Option("--prefix", metavar="P", help="Delete all keys with this prefix.")] = None,
+    if_revision: Annotated[
+        int | None, typer.Option("--if-revision", min=1, metavar="N", help="Only if this is the revision of the key.")
+    ] = None,
+) -> None:
+    """Delete a key, or all keys with a prefix. Exit code 0 also if there is none.
+
+    --prefix shows a plan, and deletes only the keys in it, in batches. One that is written meanwhile
+    is skipped and listed (exit 10). An empty prefix also needs --override not-all-keys.
+    """
+    if key is not None and prefix is None:
+        delete_one(session, key, if_revision)
+        return
+    if key is not None or prefix is None or if_revision is not None:
+        raise usage("give either a key, with or without --if-revision, or --prefix", "raftctl kv delete KEY")
+    cluster = session.observe_with_leader().cluster
+    session.check_name(cluster)
+    doomed, own = Keys(), Keys()
+    with closing(Changes()) as changes:
+        for page in pages(session, os.fsencode(prefix), "revisions"):
+            for name, _, revision in page.rows:
+                if name.startswith(OWN_PREFIX):
+                    own.add(name)
+                else:
+                    doomed.add(name)
+                    changes.add(Change(name, None, revision))
+        measured = "the prefix is not empty" if prefix else "the prefix is empty, so every key would be deleted"
+        plan = Plan(
+            name="delete_prefix",
+            what=f"delete {counted(doomed.count, 'key')} in cluster {printable(cluster)}",
+            cluster=cluster,
+            tier=Effect(deleted=doomed.count).tier,
+            findings=[finding("not-all-keys", bool(prefix), measured, "a prefix", overridable=True)],
+            steps=_lines({"deleted": doomed, _LEFT_OUT: own}),
+            details={"prefix": prefix, "deleted": doomed.count, "keys": doomed.names},
+        )
+        _carry_out(session, plan, changes, f"kv delete --prefix {for_shell(prefix)}", _lines({_LEFT_OUT: own}))
+
+
+@_each_request
+def export(
+    session: Session,
+    prefix: Annotated[str, typer.Argument(metavar="[PREFIX]", help="Only keys with this prefix.")] = "",
+    to: Annotated[Path | None, typer.Option("--to", metavar="FILE", help="A new file; default: standard output.")] = None,
+) -> None:
+    """Write keys and values as lines of JSON, for kv import.
+
+    The keys are read in pages. If the cluster takes writes meanwhile, a warning says that they may
+    be of different moments; backup save has one moment.
+    """
+    path = None if to is None or str(to) == "-" else path_of(str(to), "--to", code="usage")
+    check_absent([path] if path else [], "name another file")
+    output = session.output
+
+    def print_lines(lines: bytes) -> None:
+        for part in lines.splitlines() if sys.stdout.isatty() else [lines]:
+            output.raw(part)
+
+    if session.flags.dry_run:
+        data = _export(session, os.fsencode(prefix), lambda _lines: None)
+    elif path is None:
+        data = _export(session, os.fsencode(prefix), print_lines, has_bar=not sys.stdout.isatty())
+    else:
+        with closing(PartFile(path.with_name(f".{path.name}.{os.getpid()}"))) as part:
+            try:
+                data = _export(session, os.fsencode(prefix), part.append)
+                part.sync()
+                check_absent([path], "name another file")
+                part.finish(path)
+            finally:
+                part.remove()
+    line = f"{'would export' if session.flags.dry_run else 'exported:'} {counted(data['keys'], 'key')}"
+    if path is not None:
+        output.show("kv-export", {"file": str(path), **data}, [f"{line} to {printable(str(path))}"], names=[path])
+    elif not output.is_unread:
+        output.note(line)
+
+
+def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, has_bar: bool = True) -> dict[str, int]:
+    before = _committed(session)
+    total = count_keys(session, prefix)
+    count = 0
+    with key_progress(session, "exporting", total if has_bar else 0) as bar:
+        for number, page in enumerate(pages(session, prefix, "rows"), 1):  # noqa: B007 (used after the loop)
+            lines = [encode_line(key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX)]
+            write(b"".join(lines))
+            count += len(lines)
+            bar.update(count, max(total, count), "keys")
+            if session.output.is_unread:
+                return {"keys": count}
+        bar.finish()
+    is_consistent = number == 1 or (before is not None and before == _committed(session))
+    if not is_consistent:
+        session.output.warn("the cluster may have taken writes meanwhile, so keys may be of different moments")
+    return {"keys": count, "consistent": is_consistent}
+
+
+def _committed(session: Session) -> int | None:
+    session.deadline.restart()
+    leader = session.client.observe().leader
+    return None if leader is None else index_of(leader.committed)
+
+
+@_each_request
+def import_keys(
+    session: Session,
+    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="Lines of JSON; - reads stdin.")],
+    missing: Annotated[bool, typer.Option("--missing", help="Only keys that the cluster does not have.")] = False,
+) -> None:
+    """Write the keys and values in a file of kv export.
+
+    The whole file is checked, and a plan shown, before the first write. Keys are written in batches;
+    one that a client changes meanwhile is skipped and listed (exit 10). No key is deleted.
+    """
+    added, replaced, kept, own = Keys(), Keys(), Keys(), Keys()
+    with opened(file) as (stream, name), closing(Changes()) as changes:
+        for key, value, present in _with_present(session, read_sorted(stream, name)):
+            if key.startswith(OWN_PREFIX):
+                own.add(key)
+            elif present is not None and (missing or present[0] == value):
+                kept.add(key)
+            else:
+                (added if present is None else replaced).add(key)
+                changes.add(Change(key, value, present[1] if present else None))
+        session.deadline.restart()
+        cluster = session.observe_with_leader().cluster
+        is_most = replaced.count >= _MANY_KEYS and 2 * replaced.count > count_keys(session, b"")
+        remarks = _lines({"left as they are": kept, _LEFT_OUT: own})
+        plan = Plan(
+            name="import_keys",
+            what=f"write {counted(changes.count, 'key')} in cluster {printable(cluster)}",
+            cluster=cluster,
+            tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=is_most).tier,
+            steps=[*_lines({"added": added, "overwritten (--missing keeps those)": replaced}), *remarks],
+            details={"written": changes.count, "replaced": replaced.count, "unchanged": kept.count, "keys": replaced.names},
+        )
+        _carry_out(session, plan, changes, "kv import", remarks)
+
+
+def _with_present(
+    session: Session, rows: Iterable[tuple[bytes, bytes]]
+) -> Iterator[tuple[bytes, bytes, tuple[bytes, int] | None]]:
+    """Yield sorted keys and values with what the cluster has now. Its keys in the gaps are not read."""
+    page: KeyPage | None = None
+    present: dict[bytes, tuple[bytes, int]] = {}
+    for key, value in rows:
+        while page is None or (page.next is not None and page.next < key):
+            page = next(pages(session, b"", "rows", after=max(key[:-1], (page and page.next) or b""), page_keys=2000))
+            present = {name: (stored, revision) for name, stored, revision in page.rows}
+        yield key, value, present.get(key)
+
+
+def _lines(keys: dict[str, Keys]) -> list[str]:
+    return [some.line(what) for what, some in keys.items() if some.count]
+
+
+def _carry_out(session: Session, plan: Plan, changes: Changes, command: str, remarks: list[str]) -> None:
+    if not approve(session, plan):
+        return
+    done = "deleted" if plan.name == "delete_prefix" else "written"
+    writer = KeyWriter(session)
+    session.changes.check_with = "raftctl kv list --count"
+    writer.apply(changes, f"{command}: {counted(changes.count, 'key')}", done)
+    raced, count = writer.raced, writer.written + writer.deleted
+    if raced.count:
+        session.exit_code = ExitCode.DEGRADED
+    view = [
+        f"{done}: {counted(count, 'key')}",
+        *(f"  {line}" for line in _lines({"skipped, changed meanwhile": raced}) + remarks),
+    ]
+    data = {done: count, "skipped": raced.names, "skipped_count": raced.count}
+    session.output.show(f"kv-{done}", data, list(map(session.output.prose, view)), names=[count])

@@ -1,0 +1,153 @@
+"""kv list --count, kv delete --prefix, kv export and kv import."""
+
+from __future__ import annotations
+
+import io
+import json
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from raftctl.actions import key_requests
+from raftctl.actions.key_lines import encode_line, read_sorted
+from raftctl.errors import CtlError
+from tests.raftctl.fake_cluster import log_id, problem
+
+CONFIRMED = "--yes --confirm demo"
+GOOD = b'{"key": "a", "value": "1"}\n'
+
+
+@pytest.fixture
+def keys(cluster, monkeypatch):
+    monkeypatch.setattr(key_requests, "PAGE_KEYS", 2)
+    names = [b"a/1", b"a/2", b"a/\xff", b"b", b"raftctl/backup"]
+    cluster.keys |= {name: (b"\xfe" + name, revision) for revision, name in enumerate(names, 1)}
+    return cluster.keys
+
+
+def stream_of(data):
+    return io.BufferedReader(io.BytesIO(data))
+
+
+def before_the_first_write(cluster, changes):
+    def hook(request):
+        if request.method == "POST" and not cluster.mutations:
+            cluster.keys.update(changes)
+
+    cluster.hooks.append(hook)
+
+
+def test_a_node_without_packed_lists_is_asked_for_json(cluster, keys, raftctl):
+    urls = []
+    cluster.hooks.append(lambda request: urls.append(str(request.url)))
+    cluster.answers("/v1/kv", problem(400, "unknown_parameter"), method="GET")
+    assert "3\n" == raftctl("kv list a/ --count").out
+    assert [True, False, False] == ["packed=count" in url for url in urls if "/v1/kv" in url]
+
+
+def test_a_prefix_is_deleted_only_with_the_name_of_the_cluster(keys, raftctl):
+    raftctl("kv delete --prefix a/ --yes", code=2)
+    assert "3 keys deleted: a/1, a/2, a/\\xff" in raftctl("kv delete --prefix a/ --dry-run").out
+    assert 3 == raftctl(f"kv delete --prefix a/ {CONFIRMED} -o json").data["deleted"]
+    assert {b"b", b"raftctl/backup"} == keys.keys()
+
+
+def test_keys_written_after_the_plan_are_not_deleted(cluster, keys, raftctl):
+    before_the_first_write(cluster, {b"a/2": (b"newer", 50), b"a/3": (b"new", 50)})
+    assert ["a/2"] == raftctl(f"kv delete --prefix a/ {CONFIRMED} -o json", code=10).data["skipped"]
+    assert {b"a/2", b"a/3", b"b", b"raftctl/backup"} == keys.keys()
+
+
+def test_an_empty_prefix_needs_an_override_and_spares_the_keys_of_raftctl(keys, raftctl):
+    assert "--override not-all-keys" in raftctl(f"kv delete {CONFIRMED} --prefix", "", code=5).err
+    raftctl(f"kv delete {CONFIRMED} --override not-all-keys --prefix", "")
+    raftctl(f"kv delete {CONFIRMED} --prefix raftctl/")
+    assert {b"raftctl/backup"} == keys.keys()
+
+
+@pytest.mark.parametrize("line", ["kv delete", "kv delete a --prefix a", "kv delete --prefix a --if-revision 1"])
+def test_a_deletion_names_a_key_or_a_prefix(keys, raftctl, line):
+    raftctl(f"{line} {CONFIRMED}", code=2)
+
+
+def test_an_export_is_imported_from_a_pipe(keys, raftctl, monkeypatch):
+    expected = {key: value for key, (value, _) in keys.items() if not key.startswith(b"raftctl/")}
+    stream = stream_of(raftctl("kv export").out.encode() + b'{"key": "raftctl/lock", "value": ""}')
+    keys.clear()
+    monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=stream, isatty=lambda: False))
+    raftctl("kv import - --yes")
+    assert not stream.closed
+    assert expected == {key: value for key, (value, _) in keys.items()}
+
+
+def test_an_export_says_whether_it_is_of_one_moment(cluster, keys, raftctl, tmp_path):
+    assert raftctl("kv export -o json --to", str(tmp_path / "one")).data["consistent"]
+    cluster.hooks.append(lambda _request: cluster.nodes[1].update(committed=log_id(100 + len(cluster.requests))))
+    assert "different moments" in raftctl("kv export --to", str(tmp_path / "two")).err
+
+
+def test_an_export_replaces_no_file_and_leaves_no_part_of_one(cluster, keys, raftctl, tmp_path):
+    raftctl("kv export --to", str(raftctl.config), code=5)
+    cluster.answers("/v1/kv", *[cluster._key_value] * 4, problem(403, "forbidden"), method="GET")
+    raftctl("kv export --to", str(tmp_path / "out.jsonl"), code=12)
+    assert [] == list(tmp_path.glob("*out.jsonl*"))
+
+
+def test_an_import_names_what_it_overwrites_and_skips_what_changes_meanwhile(cluster, keys, raftctl, tmp_path):
+    file = tmp_path / "keys.jsonl"
+    file.write_text("\n".join(json.dumps({"key": key, "value": "new"}) for key in ("c", "b", "a/1")))
+    assert "2 keys overwritten (--missing keeps those): a/1, b" in raftctl(f"kv import {file} --dry-run").out
+    assert 1 == raftctl(f"kv import {file} --missing --dry-run -o json").data["written"]
+    raftctl(f"kv import {file}", code=2)
+    before_the_first_write(cluster, {b"b": (b"newer", 50)})
+    raftctl(f"kv import {file} --yes", code=10)
+    assert [b"new", b"newer", b"new"] == [keys[key][0] for key in (b"a/1", b"b", b"c")]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        b'{"key": "b"',
+        b'{"key": "b"}',
+        b'{"key": "b", "value": 1}',
+        b'{"key": "", "value": ""}',
+        b'{"key": "b", "value": "", "ttl": 1}',
+        b'{"key": "b", "value_base64": "!"}',
+        b'{"key": "b", "value": "K\xf6ln"}',
+        b'{"key": "b", "value": "\\ud800"}',
+        b'{"key": "a", "value": "2"}',
+        pytest.param(b'{"key": "b", "value": "%s"}' % (b"x" * (2**20 + 1)), id="long value"),
+        pytest.param(b"[" * 9_000_000, id="long line"),
+    ],
+)
+def test_a_wrong_line_is_named_before_anything_is_written(cluster, raftctl, tmp_path, line):
+    (tmp_path / "keys.jsonl").write_bytes(GOOD + b"\n" + line)
+    assert "keys.jsonl, line 3: " in raftctl("kv import --yes", str(tmp_path / "keys.jsonl"), code=2).err
+    assert [] == cluster.mutations
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
+def test_a_file_from_windows_is_read(encoding):
+    text = '{"key": "ü", "value": ""}\r\n\r\n'
+    assert [("ü".encode(), b"")] == list(read_sorted(stream_of(text.encode(encoding)), "file"))
+
+
+_BYTES = st.binary() | st.text().map(str.encode)
+
+
+@settings(derandomize=True, deadline=None)
+@given(st.dictionaries(_BYTES.filter(bool), _BYTES))
+def test_any_keys_and_values_survive_the_round_trip(items):
+    lines = b"".join(encode_line(key, value) for key, value in items.items())
+    assert sorted(items.items()) == list(read_sorted(stream_of(lines), "file"))
+
+
+@settings(derandomize=True, deadline=None)
+@given(st.integers(0, len(GOOD)), st.binary(max_size=4))
+def test_a_damaged_line_is_read_or_refused(place, damage):
+    try:
+        list(read_sorted(stream_of(GOOD[:place] + damage + GOOD[place + 1 :]), "file"))
+    except CtlError as error:
+        assert "usage" == error.code  # noqa: PT017 (either outcome is right)
