@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftctl.cluster.models import DigestReply
+from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.render import Output
@@ -89,10 +89,20 @@ def compare(session: Session, at: int | None) -> Comparison:
     asked = [node for node in members if node not in down]
     if at is not None:
         return Comparison(cluster=observed.cluster, index=at, marked=False, answers={**down, **_at(session, asked, at)})
-    answers, index = _at_rest(session, asked)
-    if index is None and not session.flags.dry_run and observed.leader is not None:
-        answers, index = _at_a_mark(session, asked)
-        return Comparison(cluster=observed.cluster, index=index, marked=True, answers={**down, **answers})
+    can_mark = not session.flags.dry_run and observed.leader is not None
+    rounds = ROUNDS_MAX if observed.is_etcd or not can_mark else int(_is_at_rest(observed, asked))
+    answers, index = _at_rest(session, asked, rounds)
+    if index is None and can_mark:
+        try:
+            answers, index = _at_a_mark(session, asked)
+        except CtlError as error:
+            if error.exit_code is not ExitCode.AUTH:
+                raise
+            answers, index = _at_rest(session, asked, ROUNDS_MAX - rounds)  # this client may only read
+            if index is None:
+                raise
+        else:
+            return Comparison(cluster=observed.cluster, index=index, marked=True, answers={**down, **answers})
     if index is None:
         raise CtlError(
             "not_observed",
@@ -114,9 +124,15 @@ def _at(session: Session, nodes: Sequence[int], index: int | None) -> Answers:
     return session.client.digests(nodes, index, wait_s=session.deadline.server_wait_s(WAIT_S_MAX))
 
 
-def _at_rest(session: Session, nodes: Sequence[int]) -> tuple[Answers, int | None]:
+def _is_at_rest(observed: Observation, nodes: Sequence[int]) -> bool:
+    """Return whether the nodes stand at one entry. Otherwise each would read all its data in vain."""
+    statuses = [status for status in observed.statuses if status.node_id in nodes]
+    return len({index_of(log_id) for status in statuses for log_id in (status.applied, status.last_log)}) <= 1
+
+
+def _at_rest(session: Session, nodes: Sequence[int], rounds: int) -> tuple[Answers, int | None]:
     """Return the present digests. The index is None if the nodes are at different entries."""
-    for _ in range(ROUNDS_MAX):
+    for _ in range(rounds):
         answers = _at(session, nodes, None)
         indexes = {reply.index for reply in answers.values() if isinstance(reply, DigestReply)}
         if len(indexes) == 1:

@@ -32,15 +32,28 @@ def test_another_digest_is_14_and_its_node_is_named_with_the_fix(cluster, raftct
 
 
 def test_while_writes_go_on_an_entry_is_marked(cluster, raftctl):
-    cluster.answers("/v1/digest", *[at(100), at(103), at(105)], method="GET", node=3)
+    cluster.answers("/v1/digest", at(100), method="GET", node=3)
     data = raftctl("verify digest -o json").data
     assert (data["marked"], data["equal"]) == (True, True)
     ((_, node, path, body),) = cluster.mutations
     assert (node, path, body["digest"]) == (1, "/v1/barrier", True)
 
 
+def test_nodes_at_different_entries_compute_one_digest_each(cluster, raftctl):
+    cluster.nodes[3]["applied"] = log_id(99)
+    assert raftctl("verify digest -o json").data["marked"]
+    assert sum(path.startswith("/v1/digest") for _, _, path, _ in cluster.requests) == 3
+
+
+def test_a_client_that_may_not_mark_compares_present_digests(cluster, raftctl):
+    cluster.nodes[3]["applied"] = log_id(99)
+    cluster.answers("/v1/barrier", problem(403, "forbidden"))
+    data = raftctl("verify digest -o json").data
+    assert (data["equal"], data["marked"]) == (True, False)
+
+
 def test_a_mark_that_a_snapshot_jumped_over_is_made_again(cluster, raftctl):
-    cluster.answers("/v1/digest", at(100), at(103), at(105), problem(409, "digest_not_available"), method="GET", node=3)
+    cluster.answers("/v1/digest", at(100), problem(409, "digest_not_available"), method="GET", node=3)
     assert raftctl("verify digest -o json").data["equal"]
     assert ["/v1/barrier"] * 2 == cluster.paths
 
