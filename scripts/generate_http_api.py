@@ -38,6 +38,7 @@ EXAMPLES: Final = {
     "PATCH /v1/runtime-config": "-X PATCH --json '{\"enable_elect\": false}' $NODE/v1/runtime-config",
     "POST /v1/barrier": "--json '{\"exclude\": [3]}' $NODE/v1/barrier",
     "POST /v1/backup": '-X POST "$NODE/v1/backup?wait=1m"',
+    "POST /v1/backup-stream": "-X POST $NODE/v1/backup-stream",
     "GET /v1/backup/{id}": "-OJ $NODE/v1/backup/8a3f01c29be47d50",
     "DELETE /v1/backup/{id}": "-X DELETE $NODE/v1/backup/8a3f01c29be47d50",
     "POST /v1/node/stop-raft": "-X POST $NODE/v1/node/stop-raft",

@@ -13,16 +13,20 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from types import TracebackType
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self, TypeVar
 
 from raft_engine import __version__
+from raft_engine.api.backup_stream import BackupStream
 from raft_engine.common.pacer import Pacer
 from raft_engine.errors import Refused, Stopped, StorageError
+from raft_engine.kv.store import KeyValueStore
 from raft_engine.storage.backup_format import BackupChecksum, BackupDescription, encode_header
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import HeldSnapshot, HoldsSnapshots, SnapshotStorage, StateMachine
 from raft_engine.storage.snapshot_format import read_chunks
 from raft_engine.types.ids import PeerId
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.membership import StoredMembership
 from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 from raft_engine.types.snapshot import SnapshotMeta
 
@@ -135,6 +139,9 @@ class Backup:
         self.close()
 
 
+_Made = TypeVar("_Made", Backup, BackupStream)
+
+
 class _ShippedSnapshot:
     """A snapshot of a store without `hold`. It is readable until the store replaces it."""
 
@@ -155,7 +162,7 @@ class BackupMaker:
         self._snapshots = snapshots
         self._state_machine = state_machine
         self._names = names
-        self._open: list[Backup] = []
+        self._open: list[Backup | BackupStream] = []
         self._over = threading.Event()
 
     async def make(
@@ -172,36 +179,72 @@ class BackupMaker:
                 the backup may lack some of them.
             cover: returns when a snapshot covers everything applied.
         """
-        taken_at = Files().utc_now().isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        if confirm is not None:
-            await confirm()
+        describe = await self._begin(backup_id, confirm)
         outcome = await cover()
         if not outcome.observed:
             raise Refused(Refusal(RefusalCode.TIMED_OUT, outcome.detail, hint="try again: the snapshot is being built"))
-        names = self._names()
         abandoned = threading.Event()
 
         def work() -> Backup:
             meta, snapshot = self._hold_newest()
-            description = BackupDescription(
-                cluster=names.cluster,
-                cluster_id=names.cluster_id,
-                node_id=self._me.node_id,
-                incarnation=self._me.incarnation,
-                taken_at=taken_at,
-                last_log_id=meta.last_log_id,
-                current=confirm is not None,
-                id=backup_id,
-                membership=meta.membership,
-                state_machine=kind_of(self._state_machine),
-                program=f"raft_engine {__version__}",
-            )
             try:
-                return Backup(description, snapshot, meta.size_bytes, abandoned)
+                return Backup(describe(meta.last_log_id, meta.membership), snapshot, meta.size_bytes, abandoned)
             except BaseException:
                 snapshot.close()
                 raise
 
+        return await self._opened(work, abandoned)
+
+    async def stream(
+        self,
+        store: KeyValueStore,
+        *,
+        backup_id: str,
+        confirm: Callable[[], Awaitable[object]] | None,
+        membership_after: Callable[[LogId], Awaitable[StoredMembership]],
+    ) -> BackupStream:
+        """Return a backup of the acknowledged state of `store`, which is made while it is read.
+
+        Args:
+            confirm: As in `make`.
+            membership_after: Returns the last committed membership, once an entry is applied.
+        """
+        describe = await self._begin(backup_id, confirm)
+        if store.last_applied == BEFORE_LOG:
+            raise Refused(Refusal(RefusalCode.BLANK, f"node {self._me.node_id} has applied nothing yet"))
+        while True:
+            view = await asyncio.to_thread(store.present_view)
+            membership = await membership_after(view.last_applied)
+            if membership.log_id.index <= view.last_applied.index:
+                break
+            view.close()  # the members have changed since
+            await membership_after(membership.log_id)
+        work = partial(BackupStream, describe(view.last_applied, membership), store, view)
+        return await self._opened(work, threading.Event())
+
+    async def _begin(
+        self, backup_id: str, confirm: Callable[[], Awaitable[object]] | None
+    ) -> Callable[[LogId, StoredMembership], BackupDescription]:
+        """Wait for `confirm`, and return the function that describes the backup."""
+        taken_at = Files().utc_now().isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        if confirm is not None:
+            await confirm()
+        names = self._names()
+        return lambda last_log_id, membership: BackupDescription(
+            cluster=names.cluster,
+            cluster_id=names.cluster_id,
+            node_id=self._me.node_id,
+            incarnation=self._me.incarnation,
+            taken_at=taken_at,
+            last_log_id=last_log_id,
+            current=confirm is not None,
+            id=backup_id,
+            membership=membership,
+            state_machine=kind_of(self._state_machine),
+            program=f"raft_engine {__version__}",
+        )
+
+    async def _opened(self, work: Callable[[], _Made], abandoned: threading.Event) -> _Made:
         backup = await _in_thread(work, abandoned)
         self._open = [backup, *(other for other in self._open if not other.is_closed)]
         if self._over.is_set():
@@ -244,7 +287,7 @@ def kind_of(state_machine: StateMachine) -> str:
     return str(getattr(found, "backup_kind", f"{kind.__module__}.{kind.__qualname__}"))
 
 
-async def _in_thread(work: Callable[[], Backup], abandoned: threading.Event) -> Backup:
+async def _in_thread(work: Callable[[], _Made], abandoned: threading.Event) -> _Made:
     """Return the result of `work`. If the caller is cancelled, set `abandoned` and close the
     result.
     """
@@ -257,6 +300,6 @@ async def _in_thread(work: Callable[[], Backup], abandoned: threading.Event) -> 
         raise
 
 
-def _close_unwanted(making: asyncio.Future[Backup]) -> None:
+def _close_unwanted(making: asyncio.Future[_Made]) -> None:
     if not making.cancelled() and making.exception() is None:
         making.result().close()

@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 import msgspec
 
 from raft_engine.api.backup import SNAPSHOT_WAIT_S, Backup, BackupMaker, ClusterNames
+from raft_engine.api.backup_stream import BackupStream
 from raft_engine.api.engine_view import EngineView
 from raft_engine.api.leader_watch import Progresses
 from raft_engine.api.trigger import WAIT_S, Trigger
@@ -26,6 +27,7 @@ from raft_engine.core.engine import Engine
 from raft_engine.core.events import BarrierRequested, CopyConfirmed, Excluded, MembershipChangeRequested, RuntimeFlagsChanged
 from raft_engine.core.state import Restored
 from raft_engine.errors import RaftError, Refused, RolledBack, change_refused, read_refused, refused
+from raft_engine.kv.store import KeyValueStore
 from raft_engine.runtime.loop import EngineLike, EngineLoop
 from raft_engine.runtime.startup_recovery import membership_at, restore_node
 from raft_engine.runtime.tickets import Done
@@ -34,7 +36,7 @@ from raft_engine.transport.interface import Transport
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import LogIndex, NodeId, PeerId, Ticket
 from raft_engine.types.log_id import LogId
-from raft_engine.types.membership import NodeAddress
+from raft_engine.types.membership import NodeAddress, StoredMembership
 from raft_engine.types.metrics import RuntimeFlags
 from raft_engine.types.outcomes import (
     NOTHING_EXPECTED,
@@ -386,6 +388,15 @@ class Raft(Writes, EngineView):
         except TimeoutError:
             detail = f"there was no complete backup within {timeout_s:g} s"
             raise Refused(Refusal(RefusalCode.TIMED_OUT, detail, hint="allow more time; nothing was changed")) from None
+
+    async def _stream_backup(self, store: KeyValueStore, *, stale: bool, backup_id: str) -> BackupStream:
+        """As `backup`, in one pass over `store`, this engine's state machine. For the endpoint."""
+
+        async def membership_after(log_id: LogId) -> StoredMembership:
+            return (await self.wait(SNAPSHOT_WAIT_S).applied_index_at_least(log_id.index)).committed_membership
+
+        confirm = None if stale else lambda: self.read_index(timeout_s=CONFIRMED_WITHIN_S)
+        return await self._backups.stream(store, backup_id=backup_id, confirm=confirm, membership_after=membership_after)
 
     def set_runtime_flags(self, flags: RuntimeFlags) -> None:
         """Replace all timer switches with `flags`, until the engine restarts.

@@ -66,6 +66,8 @@ too. So the time and the sizes above are multiplied by the number of keys in uni
 `KEYS_PER_GROWTH`, up to this factor."""
 CHECKPOINT_BYTES: Final = 16 * 1024 * 1024
 """The size at which the write-ahead log is moved into the file."""
+HELD_BACK_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Open views prevent that. From this size on they should be released."""
 COUNTED_ITEMS_MAX: Final = 1000
 """The number of keys includes at most this many waiting changes; counting more would take long."""
 SLOW_READ_S: Final = 0.005
@@ -412,6 +414,9 @@ class DiskStore(KeyValueStore):
         self._window_from = max(self._window_from, self._window_to - REMEMBERED_MAX)
 
     # --- views ------------------------------------------------------------------------------------
+
+    def spool_directory(self) -> Path | None:
+        return self._directory if self._now.database.wal_bytes() > HELD_BACK_BYTES_MAX else None
 
     def _view(self, last_applied: LogId) -> View:
         self._check_open()

@@ -17,6 +17,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
+from pathlib import Path
 from threading import Lock
 from typing import ClassVar, Final
 
@@ -191,6 +192,15 @@ class KeyValueStore(ABC):
         """Return the digest of the current state; its `log_id` identifies it."""
         with self._gate:
             return self._digests.of_now(self.last_applied, lambda: self._view(self.last_applied))
+
+    def present_view(self) -> View:
+        """Return a view of the current state, which the caller must close."""
+        with self._gate:
+            return self._view(self.last_applied)
+
+    def spool_directory(self) -> Path | None:
+        """Return where the slow reader of a view should put the rest, if open views cost too much."""
+        return None
 
     @abstractmethod
     def _view(self, last_applied: LogId) -> View:

@@ -183,6 +183,13 @@ def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """
     buffer = bytearray()
     for chunk in chunks:
+        if (
+            not buffer
+            and len(chunk) <= BLOCK_BYTES_MAX
+            and chunk[: LENGTH.size] == LENGTH.pack(max(0, len(chunk) - LENGTH.size))
+        ):
+            yield chunk[LENGTH.size :]  # as it was written: one block in each chunk
+            continue
         buffer += chunk
         offset = 0
         while len(buffer) - offset >= LENGTH.size:

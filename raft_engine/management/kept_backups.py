@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from raft_engine.api.backup import PIECE_BYTES, Backup
-from raft_engine.api.raft import Raft
+from raft_engine.api.backup_stream import PART_BYTES, BackupStream
 from raft_engine.management.problems import ProblemError
 
 KEPT_S: Final = 600.0
@@ -22,18 +23,21 @@ RESUMED_WITHIN_S: Final = 30.0
 """An interrupted download can be resumed within this time, before a new backup may replace this
 one."""
 
+Make = Callable[[str], Coroutine[None, None, Backup | BackupStream]]
+"""Creates a backup with this id."""
+
 
 class KeptBackup:
     """One backup, from the first request for it."""
 
-    def __init__(self, raft: Raft, *, stale: bool) -> None:
+    def __init__(self, make: Make) -> None:
         self.id: Final = secrets.token_hex(8)
-        self._making = asyncio.create_task(raft.backup(stale=stale, backup_id=self.id), name="backup")
+        self._making = asyncio.create_task(make(self.id), name="backup")
         self._making.add_done_callback(self._made)
         self._readers = 0
         self._used_at = asyncio.get_running_loop().time()
 
-    async def ready(self, wait_s: float) -> Backup | None:
+    async def ready(self, wait_s: float) -> Backup | BackupStream | None:
         """Return the backup; None: it is not finished when the wait is over.
 
         Raises:
@@ -60,17 +64,29 @@ class KeptBackup:
         is_used = self._readers or not self._making.done()
         return 0.0 if is_used else asyncio.get_running_loop().time() - self._used_at
 
-    async def read(self, wanted: range) -> AsyncIterator[bytes]:
-        """Yield a part of it in pieces.
+    async def part(self, wanted: range) -> bytes:
+        """Return the beginning of a range; nothing at the end of the backup.
 
         Raises:
             StorageError: It was deleted meanwhile.
         """
-        backup = self._making.result()
+        with self._in_use():
+            return await asyncio.to_thread(self._making.result().read, wanted.start, min(len(wanted), PART_BYTES))
+
+    async def read(self, wanted: range, begun: bytes = b"") -> AsyncIterator[bytes]:
+        """Yield a range in pieces. `begun`: its result of `part`, if known. Fails as `part`."""
+        with self._in_use():
+            while wanted and (data := begun or await self.part(wanted)):
+                for offset in range(0, len(data), PIECE_BYTES):
+                    yield data[offset : offset + PIECE_BYTES]
+                    await asyncio.sleep(0)
+                wanted, begun = wanted[len(data) :], b""
+
+    @contextmanager
+    def _in_use(self) -> Iterator[None]:
         self._readers += 1
         try:
-            for offset in range(wanted.start, wanted.stop, PIECE_BYTES):
-                yield await asyncio.to_thread(backup.read, offset, min(PIECE_BYTES, wanted.stop - offset))
+            yield
         finally:
             self._readers -= 1
             self._touch()
@@ -84,7 +100,7 @@ class KeptBackup:
     def _touch(self) -> None:
         self._used_at = asyncio.get_running_loop().time()
 
-    def _made(self, making: asyncio.Task[Backup]) -> None:
+    def _made(self, making: asyncio.Task[Backup | BackupStream]) -> None:
         self._touch()
         if not making.cancelled():
             # `ready` reports the error; this prevents a warning if it is never called
@@ -102,7 +118,7 @@ class KeptBackups:
     def is_empty(self) -> bool:
         return self._kept is None
 
-    async def begin(self, raft: Raft, *, stale: bool) -> KeptBackup:
+    async def begin(self, make: Make) -> KeptBackup:
         """Begin to create a backup.
 
         Raises:
@@ -115,7 +131,7 @@ class KeptBackups:
                 f"backup {before.id} is being created or read",
                 hint=f"ask another node, or try again {RESUMED_WITHIN_S:.0f} s after its last request",
             )
-        self._kept = kept = KeptBackup(raft, stale=stale)
+        self._kept = kept = KeptBackup(make)
         if self._looking is None:
             self._looking = asyncio.create_task(self._expire_idle(), name="backups")
         if before is not None:

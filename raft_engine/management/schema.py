@@ -500,7 +500,7 @@ class BackupReply(msgspec.Struct, frozen=True, kw_only=True):
     the other fields are null.
     If `current` is true, a quorum confirmed that it contains every write acknowledged before
     `taken_at`.
-    `sha256` covers the whole file.
+    `sha256` covers the whole file; it and `size_bytes` are null for a stream.
     """
 
     id: str

@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.errors import Damaged, NewerFormat
+from raft_engine.storage.crc import continued_crc
 from raft_engine.types.log_id import LogId
 from raft_engine.types.snapshot import SnapshotMeta
 from raft_engine.types.unreadable import UNREADABLE
@@ -66,9 +67,11 @@ def encode_snapshot(meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[byt
     yield header
     size, running, count = len(header), zlib.crc32(header), 0
     for chunk in _split(chunks):
-        piece = _CHUNK.pack(len(chunk), zlib.crc32(chunk)) + chunk
-        yield piece
-        size, running, count = size + len(piece), zlib.crc32(piece, running), count + 1
+        crc = zlib.crc32(chunk)
+        prefix = _CHUNK.pack(len(chunk), crc)
+        yield prefix + chunk
+        running = continued_crc(zlib.crc32(prefix, running), chunk, crc)
+        size, count = size + _CHUNK.size + len(chunk), count + 1
     covered = _TRAILER.pack(_TRAILER_MARK, count, size + _TRAILER.size, 0)[:_TRAILER_CRC_AT]
     yield covered + zlib.crc32(covered, running).to_bytes(4, "little")
 
@@ -144,7 +147,8 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
         if zlib.crc32(chunk) != crc:
             raise Damaged(f"checksum of snapshot chunk {count} does not match", path=path, offset=offset)
         yield chunk
-        offset, running, count = offset + _CHUNK.size + length, zlib.crc32(chunk, zlib.crc32(prefix, running)), count + 1
+        running = continued_crc(zlib.crc32(prefix, running), chunk, crc)
+        offset, count = offset + _CHUNK.size + length, count + 1
     trailer = read_at(end, _TRAILER.size)
     if len(trailer) != _TRAILER.size:
         raise Damaged("the snapshot is cut short", path=path, offset=end)

@@ -105,16 +105,20 @@ class BackupFile:
 
     def rows(self) -> Iterator[Row]:
         """Yield every key in order. Only after the last one all of them are known to be sound."""
+        for block in self._key_blocks():
+            yield from map(Row._make, block.rows)
+
+    def _key_blocks(self) -> Iterator[KeyBlock]:
         with damage_named(self._name):
             for block in decode_blocks(self._reader.chunks(), self._reader.snapshot.last_log_id):
                 if isinstance(block, KeyBlock):
                     self._keys = (self._keys or 0) + len(block.rows)
-                    yield from (Row(*row) for row in block.rows)
+                    yield block
 
     def read_to_the_end(self) -> Summary:
         """Check everything that was not read yet."""
         if self.has_keys:
-            for _ in self.rows():
+            for _ in self._key_blocks():
                 pass
         else:
             with damage_named(self._name):

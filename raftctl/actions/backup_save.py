@@ -1,25 +1,28 @@
 """Saves a backup: chooses a node, fetches what it makes, checks it, records it.
 
-A file gets its final name only after all of it was read back. If the node fails, another one is
-asked.
+Keys and checksums are checked as they arrive. A file gets its final name only after all of it was
+read back. If the node fails, another one is asked.
 """
 
 from __future__ import annotations
 
 import datetime as dt
 import hashlib
+import io
 import secrets
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raft_engine.common.backup_record import RECORD_KEY, BackupRecord, RecordedLogId, decode_record, encode_record
+from raft_engine.common.progress import ProgressBar
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import DESCRIPTION_BYTES_MAX, BackupDescription, read_description
 from raftctl.actions.action import Plan
-from raftctl.actions.backup_file import BackupFile, Summary
+from raftctl.actions.backup_file import BackupFile, Summary, damage_named
 from raftctl.actions.backup_retention import Retention
 from raftctl.actions.backup_target import PartFile, Target, delete, described
 from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
@@ -36,6 +39,8 @@ FIRST_BYTES: Final = DESCRIPTION_BYTES_MAX + 4096
 PART_BYTES_MAX: Final = 16 * 1024 * 1024
 _SOON_S: Final = 1.0
 """A part that comes within this time is followed by one twice as large."""
+_SHOWN_FROM_BYTES: Final = 8 * 1024 * 1024
+"""A smaller backup needs no progress."""
 _MADE_POLL_S: Final = 30.0
 _QUORUM_WITHIN_S: Final = 30.0
 _SAME_NODE_TRIES: Final = 3
@@ -98,12 +103,26 @@ class Saved(NamedTuple):
 
 
 class Source(NamedTuple):
-    """A backup that a node has ready; `first` is its beginning."""
+    """A backup that a node has ready; `first` is its beginning, or the last byte of an unfinished file."""
 
     node: int
     id: str
     first: BackupPart
     about: BackupDescription
+
+
+class _Arriving:
+    """Pieces that are read like a file."""
+
+    def __init__(self, pieces: Iterator[bytes]) -> None:
+        self._pieces = filter(None, pieces)
+        self._current = io.BytesIO()
+
+    def read(self, count: int, /) -> bytes:
+        if data := self._current.read(count):
+            return data
+        self._current = io.BytesIO(next(self._pieces, b""))
+        return self._current.read(count)
 
 
 class Saver:
@@ -182,16 +201,21 @@ class Saver:
     def _completed(self, part: PartFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
         """Fetch the rest, check all of it, and give the file its name. None: start over."""
         try:
-            self._fetch(part, source)
-            summary = self._checked(part, source)
+            part.need(source.first.size_bytes)
+            summary = self._fetched(source, str(part.path), part.pieces(), part.size, part.append)
+            part.sync()
+            _read_back(part, summary.sha256)
             final = part.path.with_suffix("")
             part.finish(final)
         except CtlError as error:
             if error.code == "damaged" and is_resumed:
                 self._session.output.note(f"{printable(error.message)}; starting over")
+                self._drop(source)
             elif error.code in _LOST:
                 self._next_node(source.node, error)
             else:
+                if not part.path.exists():  # nothing is left to resume
+                    self._drop(source)
                 raise
             part.remove()
             return None
@@ -203,22 +227,22 @@ class Saver:
         """Return an unfinished file whose backup its node still has; the others are removed."""
         for path in target.parts(observed.cluster):
             about = described(path)
-            source = None if about is None or not about.id else self._resumable_source(about, observed)
             part = PartFile(path)
-            if source is not None and part.size <= source.first.size_bytes:
+            source = None if about is None or not about.id else self._resumable_source(about, part.size, observed)
+            if source is not None:
                 self._session.output.note(f"resuming {printable(str(path))}")
                 return part, source
             part.remove()
             part.close()
         return None
 
-    def _resumable_source(self, about: BackupDescription, observed: Observation) -> Source | None:
+    def _resumable_source(self, about: BackupDescription, size: int, observed: Observation) -> Source | None:
         view = observed.view
         is_wanted = self._node in {None, about.node_id} and (about.current or self._stale)
         if not is_wanted or view is None or view.cluster_id != about.cluster_id or observed.status(about.node_id) is None:
             return None
         try:
-            first = self._session.client.backup_part(about.node_id, about.id, 0, 1, wait_s=0.0)
+            first = self._session.client.backup_part(about.node_id, about.id, size - 1, 1, wait_s=0.0)
         except CtlError:
             return None
         return Source(about.node_id, about.id, first, about)
@@ -237,18 +261,6 @@ class Saver:
             self._drop(source)
             raise
         return part
-
-    def _fetch(self, part: PartFile, source: Source) -> None:
-        part.need(source.first.size_bytes)
-        self._rest(source, part.size, part.append)
-        part.sync()
-
-    def _checked(self, part: PartFile, source: Source) -> Summary:
-        """Read all of it back. Raises: CtlError: `damaged`."""
-        summary = BackupFile(part, str(part.path)).read_to_the_end()
-        if summary.sha256 != source.first.sha256:
-            raise CtlError("damaged", f"{part.path} is not what node {source.node} has", hint="repeat the command")
-        return summary
 
     def _pruned(
         self, target: Target, about: BackupDescription, saved: Path, plan: SavePlan, planned: list[Path]
@@ -279,18 +291,17 @@ class Saver:
         Raises: CtlError.
         """
         source = self._make(self._session.observe_with_leader())
-        digest = hashlib.sha256()
 
         def write(data: bytes) -> None:
             try:
                 streams.write_bytes(data)
             except streams.OutputLostError as lost:
                 raise CtlError("target_failed", f"{lost}; what was written is not a backup") from lost
-            digest.update(data)
 
         try:
             write(source.first.data)
-            self._rest(source, len(source.first.data), write)
+            first = source.first.data
+            summary = self._fetched(source, "what was written", iter([first]), len(first), write)
         except CtlError as error:
             if error.code not in _LOST:
                 self._drop(source)
@@ -298,9 +309,7 @@ class Saver:
             message = f"node {source.node} was lost during the download ({error.message}); what was written is not a backup"
             raise CtlError("unreachable", message, hint="repeat the command") from error
         self._drop(source)
-        if digest.hexdigest() != source.first.sha256:
-            raise CtlError("damaged", "what was written is not what the node has", hint="repeat the command")
-        return source.node, source.about, digest.hexdigest()
+        return source.node, source.about, summary.sha256
 
     # -- from a node -------------------------------------------------------------------------------
 
@@ -377,19 +386,45 @@ class Saver:
                 raise
             return None
 
-    def _rest(self, source: Source, begin: int, take: Callable[[bytes], None]) -> None:
-        """Fetch everything from `begin` on; a part that fails is asked for again a few times."""
-        size, count, tries = source.first.size_bytes, FIRST_BYTES, 0
-        while begin < size:
+    def _fetched(
+        self, source: Source, name: str, held: Iterator[bytes], size: int, take: Callable[[bytes], None]
+    ) -> Summary:
+        """Pass what follows the `size` bytes of `held` to `take`, and check all of it on the way.
+
+        Raises:
+            CtlError: `damaged`, or the download failed.
+        """
+        output, last = self._session.output, source.first
+        is_quiet = self._session.flags.quiet or not output.for_people or last.size_bytes < _SHOWN_FROM_BYTES
+
+        def rest() -> Iterator[bytes]:
+            nonlocal last
+            done = size
+            for last in self._rest(source, size):
+                take(last.data)
+                done += len(last.data)
+                bar.update(done, max(done, last.size_bytes), "bytes")
+                yield last.data
+
+        with ProgressBar(quiet=is_quiet, color=output.colors_stderr, title="saving") as bar:
+            summary = BackupFile(_Arriving(chain(held, rest())), name).read_to_the_end()
+        if summary.sha256 != last.sha256:
+            raise CtlError("damaged", f"{name} is not what node {source.node} has", hint="repeat the command")
+        return summary
+
+    def _rest(self, source: Source, begin: int) -> Iterator[BackupPart]:
+        """Yield everything from `begin` on; a part that fails is asked for again a few times."""
+        part, count, tries = source.first, FIRST_BYTES, 0
+        while part.sha256 is None or begin < part.size_bytes:
             asked_at = time.monotonic()
             try:
-                part = self._session.client.backup_part(source.node, source.id, begin, min(count, size - begin), wait_s=0.0)
+                part = self._session.client.backup_part(source.node, source.id, begin, count, wait_s=0.0)
             except CtlError as error:
                 tries += 1
                 if self._session.deadline.is_over:
                     raise CtlError(
                         "out_of_time",
-                        f"{begin} of {size} bytes were fetched before the timeout",
+                        f"{begin} of {'' if part.sha256 else 'about '}{part.size_bytes} bytes were fetched before the timeout",
                         hint="repeat the command: it goes on",
                     ) from error
                 if error.code != "unreachable" or tries == _SAME_NODE_TRIES:
@@ -398,7 +433,7 @@ class Saver:
                 time.sleep(0.5 * tries)
                 continue
             tries = 0
-            take(part.data)
+            yield part
             begin += len(part.data)
             if time.monotonic() - asked_at < _SOON_S:
                 count = min(2 * count, PART_BYTES_MAX)
@@ -410,6 +445,18 @@ class Saver:
         except CtlError as error:
             self._session.output.note(f"node {source.node} keeps the backup for ten minutes: {printable(error.message)}")
         self._session.changes.seen()
+
+
+def _read_back(part: PartFile, sha256: str) -> None:
+    """Raises: CtlError: `damaged`: the file does not hold what was written."""
+    digest = hashlib.sha256()
+    with damage_named(str(part.path)):
+        for piece in part.pieces():
+            digest.update(piece)
+    if digest.hexdigest() != sha256:
+        raise CtlError(
+            "damaged", f"{part.path} is not what was written to it", hint="check its disk, and repeat the command"
+        )
 
 
 def record(session: Session, summary: Summary, path: str) -> Recording:

@@ -32,6 +32,7 @@ PART_SUFFIX: Final = ".part"
 FREED_BYTES: Final = 8 * 1024 * 1024
 _FREED_PAUSE_S: Final = 0.005
 """Fixed, as raftctl cannot see whether a node on the same disk is busy."""
+_READ_BYTES: Final = 1024 * 1024
 _FREE_BYTES_MIN: Final = 1024 * 1024
 _FULL: Final = "free space there, or choose another location"
 _ELSEWHERE: Final = "check the permissions and the mount, or choose another location"
@@ -206,7 +207,6 @@ class PartFile:
         except OSError:
             pass  # some network file systems have no locks
         self.size = os.fstat(self._descriptor).st_size
-        self._read_upto = 0
         self._unwritten = 0
 
     def start_over(self) -> None:
@@ -233,16 +233,18 @@ class PartFile:
                 self._unwritten = (self._unwritten + count) % WRITE_BEHIND_BYTES
                 if not self._unwritten:
                     write_behind(self._descriptor)
+                    _forget_cached(self._descriptor)
 
     def sync(self) -> None:
+        """Make it durable, and have later reads go to the disk."""
         with self._written():
             sync(self._descriptor)
+        _forget_cached(self._descriptor)
 
-    def read(self, count: int) -> bytes:
-        """Return the next bytes, from the beginning on. Raises: OSError."""
-        data = os.pread(self._descriptor, count, self._read_upto)
-        self._read_upto += len(data)
-        return data
+    def pieces(self) -> Iterator[bytes]:
+        """Yield what it holds. Raises: OSError."""
+        for offset in range(0, self.size, _READ_BYTES):
+            yield os.pread(self._descriptor, _READ_BYTES, offset)
 
     def finish(self, final: Path) -> None:
         """Give the file its name, durably."""

@@ -231,8 +231,13 @@ class HttpClusterClient:
     # -- backups -----------------------------------------------------------------------------------
 
     def begin_backup(self, node: int, *, stale: bool, wait_s: float) -> models.BackupReply:
-        path = f"/v1/backup?wait={_duration(wait_s)}"
-        return self._call(node, "POST", path, models.BackupReply, {"stale": stale}, wait_s=wait_s)
+        query, body = f"?wait={_duration(wait_s)}", {"stale": stale}
+        try:
+            return self._call(node, "POST", f"/v1/backup-stream{query}", models.BackupReply, body, wait_s=wait_s)
+        except CtlError as error:
+            if error.code != "not_found":  # version 0.2 has only the other route
+                raise
+        return self._call(node, "POST", f"/v1/backup{query}", models.BackupReply, body, wait_s=wait_s)
 
     def backup_part(self, node: int, backup_id: str, begin: int, count: int, *, wait_s: float) -> models.BackupPart:
         url = self._nodes.url_of(node)
@@ -241,9 +246,12 @@ class HttpClusterClient:
         reply = send_to_node(self._http, node, "GET", url + path, headers=headers, wait_s=wait_s, within_s=_PART_WITHIN_S)
         require_success(reply, url)
         size = reply.headers.get("content-range", "").rpartition("/")[2]
-        if reply.status != 206 or not size.isdecimal():
+        sha256 = None if size == "*" else reply.headers.get("etag", "").strip('"')
+        if sha256 is None:
+            size = reply.headers.get("x-raft-estimated-size", "0")
+        if reply.status != 206 or not size.isdecimal() or not reply.body:
             raise not_an_endpoint(url, "it does not send parts of a backup")
-        return models.BackupPart(reply.body, int(size), reply.headers.get("etag", "").strip('"'))
+        return models.BackupPart(reply.body, int(size), sha256)
 
     def drop_backup(self, node: int, backup_id: str) -> models.ActionReply:
         path = f"/v1/backup/{_escaped(backup_id.encode())}"

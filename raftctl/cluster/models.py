@@ -304,11 +304,14 @@ class BackupReply(msgspec.Struct, frozen=True):
 
 
 class BackupPart(msgspec.Struct, frozen=True):
-    """Some bytes of a backup; size and checksum are those of the whole."""
+    """Some bytes of a backup; size and checksum are those of the whole.
+
+    While the node is still making it, `sha256` is None and the size is an estimate.
+    """
 
     data: bytes
     size_bytes: int
-    sha256: str
+    sha256: str | None
 
 
 class NewClusterReply(msgspec.Struct, frozen=True):

@@ -122,3 +122,19 @@ def test_a_resumed_backup_says_that_it_lacks_later_writes(shared: Cluster, tmp_p
     assert "may lack writes" in resumed.stdout  # among the warnings
     again = shared.raftctl("backup", "save", str(tmp_path / "x"), "-o", "json").data
     assert (again["resumed"], again["up_to_date"], "late" in contents(tmp_path / "x")) == (False, True, True)
+
+
+def test_an_interrupted_stream_is_resumed_and_builds_no_snapshot(make_cluster: ClusterMaker, tmp_path: Path):
+    cluster = make_cluster(1)
+    cluster.begin()
+    fill(cluster)
+    node = cluster.leader()
+    snapshot = node.status()["snapshot"]
+    made = node.post("/v1/backup-stream", {}).json()
+    first = node.client.get(f"/v1/backup/{made['id']}", headers={"Range": "bytes=0-2999999"})
+    assert first.headers["content-range"].endswith("/*")
+    (tmp_path / "x.part").write_bytes(first.content[:-10])
+    resumed = cluster.raftctl("backup", "save", str(tmp_path / "x"), "-o", "json").data
+    assert (resumed["resumed"], resumed["up_to_date"], len(contents(tmp_path / "x"))) == (True, True, FILLERS)
+    assert "saving: " in cluster.raftctl("backup", "save", str(tmp_path / "x")).stderr
+    assert node.status()["snapshot"] == snapshot

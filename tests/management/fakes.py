@@ -10,6 +10,7 @@ from types import MappingProxyType, SimpleNamespace
 import msgspec
 
 from raft_engine.api.backup import Backup
+from raft_engine.api.backup_stream import BackupStream
 from raft_engine.errors import Stopped, TransportError
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
@@ -163,6 +164,10 @@ class FakeRaft:
         if isinstance(self.trigger.outcome, Exception):
             raise self.trigger.outcome
         return self.trigger.outcome
+
+    async def _stream_backup(self, store, *, stale: bool, backup_id: str) -> BackupStream:
+        with await self.backup(stale=stale, backup_id=backup_id) as backup:
+            return BackupStream(backup.description, store, store.present_view())
 
     async def backup(self, *, stale: bool = False, backup_id: str = "") -> Backup:
         """Of the store, with the gate and the outcome of a trigger."""

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from raft_engine.api import backup_stream
 from raft_engine.api.backup import PIECE_BYTES
 from raft_engine.errors import Refused
 from raft_engine.kv.commands import encode_put
@@ -205,6 +206,30 @@ async def test_a_reader_whose_backup_is_let_go_gets_no_whole_reply(http, endpoin
 
     with pytest.raises(httpx.RemoteProtocolError, match="without sending complete message body"):
         await read_slowly()
+
+
+async def test_a_stream_comes_in_parts_and_its_checksum_with_the_last(http, endpoint, monkeypatch):
+    monkeypatch.setattr(backup_stream, "AHEAD_BYTES", len(VALUE))
+    monkeypatch.setattr(backup_stream, "BEHIND_BYTES", len(VALUE))
+    for number in range(5):
+        endpoint.node.raft.apply(encode_put(b"k%d" % number, VALUE))
+    made = (await http.post("/v1/backup-stream")).json()
+    assert (made["observed"], made["size_bytes"], made["sha256"]) == (True, None, None)
+    path, data, parts = f"/v1/backup/{made['id']}", b"", []
+    while not parts or not parts[-1].headers["content-range"].endswith(f"/{len(data)}"):
+        parts.append(await http.get(path, headers={"Range": f"bytes={len(data)}-{len(data) + 499_999}"}))
+        data += parts[-1].content
+    assert parts[0].headers["content-range"] == "bytes 0-499999/*"
+    assert int(parts[0].headers["x-raft-estimated-size"]) == pytest.approx(len(data), rel=0.01)
+    assert parts[-1].headers["etag"] == f'"{hashlib.sha256(data).hexdigest()}"'
+    assert (await http.get(path, headers={"Range": "bytes=-9"})).content == data[-9:]
+    assert (await http.get(path)).json()["code"] == "backup_not_found"
+
+
+async def test_a_stream_is_fetched_whole(http):
+    made = (await http.post("/v1/backup-stream")).json()
+    reader = BackupReader(io.BytesIO((await http.get(f"/v1/backup/{made['id']}")).content).read, "it")
+    assert decode_state(reader.chunks(), reader.snapshot.last_log_id).items[b"k"][0] == VALUE
 
 
 async def test_only_an_operator_gets_one(http, endpoint):

@@ -289,7 +289,7 @@ def test_a_node_on_the_same_disk_never_waits_for_much(tmp_path, monkeypatch):
     part.append(data)
     assert (synced[-1], part.size) == (len(data) - 1, len(data))
     assert max(after - before for before, after in pairwise(synced)) == WRITE_BEHIND_BYTES
-    assert b"".join(iter(partial(part.read, 70_000), b"")) == data
+    assert b"".join(part.pieces()) == data
     part.close()
 
 

@@ -7,26 +7,53 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.api.backup_stream import BackupStream, PartGoneError
 from raft_engine.lifecycle.uploaded_backup import Part
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.convert import log_id_body
 from raft_engine.management.endpoint import ACTED, Call, Endpoint, acted
+from raft_engine.management.kept_backups import KeptBackup
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Reply, json_reply
 from raft_engine.management.routes.ranges import wanted_range
-from raft_engine.storage.backup_format import file_name
+from raft_engine.storage.backup_format import BackupDescription, file_name
 from raft_engine.types.outcomes import RefusalCode, TriggerOutcome
 
 _OCTETS: Final = "application/octet-stream"
+_ENDLESS: Final = 2**62
+_BEGIN_CODES: Final = (
+    "busy",
+    "no_leader",
+    "no_quorum",
+    "blank",
+    "snapshot_deferred",
+    "precondition_failed",
+    "raft_stopped",
+    "shutting_down",
+    "timed_out",
+    "storage_failed",
+)
 
 
 async def begin(call: Call) -> Reply:
+    return await _begin(call, as_stream=False)
+
+
+async def begin_stream(call: Call) -> Reply:
+    return await _begin(call, as_stream=call.context.node.has_store)
+
+
+async def _begin(call: Call, *, as_stream: bool) -> Reply:
     body: schema.BackupRequest = call.body
     context = call.context
     context.check_expectation(body.expect)
-    kept = await context.backups.begin(context.raft(), stale=body.stale)
+    raft, store = context.raft(), context.node.store
+    if as_stream:
+        kept = await context.backups.begin(lambda name: raft._stream_backup(store, stale=body.stale, backup_id=name))  # noqa: SLF001 (not for applications)
+    else:
+        kept = await context.backups.begin(lambda name: raft.backup(stale=body.stale, backup_id=name))
     backup = await kept.ready(call.wait_s)
     if backup is None:
         return json_reply(schema.BackupReply(id=kept.id, observed=False), 202)
@@ -34,8 +61,8 @@ async def begin(call: Call) -> Reply:
     reply = schema.BackupReply(
         id=kept.id,
         observed=True,
-        size_bytes=backup.size_bytes,
-        sha256=backup.sha256,
+        size_bytes=None if as_stream else backup.size_bytes,
+        sha256=None if as_stream else backup.sha256,
         taken_at=about.taken_at,
         last_log_id=log_id_body(about.last_log_id),
         current=about.current,
@@ -49,11 +76,13 @@ async def fetch(call: Call) -> Reply:
     if backup is None:
         hint = "repeat the request with a longer wait"
         raise ProblemError(RefusalCode.TIMED_OUT.value, "the backup is still being created", hint=hint)
+    if isinstance(backup, BackupStream):
+        return await _fetch_stream(call, kept, backup)
     tag = backup.sha256.encode()
     headers: tuple[tuple[bytes, bytes], ...] = (
         (b"etag", b'"%b"' % tag),
         (b"accept-ranges", b"bytes"),
-        (b"content-disposition", b'attachment; filename="%b"' % file_name(backup.description).encode()),
+        _attachment(backup.description),
     )
     wanted = read_preconditions(call.fields)
     if wanted is not None and not wanted.match(tag):
@@ -68,6 +97,30 @@ async def fetch(call: Call) -> Reply:
     if part is not None:
         headers = (*headers, (b"content-range", b"bytes %d-%d/%d" % (part.start, part.stop - 1, size)))
     return Reply(200 if part is None else 206, b"", _OCTETS.encode(), headers, kept.read(offsets))
+
+
+async def _fetch_stream(call: Call, kept: KeptBackup, stream: BackupStream) -> Reply:
+    """Send all of a stream, or the beginning of a range. Size and checksum follow when they are known."""
+    wanted = wanted_range(call.fields, stream.size_bytes if stream.sha256 else _ENDLESS, stream.sha256.encode())
+    try:
+        data = await kept.part(range(1) if wanted is None else wanted)
+    except PartGoneError as error:
+        raise ProblemError("backup_not_found", error.message, hint="create a new backup") from error
+    headers = [_attachment(stream.description)]
+    if wanted is None:
+        return Reply(200, b"", _OCTETS.encode(), tuple(headers), kept.read(range(_ENDLESS)))
+    part, tag = wanted[: len(data)], stream.sha256.encode()
+    size = b"%d" % stream.size_bytes
+    headers += [
+        (b"etag", b'"%b"' % tag) if tag else (b"x-raft-estimated-size", size),
+        (b"content-length", b"%d" % len(part)),
+        (b"content-range", b"bytes %d-%d/%b" % (part.start, part.stop - 1, size if tag else b"*")),
+    ]
+    return Reply(206, b"", _OCTETS.encode(), tuple(headers), kept.read(part, data))
+
+
+def _attachment(about: BackupDescription) -> tuple[bytes, bytes]:
+    return b"content-disposition", b'attachment; filename="%b"' % file_name(about).encode()
 
 
 async def drop(call: Call) -> Reply:
@@ -114,18 +167,18 @@ BACKUP_ENDPOINTS: Final = (
         request=schema.BackupRequest,
         query=("wait", "forward"),
         replies={200: schema.BackupReply, 202: schema.BackupReply},
-        codes=(
-            "busy",
-            "no_leader",
-            "no_quorum",
-            "blank",
-            "snapshot_deferred",
-            "precondition_failed",
-            "raft_stopped",
-            "shutting_down",
-            "timed_out",
-            "storage_failed",
-        ),
+        codes=_BEGIN_CODES,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/backup-stream",
+        role=Role.OPERATE,
+        summary="Begin such a backup, which is made while it is downloaded in order. Size and checksum come with its last parts.",
+        handle=begin_stream,
+        request=schema.BackupRequest,
+        query=("wait", "forward"),
+        replies={200: schema.BackupReply, 202: schema.BackupReply},
+        codes=_BEGIN_CODES,
     ),
     Endpoint(
         method="GET",

@@ -1,0 +1,171 @@
+"""A backup of the key-value store that is made while it is downloaded, in one pass over a view.
+
+A thread encodes a little ahead of the reader, and the bytes just behind the reader are kept, so
+that an interrupted download can continue. Nothing is written to disk, unless the reader is so slow
+that the open view lets the database's write-ahead log grow too far: the rest of the backup then
+goes into a temporary file, and the view is released.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import tempfile
+import threading
+from collections import deque
+from collections.abc import Iterator
+from itertools import chain
+from pathlib import Path
+from typing import IO, Final
+
+from raft_engine.common.durable import WRITE_BEHIND_BYTES, write_behind
+from raft_engine.errors import RaftError, StorageError
+from raft_engine.kv.store import KeyValueStore
+from raft_engine.kv.stream import encode_state
+from raft_engine.kv.views import View
+from raft_engine.storage.backup_format import BackupChecksum, BackupDescription, encode_header
+from raft_engine.storage.snapshot_format import encode_snapshot, new_snapshot_id
+from raft_engine.types.snapshot import SnapshotMeta
+
+PART_BYTES: Final = 4 * 1024 * 1024
+"""The most that one read returns."""
+AHEAD_BYTES: Final = 3 * PART_BYTES
+BEHIND_BYTES: Final = 4 * PART_BYTES
+"""What is kept in memory after and before the beginning of the latest read."""
+FREE_BYTES_MIN: Final = 256 * 1024 * 1024
+"""A temporary file must leave this much space for the log."""
+_LOOK_EVERY_S: Final = 0.25
+_ROW_BYTES: Final = 10
+_REMEMBERED_BYTES: Final = 64
+"""The usual size of the headers of a key, and of an idempotency key with its result."""
+_NAME: Final = "the backup"
+
+
+class PartGoneError(StorageError):
+    """The requested part of a stream is no longer kept."""
+
+
+class BackupStream:
+    """The bytes of a backup file, to be read in order. Thread-safe; every method may block.
+
+    Attributes:
+        size_bytes: The size of the file; an estimate until `sha256` is known.
+        sha256: The file's checksum in hexadecimal; empty until its last byte is made.
+    """
+
+    def __init__(self, description: BackupDescription, store: KeyValueStore, view: View) -> None:
+        """Begin to encode `view`, which belongs to `store`. May raise StorageError or Fatal."""
+        self.description = description
+        self.is_closed = False
+        self.sha256 = ""
+        self.size_bytes = store.data_bytes + view.key_count * _ROW_BYTES + view.remembered_count * _REMEMBERED_BYTES
+        self._store = store
+        self._changed = threading.Condition()
+        self._pieces: deque[tuple[int, bytes]] = deque()
+        """The bytes in memory, with their offsets."""
+        self._made_bytes = self._read_from = 0
+        self._spool: IO[bytes] | None = None
+        """Has the bytes from `_spooled_from` on."""
+        self._spooled_from = 0
+        self._failure: RaftError | None = None
+        self._thread = threading.Thread(target=self._run, args=(view,), name="kv-backup", daemon=True)
+        self._thread.start()
+
+    def read(self, offset: int, count: int) -> bytes:
+        """Return `count` bytes from `offset`, but at most `PART_BYTES`; fewer only at the end.
+
+        Raises:
+            PartGoneError: `offset` is far behind an earlier read, or beyond what was made.
+            StorageError, Fatal: The store cannot be read, or the backup is closed.
+        """
+        with self._changed:
+            if offset > self._made_bytes or (self._pieces and offset < self._pieces[0][0]):
+                raise PartGoneError(f"byte {offset} is not kept; a stream is read in order", path=_NAME)
+            end = offset + min(count, PART_BYTES)
+            self._read_from = max(self._read_from, offset)
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: self._made_bytes >= end or self.sha256 or self._failure or self.is_closed)
+            if self._failure is not None or self.is_closed:
+                raise self._failure or StorageError("it was closed", path=_NAME)
+            found = [
+                memoryview(piece)[max(0, offset - at) : end - at]
+                for at, piece in self._pieces
+                if at < end and at + len(piece) > offset
+            ]
+            if self._spool is not None and end > self._spooled_from:
+                begin = max(offset, self._spooled_from)
+                try:
+                    found.append(memoryview(os.pread(self._spool.fileno(), end - begin, begin - self._spooled_from)))
+                except OSError as error:
+                    raise StorageError(f"it cannot be read: {error.strerror}", path=_NAME) from error
+            data = b"".join(found)
+            if len(data) != min(end, self._made_bytes) - offset:
+                raise PartGoneError("another reader has gone on meanwhile", path=_NAME)
+            return data
+
+    def close(self) -> None:
+        """Release the view, the memory and the file. May be called repeatedly."""
+        with self._changed:
+            self.is_closed = True
+            self._changed.notify_all()
+        self._thread.join()
+        with self._changed:
+            self._pieces.clear()
+            if self._spool is not None:
+                self._spool.close()
+
+    # --- the thread -------------------------------------------------------------------------------
+
+    def _run(self, view: View) -> None:
+        try:
+            checksum = BackupChecksum()
+            for piece in self._encoded(view):
+                checksum.update(piece)
+                self._wait_for_reader()
+                if self.is_closed:
+                    return
+                self._add(piece)
+            end = checksum.end()
+            with self._changed:  # the reader of the last byte must learn that it is the last
+                self._add(end)
+                self.size_bytes, self.sha256 = checksum.size_bytes, checksum.sha256
+        except Exception as error:  # noqa: BLE001 (raised by the next read)
+            with self._changed:
+                self._failure = error if isinstance(error, RaftError) else StorageError(str(error), path=_NAME)
+                self._changed.notify_all()
+        finally:
+            view.close()
+
+    def _encoded(self, view: View) -> Iterator[bytes]:
+        last = self.description.last_log_id
+        meta = SnapshotMeta(last, self.description.membership, new_snapshot_id(last, secrets.randbits(32)))
+        return chain([encode_header(self.description)], encode_snapshot(meta, encode_state(view)))
+
+    def _wait_for_reader(self) -> None:
+        with self._changed:
+            while self._spool is None and self._made_bytes >= self._read_from + AHEAD_BYTES and not self.is_closed:
+                if (directory := self._store.spool_directory()) is not None:
+                    self._spool, self._spooled_from = self._new_spool(directory), self._made_bytes
+                else:
+                    self._changed.wait(_LOOK_EVERY_S)
+
+    def _new_spool(self, directory: Path) -> IO[bytes]:
+        if shutil.disk_usage(directory).free < self.size_bytes - self._made_bytes + FREE_BYTES_MIN:
+            raise StorageError("it is downloaded too slowly, and the disk has no space to keep the rest", path=_NAME)
+        return tempfile.TemporaryFile(dir=directory)
+
+    def _add(self, piece: bytes) -> None:
+        if self._spool is not None:
+            self._spool.write(piece)
+            self._spool.flush()
+            if self._made_bytes % WRITE_BEHIND_BYTES + len(piece) >= WRITE_BEHIND_BYTES:
+                write_behind(self._spool.fileno())
+        with self._changed:
+            if self._spool is None:
+                self._pieces.append((self._made_bytes, piece))
+                while len(self._pieces) > 1 and self._pieces[1][0] <= self._read_from - BEHIND_BYTES:
+                    self._pieces.popleft()
+            self._made_bytes += len(piece)
+            self.size_bytes = max(self.size_bytes, self._made_bytes + 1)
+            self._changed.notify_all()

@@ -1,0 +1,42 @@
+"""The CRC-32 of two byte strings in a row, from their own CRCs, without reading them again.
+
+Source: `crc32_combine` of zlib, which the module `zlib` of Python 3.11 lacks.
+"""
+
+from __future__ import annotations
+
+import zlib
+from functools import cache
+from typing import Final
+
+_SHORT_BYTES: Final = 32 * 1024
+"""Less than this is quicker to read again."""
+_POLYNOMIAL: Final = 0xEDB88320
+_ONE: Final = 0x80000000
+"""Polynomials are reflected: the highest bit is x to the power of 0."""
+
+
+def continued_crc(first: int, data: bytes, second: int) -> int:
+    """Return `zlib.crc32(data, first)`; `second` is `zlib.crc32(data)`."""
+    if len(data) < _SHORT_BYTES:
+        return zlib.crc32(data, first)
+    for place, digit in enumerate(len(data).to_bytes(4, "little")):
+        if digit:
+            first = _product(first, _shift(digit << 8 * place))
+    return first ^ second
+
+
+@cache
+def _shift(size: int) -> int:
+    """Return the factor by which `size` more bytes change a CRC."""
+    return _ONE >> 8 if size == 1 else _product(_shift(size // 2), _shift(size - size // 2))
+
+
+def _product(left: int, right: int) -> int:
+    product = 0
+    while left:
+        if left & _ONE:
+            product ^= right
+        left = left << 1 & 0xFFFFFFFF
+        right = right >> 1 ^ _POLYNOMIAL if right & 1 else right >> 1
+    return product
