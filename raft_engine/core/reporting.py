@@ -83,8 +83,9 @@ def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
     if state.recovery is not None:
         detail = f"until the log holds {state.recovery.until}: {state.recovery.reason}"
         alarms.append(Alarm("recovering", detail, node=state.me.node_id))
-    if state.is_removed:
-        detail = f"node {state.me.node_id} was removed from the cluster, according to the other voters"
+    if state.is_removed or _has_removed_itself(state):
+        source = "according to the other voters" if state.is_removed else "while it led"
+        detail = f"node {state.me.node_id} was removed from the cluster, {source}"
         alarms.append(Alarm("removed", detail, "stop it; to bring it back: raftctl member add", state.me.node_id))
     leader = state.leader
     if leader is None:
@@ -94,6 +95,15 @@ def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
         alarms.append(Alarm("no_quorum", detail, "raftctl status", state.me.node_id))
     alarms.extend(_reverted(state, progress) for progress in leader.progress.values() if progress.mode is Mode.REVERTED)
     return alarms
+
+
+def _has_removed_itself(state: RaftState) -> bool:
+    """Return whether this node committed its own removal as the leader. It never campaigns, so no
+    voter tells it. A later node of its id that replays that entry has a leader.
+    """
+    me, stored = state.me.node_id, state.effective
+    is_own = stored.log_id.node_id == me and stored.log_id.index <= state.committed
+    return is_own and not stored.membership.names(me) and state.leader is None and state.known_leader in {None, me}
 
 
 def _reverted(state: RaftState, progress: Progress) -> Alarm:
