@@ -6,16 +6,22 @@ that answers, and names the node; any other node refuses it, and it is sent agai
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raftctl.client.http import Http
 from raftctl.client.http_types import Reply
 from raftctl.client.replies import code_of
+from raftctl.client.transport import StatusError
+from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 
 TRIES_MAX: Final = 100
 """A balancer that draws one of seven nodes at random misses one this often once in five million."""
+_TRIES_PER_NODE: Final = 12
+"""A search then misses a node once in 160,000 times or less."""
+_SAME_NODE_MAX: Final = 16
+"""An endpoint that leads to one node this often is another name of that node."""
 _HINT: Final = "make the members' own addresses reachable, or give the context one endpoint for each node"
 
 
@@ -49,3 +55,41 @@ def send_to_node(
             return reply  # its outcome may be unknown
         named["connection"] = "close"  # a balancer of connections chooses anew for the next one
     raise CtlError("unreachable", f"{url} leads to other nodes, not to node {node}; nothing was changed", hint=_HINT)
+
+
+def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str], silent_s: float) -> Iterator[bytes]:
+    """Yield a stream of `node`. Raises: CtlError: as `Http.pieces`."""
+    named = {**headers, "x-raft-node": str(node), "connection": "close"}
+    for _ in range(TRIES_MAX):
+        try:
+            yield from http.pieces(url, headers=named, silent_s=silent_s)
+        except CtlError as error:
+            if not isinstance(error.__cause__, StatusError) or error.__cause__.status != 409:
+                raise
+        else:
+            return
+    raise CtlError("unreachable", f"{url} leads to other nodes, not to node {node}", hint=_HINT)
+
+
+class Search:
+    """Asks one URL again and again, to meet each of the nodes that may stand behind it."""
+
+    def __init__(self, http: Http, url: str, nodes: int, *, is_balancer: bool) -> None:
+        self.is_balancer = is_balancer
+        self.tries = 0
+        self._http = http
+        self._url = url
+        self._tries_max = _TRIES_PER_NODE * nodes
+        self._time = Deadline(max(http.full_timeout_s, 0.001))
+
+    def next(self, first: str) -> Reply | CtlError | None:
+        """Return another reply; None: give up. `first`: the node that answered before the search."""
+        if self._time.is_over or self.tries >= (self._tries_max if self.is_balancer else _SAME_NODE_MAX):
+            return None
+        self.tries += 1
+        try:
+            reply = self._http.send("GET", self._url, headers={"connection": "close"}, within_s=self._http.poll_timeout_s)
+        except CtlError as error:
+            return error
+        self.is_balancer |= reply.headers.get("x-raft-node", first) != first
+        return reply

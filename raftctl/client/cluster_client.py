@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from raftctl.client.addressing import send_to_node
+from raftctl.client.addressing import send_to_node, stream_from_node
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.discovery import Discovery
 from raftctl.client.endpoint_selection import EndpointSelector
@@ -119,21 +119,23 @@ class HttpClusterClient:
         the round trip.
         """
 
-        def ask(url: str) -> tuple[float, float] | None:
+        urls = {node: self._nodes.url_of(node) for node in nodes}
+
+        def ask(node: int) -> tuple[float, float] | None:
             begun = time.time()
             try:
-                reply = self._http.send("GET", url + "/livez", within_s=self._http.poll_timeout_s)
+                reply = send_to_node(self._http, node, "GET", urls[node] + "/livez", within_s=self._http.poll_timeout_s)
             except CtlError:
                 return None
             node_time = _unix_time(reply.headers.get("date", ""))
             return None if node_time is None else (node_time - time.time(), node_time + 1.0 - begun)
 
-        found = call_all(ask, [self._nodes.url_of(node) for node in nodes])
+        found = call_all(ask, nodes)
         return {node: clock for node, clock in zip(nodes, found, strict=True) if clock is not None}
 
     def listen(self, node: int, last_id: str | None) -> Iterator[RawEvent]:
         headers = {"accept": "text/event-stream"} | ({} if last_id is None else {"last-event-id": last_id})
-        return parsed(self._http.pieces(self._nodes.url_of(node) + "/v1/events", headers=headers, silent_s=SILENT_S))
+        return parsed(stream_from_node(self._http, node, self._nodes.url_of(node) + "/v1/events", headers, SILENT_S))
 
     # -- triggers ----------------------------------------------------------------------------------
 
@@ -301,20 +303,26 @@ class HttpClusterClient:
         with the whole request timeout.
 
         Nothing was sent to the silent node. By the second try another node may lead, and a slow
-        node may have answered.
+        node may have answered. Behind a balancer, the second try names the leader.
         """
         self._nodes.learn_cluster()
         unanswered = set(self._nodes.known.unanswered)
         meant = self._nodes.identity.id
         try:
-            return self._try_each(method, path, body, headers)
+            reply = self._try_each(method, path, body, headers)
+            if not (reply.status == 421 or cannot_serve(reply)) or not self._nodes.may_hide_nodes():
+                return reply
         except CtlError as error:
             if error.code == "other_cluster" or (error.code == "unreachable" and self._nodes.identity.has_refused):
                 self._nodes.observe()  # the same nodes may have begun a new cluster, after a recovery
                 if self._nodes.identity.id == meant:
                     raise
-            elif error.code != "unreachable" or not self._nodes.may_wait or self._nodes.known.unanswered <= unanswered:
+            elif error.code != "unreachable":
                 raise
+            else:
+                may_be_slow = self._nodes.may_wait and not self._nodes.known.unanswered <= unanswered
+                if not self._nodes.may_hide_nodes() and not may_be_slow:
+                    raise
         return self._try_each(method, path, body, headers)
 
     def _try_each(self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None) -> Reply:
@@ -356,8 +364,10 @@ class HttpClusterClient:
         raise _no_answer([*strangers, *selector.silent.values()])
 
     def _send_noting(self, method: str, url: str, path: str, body: bytes | None, headers: Mapping[str, str] | None) -> Reply:
+        leader = self._nodes.leader_behind(url)
+        send = self._http.send if leader is None else partial(send_to_node, self._http, leader)
         try:
-            reply = self._http.send(method, url + path, body=body, headers=headers)
+            reply = send(method, url + path, body=body, headers=headers)
         except CtlError:
             self._nodes.known.note(url, is_silent=True)
             raise

@@ -6,10 +6,11 @@ All endpoints are polled, and the members that they name.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
+from raftctl.client.addressing import Search
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.endpoint_selection import ALONE_S, EndpointHistory
 from raftctl.client.http import Http, NoTimeLeftError
@@ -20,7 +21,7 @@ from raftctl.cluster.foreign_nodes import SupersededError, misplaced
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NO_TIME, SUPERSEDED, NodeError, NodeReport, Observation
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.errors import CtlError
+from raftctl.errors import IS_IT_THERE, CtlError
 from raftctl.text import printable
 
 Answer = tuple[NodeStatus, Mapping[str, object]] | tuple[CtlError, None]
@@ -46,6 +47,10 @@ class Discovery:
         self._homes: dict[int, str] = {}
         """The members' own URLs; in `urls` a node may stand under an endpoint that led to it."""
         self._is_at: dict[tuple[int, str], bool] = {}
+        self.balancers: set[str] = set()
+        """Endpoints at which several nodes have answered."""
+        self._closed: dict[str, CtlError] = {}
+        """Why own URLs do not answer whose nodes answer through a balancer. They are not polled again."""
         self._leader: int | None = None
         self._surveyed = False
         self.known = EndpointHistory(self.endpoints)
@@ -67,12 +72,15 @@ class Discovery:
         answers = self._of_one_cluster(answers)
         if meant and self.identity.id != meant:  # a recovered cluster: its members were not polled
             return self.observe(full_timeout_for=full_timeout_for)
+        via = self._through_balancers(answers)
         members = _members(answers.values())
         homes, found = _ids_by_url(members), _found(answers.values())
         self._add_to_inventory(members)
         if self._http.has_time and _silent_leader(answers, members) is not None:
             known = [url for url, answer in answers.items() if not _is_silent(answer)]
-            again = self._ask_all(known, self._http.poll_timeout_s)  # by now another node may lead
+            again = self._ask_all(
+                [url for url in known if url not in via], self._http.poll_timeout_s
+            )  # by now another node may lead
             answers = self._of_one_cluster(answers | again)
         names = {url: node_id for url, node_id in homes.items() if node_id not in found}
         if self.may_wait:
@@ -83,12 +91,54 @@ class Discovery:
             ]
             answers |= self._ask_all([url for url in awaited if _is_silent(answers[url])], self._http.full_timeout_s)
         answers = self._of_one_cluster(answers)
-        observed = Observation(nodes=tuple(_reports(answers, names, members)))
+        observed = Observation(nodes=tuple(_reports(answers, names, members, via)))
         self._remember(observed)
         for url, answer in answers.items():
-            if not isinstance(answer[0], NoTimeLeftError):
+            if not isinstance(answer[0], NoTimeLeftError) and url not in via:
                 self.known.note(url, is_silent=_is_silent(answer))
         return observed
+
+    def _through_balancers(self, answers: dict[str, Answer]) -> dict[str, str]:
+        """Look behind the endpoints for members, if none answers at its own URL. Put their answers
+        under those URLs, and return the endpoint that stands for each.
+        """
+        homes = _ids_by_url(_members(answers.values()))
+        statuses = _statuses(answers)
+        found = _found(answers.values())
+        missing = {
+            node: url for url, node in homes.items() if node not in found and url in answers and _is_silent(answers[url])
+        }
+        via: dict[str, str] = {}
+        if not statuses:
+            self._closed.clear()
+        for endpoint in statuses if statuses.keys().isdisjoint(homes) else ():
+            first = statuses[endpoint]
+            search = Search(self._http, endpoint + _STATUS, len(homes), is_balancer=endpoint in self.balancers)
+            while missing and (reply := search.next(str(first.node_id))) is not None:
+                status, _raw = answer = self._answer(reply, endpoint)
+                if not isinstance(status, CtlError) and status.cluster == first.cluster and status.node_id in missing:
+                    home = missing.pop(status.node_id)
+                    self._closed[home + _STATUS] = cast("CtlError", answers[home][0])
+                    answers[home], via[home] = answer, endpoint
+            if search.is_balancer:
+                self.balancers.add(endpoint)
+                for home in missing.values():
+                    why = f"{cast('CtlError', answers[home][0]).message}; {endpoint} led to other nodes {search.tries} times"
+                    answers[home] = CtlError("unreachable", why, hint=IS_IT_THERE), None
+        return via
+
+    def may_hide_nodes(self) -> bool:
+        """Poll again, if an endpoint may be a balancer; return whether one leads to nodes that it is
+        not the own URL of.
+        """
+        if (self._surveyed and not self.balancers) or not self.known.answered or not self._http.has_time:
+            return False
+        self.observe()
+        return bool(self._homes) and any(url not in self._homes.values() for url in self.known.answered)
+
+    def leader_behind(self, url: str) -> int | None:
+        """Return the leader, if `url` is a balancer."""
+        return self._leader if url in self.balancers else None
 
     def _of_one_cluster(self, answers: Mapping[str, Answer]) -> dict[str, Answer]:
         """Return the answers with an error for each node of another cluster. What only such a node
@@ -212,6 +262,8 @@ class Discovery:
         return {url: answers[url.rstrip("/")][0] for url in urls}
 
     def get(self, url: str, *, within_s: float | None = None) -> Reply | CtlError:
+        if url in self._closed:
+            return self._closed[url]
         try:
             return self._http.send("GET", url, within_s=within_s)
         except CtlError as error:
@@ -355,6 +407,7 @@ def _reports(
     answers: Mapping[str, Answer],
     names: Mapping[str, int],
     members: Mapping[int, Address],
+    via: Mapping[str, str],
 ) -> list[NodeReport]:
     """Return one row per node, members first.
 
@@ -363,6 +416,7 @@ def _reports(
 
     Args:
         names: the member id by URL.
+        via: the balancer through which the answer of a URL came.
     """
     rows: dict[int, NodeReport] = {}
     nameless: list[NodeReport] = []
@@ -376,7 +430,11 @@ def _reports(
             )
         else:
             report = NodeReport(
-                node_id=answer.node_id, management=url, raft=_raft(members, answer.node_id), status=answer, raw=raw
+                node_id=answer.node_id,
+                management=via.get(url, url),
+                raft=_raft(members, answer.node_id),
+                status=answer,
+                raw=raw,
             )
         known = rows.get(report.node_id or 0)
         if report.node_id is None:
