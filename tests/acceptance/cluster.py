@@ -652,7 +652,10 @@ class Load:
     took effect, the key has that value or, if it was never acknowledged, may be missing.
     """
 
-    def __init__(self, cluster: Cluster, prefix: str, writers: int = 2, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(
+        self, cluster: Cluster, prefix: str, writers: int = 2, tls: ssl.SSLContext | None = None, pause_s: float = 0.0
+    ) -> None:
+        self._pause_s = pause_s
         self.cluster = cluster
         first = next(iter(cluster))
         self.tls, self.headers = tls or first.tls, first.headers
@@ -687,8 +690,8 @@ class Load:
         with httpx.Client(timeout=3, headers=self.headers, trust_env=False, verify=self.tls or NO_AUTHORITIES) as client:
             number = 0
             at = writer
-            while not self._stop.is_set():
-                urls = [node.url for node in self.cluster]
+            while not self._stop.wait(self._pause_s):
+                urls = [node.url for node in list(self.cluster.nodes.values())]
                 key, value = f"{self.prefix}{writer}-{number:06}", b"%d:%d:" % (writer, number) + b"v" * 100
                 try:
                     reply = client.put(f"{urls[at % len(urls)]}/v1/kv/{key}", content=value)
