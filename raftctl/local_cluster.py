@@ -13,7 +13,7 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +22,7 @@ import msgspec
 from raftctl.cluster.models import LogId
 from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, read_config
+from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import config_path, path_of, state_path, variable_path
 from raftctl.deadline import poll
 from raftctl.errors import CtlError, usage
@@ -184,20 +185,20 @@ class Sandbox:
         """Start the process of a node unless it runs; return whether it was started. It keeps
         running when raftctl ends.
         """
-        if self.running(number) or self._adopted(number):
-            return False
-        self.check_ports([number])
-        with self.log_path(number).open("ab") as log:
-            process = subprocess.Popen(  # noqa: S603 (this very Python, our own module)
-                [sys.executable, "-m", "raft_engine", "serve", "--config", str(self._config(number))],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-        node = self.state.nodes[number]
-        node.pid, node.began = process.pid, _began(process.pid) or 0
-        self._save()
+        with self._editing(number):
+            if self.running(number) or self._adopted(number):
+                return False
+            self.check_ports([number])
+            with self.log_path(number).open("ab") as log:
+                process = subprocess.Popen(  # noqa: S603 (this very Python, our own module)
+                    [sys.executable, "-m", "raft_engine", "serve", "--config", str(self._config(number))],
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    start_new_session=True,
+                )
+            node = self.state.nodes[number]
+            node.pid, node.began = process.pid, _began(process.pid) or 0
         return True
 
     def _adopted(self, number: int) -> bool:
@@ -214,9 +215,8 @@ class Sandbox:
             return False
         if os.fsencode(self._config(number)) not in arguments:
             return False
-        node = self.state.nodes[number]
-        node.pid, node.began = pid, _began(pid) or 0
-        self._save()
+        with self._editing(number) as node:
+            node.pid, node.began = pid, _began(pid) or 0
         return self.running(number)
 
     def stop(self, number: int) -> bool:
@@ -225,9 +225,9 @@ class Sandbox:
         Returns: whether it ended by itself.
         """
         in_order = True
-        node = self.state.nodes[number]
         if not self.running(number):
             self._adopted(number)
+        node = self.state.nodes[number]
         for how in (signal.SIGTERM, signal.SIGKILL):
             again = poll(_STOP_S, every_s=0.05)
             if self.running(number):
@@ -238,8 +238,9 @@ class Sandbox:
                 pass
         if self.running(number):
             raise CtlError("not_observed", f"process {node.pid} of node {number} cannot be stopped")
-        node.pid = node.began = 0
-        self._save()
+        with self._editing(number) as saved:
+            if saved.pid == node.pid:  # else it was started again
+                saved.pid = saved.began = 0
         return in_order
 
     def wipe(self, number: int, recover_until: LogId, reason: str, expect_boot: int | None = None) -> str:
@@ -344,10 +345,17 @@ class Sandbox:
             + (_TLS.format(number=number) if self.state.tls else "")
         )
 
-    def _save(self) -> None:
+    @contextlib.contextmanager
+    def _editing(self, number: int) -> Iterator[NodeProcess]:
+        """Yield a node as the file has it now, and save it. Other commands wait meanwhile."""
         path = self.directory / _STATE_FILE
-        path.with_suffix(".new").write_bytes(msgspec.json.format(msgspec.json.encode(self.state)))
-        path.with_suffix(".new").replace(path)
+        with exclusive(path):
+            self.state = msgspec.json.decode(path.read_bytes(), type=State, strict=False)
+            yield self.state.nodes[number]
+            self._save()
+
+    def _save(self) -> None:
+        replace_file(self.directory / _STATE_FILE, msgspec.json.format(msgspec.json.encode(self.state)))
 
 
 def _began(pid: int) -> int | None:

@@ -16,7 +16,9 @@ from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
 from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
+from raftctl.cluster.observation import Observation
 from raftctl.cluster.wording import in_words
+from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Table, Tone
@@ -134,6 +136,14 @@ def show_rules(session: Session, findings: Sequence[Finding]) -> None:
         session.output.note(part)
 
 
+def by_default(session: Session, observed: Observation, chosen: int) -> int:
+    """Return the node for a command without `--node`; say so unless the one endpoint is its address."""
+    endpoints, address = session.settings.endpoints, observed.membership.nodes.get(chosen)
+    if len(endpoints) == 1 and address is not None and host_and_port(address.management) != host_and_port(endpoints[0]):
+        session.output.warn(f"this is for node {chosen}: an endpoint only leads to the cluster, --node N chooses the node")
+    return chosen
+
+
 def warn_of(session: Session, findings: Sequence[Finding]) -> None:
     for item in findings:
         if item.verdict in {Verdict.WARN, Verdict.OVERRIDDEN}:
@@ -196,7 +206,8 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply])
         observed = session.client.observe(full_timeout_for=[one.action.node for one in left if one.action.node is not None])
         for one in tuple(left):
             if (detail := one.action.seen(observed)) is not None:
-                results.append(msgspec.structs.replace(one.reply, observed=True, detail=detail))
+                now = {"leader": observed.leader.node_id, "term": observed.leader.term} if observed.leader else {}
+                results.append(msgspec.structs.replace(one.reply, observed=True, detail=detail, **now))
                 left.remove(one)
         if is_default and any(one.action.works(observed) for one in left):
             session.deadline.restart()

@@ -50,7 +50,10 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
         except CtlError as error:
             if error.code == "pre_vote_refused" and leader is not None:
                 error.message = f"node {node} was not elected: {error.message}"
-                error.hint = f"node {leader.node_id} is the leader; to replace it: raftctl transfer-leader --to {node}"
+                error.hint = (
+                    f"node {leader.node_id} is the leader; to replace it: raftctl transfer-leader --to {node}; "
+                    f"to force an election, as openraft's elect does: raftctl elect --node {node} --no-pre-vote"
+                )
             raise
 
     def seen(after: Observation) -> str | None:

@@ -12,10 +12,9 @@ import typer
 from raft_engine.common.tls import is_domain
 from raftctl.commands.cert import folder_at, show_made
 from raftctl.commands.options import CertDirOption
-from raftctl.config.editing import add_context, check_name, use_context
+from raftctl.config.editing import add_context, change_context, check_name, use_context
 from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, read_config
-from raftctl.config.known_clusters import recall, remember
 from raftctl.credentials.certificate_folder import (
     CLIENT_DAYS,
     NODE_DAYS,
@@ -141,11 +140,9 @@ def _save_context(
         add_context(name, ContextEntry(endpoints=urls, cacert=authority, cert=certificate))
         use_context(name)
     elif entry.cacert == authority:
-        known = recall(name)
-        add_context(
-            name, msgspec.structs.replace(entry, endpoints=tuple(dict.fromkeys((*entry.endpoints, *urls)))), replace=True
+        change_context(
+            name, lambda now: msgspec.structs.replace(now, endpoints=tuple(dict.fromkeys((*now.endpoints, *urls))))
         )
-        remember(name, known)
 
 
 def _copy_and_start(machines: Sequence[Machine], places: Sequence[Path]) -> list[str]:

@@ -8,7 +8,7 @@ import msgspec
 import typer
 
 from raftctl.actions.action import Action, wait_s
-from raftctl.actions.perform import perform
+from raftctl.actions.perform import by_default, perform
 from raftctl.actions.triggers import leader_of, reachable_status
 from raftctl.cluster.models import ActionReply, Address
 from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
@@ -169,7 +169,7 @@ def runtime_config_set(
     flags = dict(map(_parse_flag, setting))
     observed = session.observe_with_leader() if node is None else session.observe(full_timeout_for=[node])
     leader = leader_of(session, observed) if node is None else None
-    chosen = node or (leader.node_id if leader is not None else observed.statuses[0].node_id)
+    chosen = node or by_default(session, observed, leader.node_id if leader is not None else observed.statuses[0].node_id)
     before = reachable_status(observed, chosen).runtime_config
     steps = [
         f"node {chosen}: {name} {_word(on=getattr(before, name))} -> {_word(on=value)}" for name, value in flags.items()

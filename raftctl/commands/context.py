@@ -16,6 +16,7 @@ from raftctl.config.file import ContextEntry, NodeEntry, no_such_context, parse,
 from raftctl.config.kubeadm import MANIFEST, with_kubeadm
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
+from raftctl.config.settings import OutputFormat
 from raftctl.errors import CtlError, usage, without_passwords
 from raftctl.output.folding import Verbatim
 from raftctl.output.tables import Column, Table
@@ -121,8 +122,8 @@ def add(
         password_file=absolute_file(flags.password_file, "--password-file"),
         timeout=flags.timeout,
         request_timeout=flags.request_timeout,
-        output=flags.output.value if flags.output else None,
         manifest=str(path) if from_kubeadm else None,
+        output=flags.output.value if flags.output is OutputFormat.WIDE else None,  # the others are for this command
         nodes={node_id: NodeEntry(driver=word) for node_id, word in drivers.items()},
     )
     if flags.dry_run:

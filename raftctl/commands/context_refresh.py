@@ -8,9 +8,8 @@ import msgspec
 
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.commands.context import absolute_file
-from raftctl.config.editing import add_context
+from raftctl.config.editing import change_context
 from raftctl.config.endpoint_url import endpoint_url
-from raftctl.config.known_clusters import recall, remember
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 from raftctl.text import listed
@@ -43,7 +42,7 @@ def refresh(session: Session) -> None:
     members = sorted(observed.membership.nodes.items())
     named = session.settings.endpoints
     reached = {node.node_id: node.management for node in observed.nodes if node.status and node.management in named}
-    urls = tuple(reached.get(node) or endpoint_url(address.management, f"node {node}") for node, address in members)
+    urls = tuple({reached.get(node) or endpoint_url(address.management, f"node {node}"): None for node, address in members})
     added = [url for url in urls if url not in entry.endpoints]
     removed = [url for url in entry.endpoints if url not in urls]
     data = {"name": name, "endpoints": list(urls), "added": added, "removed": removed}
@@ -59,7 +58,5 @@ def refresh(session: Session) -> None:
         )
         return
     if parts:
-        cluster = recall(name)
-        add_context(name, msgspec.structs.replace(entry, endpoints=urls, **files), replace=True)
-        remember(name, cluster)
+        change_context(name, lambda now: msgspec.structs.replace(now, endpoints=urls, **files))
     session.output.show("context", data, [f"context {name}: {what}"], names=[name])

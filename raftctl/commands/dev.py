@@ -13,6 +13,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.commands.options import DirOption
 from raftctl.config.editing import add_context, remove_context
 from raftctl.config.file import ContextEntry, read_config
+from raftctl.config.locking import exclusive
 from raftctl.errors import CtlError
 from raftctl.local_cluster import BASE_PORT, CONTEXT, Sandbox, sandbox_path
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -41,25 +42,28 @@ def up(
     if session.flags.dry_run:
         session.output.show("plan", {"directory": str(path), "nodes": nodes}, [f"would start {nodes} nodes in {path}"])
         return
-    sandbox = Sandbox.load(path) if (path / "sandbox.json").exists() else Sandbox.create(path, nodes, base_port, tls=tls)
-    if base_port not in {BASE_PORT, sandbox.base_port}:
-        raise CtlError(
-            "config",
-            f"the local cluster in {path} has its ports from {sandbox.base_port} on, not from {base_port}",
-            hint="choose another --dir for a second cluster, or remove this one: raftctl dev down --purge",
-        )
-    if tls and not sandbox.state.tls:
-        message = f"the local cluster in {path} has no certificates"
-        raise CtlError("config", message, hint="raftctl dev down --purge removes it")
-    if len(sandbox.state.nodes) != nodes:
-        had = len(sandbox.state.nodes)
-        raise CtlError(
-            "config", f"the local cluster in {path} has {had} nodes, not {nodes}", hint="raftctl dev down --purge removes it"
-        )
-    sandbox.check_ports([number for number in sandbox.state.nodes if not sandbox.running(number)])
-    current = _write_context(sandbox)  # RAFTCTL_CONTEXT may name it already
-    _ = session.settings.context  # an unknown one is an error before anything is started
-    started = [number for number in sandbox.state.nodes if sandbox.start(number)]
+    with exclusive(path):  # two commands would both create it, or take each other's ports for taken
+        sandbox = Sandbox.load(path) if (path / "sandbox.json").exists() else Sandbox.create(path, nodes, base_port, tls=tls)
+        if base_port not in {BASE_PORT, sandbox.base_port}:
+            raise CtlError(
+                "config",
+                f"the local cluster in {path} has its ports from {sandbox.base_port} on, not from {base_port}",
+                hint="choose another --dir for a second cluster, or remove this one: raftctl dev down --purge",
+            )
+        if tls and not sandbox.state.tls:
+            message = f"the local cluster in {path} has no certificates"
+            raise CtlError("config", message, hint="raftctl dev down --purge removes it")
+        if len(sandbox.state.nodes) != nodes:
+            had = len(sandbox.state.nodes)
+            raise CtlError(
+                "config",
+                f"the local cluster in {path} has {had} nodes, not {nodes}",
+                hint="raftctl dev down --purge removes it",
+            )
+        sandbox.check_ports([number for number in sandbox.state.nodes if not sandbox.running(number)])
+        current = _write_context(sandbox)  # RAFTCTL_CONTEXT may name it already
+        _ = session.settings.context  # an unknown one is an error before anything is started
+        started = [number for number in sandbox.state.nodes if sandbox.start(number)]
     session.output.note(f"{_started(started, nodes)} in {path}; waiting for a leader")
     observed = _wait_until_healthy(session, sandbox)
     ClusterIdentity(CONTEXT).learn({node.management: node.status for node in observed.nodes if node.status is not None})

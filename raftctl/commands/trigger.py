@@ -8,12 +8,11 @@ from typing import Annotated
 import typer
 
 from raftctl.actions import triggers
-from raftctl.actions.perform import perform
+from raftctl.actions.perform import by_default, perform
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.completers import complete_nodes
 from raftctl.commands.options import AllOption, NodeOption, ToOption, parse_number
 from raftctl.config.durations import parse_duration
-from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 
@@ -40,7 +39,7 @@ def elect(
 ) -> None:
     """Make a node start an election."""
     observed = session.observe(full_timeout_for=[node] if node else ())
-    chosen = node or _default(session, observed, _leader_or_best(observed))
+    chosen = node or by_default(session, observed, _leader_or_best(observed))
     if not pre_vote and observed.leader is not None and observed.leader.node_id == chosen:
         session.output.warn(f"no election is started, as node {chosen} leads already; --node N names the candidate")
     perform(session, [triggers.elect(session, observed, chosen, pre_vote=pre_vote)])
@@ -135,16 +134,7 @@ def _chosen(session: Session, observed: Observation, node: int | None, *, everyw
         if not running:
             raise CtlError("raft_stopped", "the engine is stopped on every node that answers", hint="see: raftctl status")
         return running
-    return [node or _default(session, observed, _leader(observed))]
-
-
-def _default(session: Session, observed: Observation, chosen: int) -> int:
-    """Return the node for a command without `--node`; say so if the one endpoint is another."""
-    endpoints = session.settings.endpoints
-    report = observed.report(chosen)
-    if len(endpoints) == 1 and report is not None and host_and_port(report.management) != host_and_port(endpoints[0]):
-        session.output.warn(f"this is for node {chosen}: an endpoint only leads to the cluster, --node N chooses the node")
-    return chosen
+    return [node or by_default(session, observed, _leader(observed))]
 
 
 def _leader(observed: Observation) -> int:

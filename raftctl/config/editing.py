@@ -6,11 +6,9 @@ before it replaces the old text.
 
 from __future__ import annotations
 
-import errno
 import os
 import re
-import tempfile
-from collections.abc import Iterator, Mapping, MutableMapping
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -22,7 +20,7 @@ import tomlkit.items
 
 from raftctl.config.file import ConfigFile, ContextEntry, no_such_context, parse, text_of
 from raftctl.config.known_clusters import remember
-from raftctl.config.locking import exclusive
+from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import config_path
 from raftctl.errors import CtlError
 
@@ -30,8 +28,6 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 _CURRENT: Final = "current-context"
 _WITHOUT_HEADERS: Final = (tomlkit.items.InlineTable, tomlkit.container.OutOfOrderTableProxy)
 """What tomlkit makes of `contexts = {…}`, and of several `contexts.NAME.key = …`."""
-_ONLY_THE_FILE: Final = frozenset({errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS})
-"""What a directory says whose files can be written, but not replaced."""
 
 
 def check_name(name: str) -> str:
@@ -41,13 +37,14 @@ def check_name(name: str) -> str:
 
 
 @contextmanager
-def _editing(name: str) -> Iterator[tuple[Path, str, ConfigFile]]:
+def _editing(name: str, *, forgets: bool = True) -> Iterator[tuple[Path, str, ConfigFile]]:
     """Yield the file's path, text and meaning under its lock; then forget the context's cluster."""
     path = config_path()
     with exclusive(path):
         text = text_of(path)
         yield path, text, parse(text, path)
-    remember(name, None)
+    if forgets:
+        remember(name, None)
 
 
 def use_context(name: str) -> None:
@@ -73,24 +70,35 @@ def add_context(name: str, entry: ContextEntry, *, replace: bool = False) -> boo
                 f"the context {name!r} exists already",
                 hint=f"raftctl context remove {name}, or choose another name",
             )
-        current = config.current_context if config.current_context in config.contexts else None
-        current = current or name
-        document = tomlkit.parse(text)
-        contexts: Any = document.setdefault("contexts", tomlkit.table(is_super_table=True))
-        wanted = {
-            key: value
-            for key, value in msgspec.to_builtins(entry, str_keys=True).items()
-            if value is not None and value != {}
-        }
-        for node in wanted.get("nodes", {}).values():
-            for key in [key for key, value in node.items() if value is None]:
-                del node[key]
-        if name in contexts:
-            _change(contexts[name], wanted)
-        else:
-            contexts[name] = _table(wanted, inline=isinstance(contexts, _WITHOUT_HEADERS))
-        _set_current(document, current)
-        _replace(path, tomlkit.dumps(document), ConfigFile(current, {**config.contexts, name: entry}))
+        return _put(path, text, config, name, entry)
+
+
+def change_context(name: str, change: Callable[[ContextEntry], ContextEntry]) -> None:
+    """Change a context as it is now, whatever was read earlier. It stays pinned to its cluster."""
+    with _editing(name, forgets=False) as (path, text, config):
+        if name not in config.contexts:
+            raise no_such_context(name, config)
+        _put(path, text, config, name, change(config.contexts[name]))
+
+
+def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEntry) -> bool:
+    """Write a context; return whether it is the current one."""
+    current = config.current_context if config.current_context in config.contexts else None
+    current = current or name
+    document = tomlkit.parse(text)
+    contexts: Any = document.setdefault("contexts", tomlkit.table(is_super_table=True))
+    wanted = {
+        key: value for key, value in msgspec.to_builtins(entry, str_keys=True).items() if value is not None and value != {}
+    }
+    for node in wanted.get("nodes", {}).values():
+        for key in [key for key, value in node.items() if value is None]:
+            del node[key]
+    if name in contexts:
+        _change(contexts[name], wanted)
+    else:
+        contexts[name] = _table(wanted, inline=isinstance(contexts, _WITHOUT_HEADERS))
+    _set_current(document, current)
+    _replace(path, tomlkit.dumps(document), ConfigFile(current, {**config.contexts, name: entry}))
     return current == name
 
 
@@ -184,30 +192,7 @@ def _replace(path: Path, text: str, wanted: ConfigFile) -> None:
         target.parent.mkdir(parents=True, exist_ok=True)
         before = target.read_bytes() if target.exists() else b""
         data = (text.replace("\n", "\r\n") if b"\r\n" in before else text).encode()
-        _write(target, data)
+        replace_file(target, data)
     except OSError as error:
         hint = "set HOME or RAFTCTL_CONFIG to a place that can be written"
         raise CtlError("config", f"{path} cannot be written: {error.strerror}", hint=hint) from error
-
-
-def _write(target: Path, data: bytes) -> None:
-    """Replace a file at once, with its permissions. One that is mounted by itself can only be
-    written over.
-    """
-    try:
-        handle, name = tempfile.mkstemp(dir=target.parent, prefix=".config-")
-        try:
-            with os.fdopen(handle, "wb") as file:
-                file.write(data)
-                file.flush()
-                os.fsync(file.fileno())
-                if target.exists():
-                    os.fchmod(file.fileno(), target.stat().st_mode & 0o777)
-            Path(name).replace(target)
-        except BaseException:
-            Path(name).unlink(missing_ok=True)
-            raise
-    except OSError as error:
-        if error.errno not in _ONLY_THE_FILE or not target.exists():
-            raise
-        target.write_bytes(data)

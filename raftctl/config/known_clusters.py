@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import contextlib
 import os
-import threading
+import re
 from typing import Final
 
 import msgspec
 
-from raftctl.config.paths import state_path
+from raftctl.config.file import read_config
+from raftctl.config.locking import exclusive, replace_file
+from raftctl.config.paths import config_path, state_path
 
 _FILE: Final = "known-clusters.json"
-_writing: Final = threading.Lock()
-"""Threads of one process; of two processes, the later one counts."""
 
 
 class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -35,30 +35,42 @@ class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
     peers: dict[int, tuple[str, ...]] = {}
 
 
+_FORGOTTEN: Final = KnownCluster("", "", {})
+"""Hides an entry of version 0.2, which may belong to a context of another file."""
+
+
 def recall(context: str) -> KnownCluster | None:
     """Return the cluster that a context has reached."""
-    return _read().get(context)
+    known = _read()
+    found = known.get(_key(context))
+    if found is None and context in known and _has_endpoint_in(context, known[context]):
+        return known[context]
+    return None if found == _FORGOTTEN else found
 
 
 def remember(context: str, cluster: KnownCluster | None) -> None:
     """Keep the cluster of a context; None: forget it."""
-    with _writing:
-        _change(context, cluster)
-
-
-def _change(context: str, cluster: KnownCluster | None) -> None:
-    known = _read()
-    if known.get(context) == cluster:
+    key, path = _key(context), state_path() / _FILE
+    if cluster is None and context in _read():
+        cluster = _FORGOTTEN
+    if _read().get(key) == cluster:
         return
-    known.pop(context, None)
-    if cluster is not None:
-        known[context] = cluster
-    path = state_path() / _FILE
-    new = path.with_name(f"{_FILE}.{os.getpid()}")
-    with contextlib.suppress(OSError):
-        path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        new.write_bytes(msgspec.json.encode(known))
-        new.replace(path)
+    with exclusive(path), contextlib.suppress(OSError):
+        known = _read() | {key: cluster}
+        replace_file(path, msgspec.json.encode({name: one for name, one in known.items() if one is not None}))
+
+
+def _key(context: str) -> str:
+    """Links are not followed: a mounted file moves with each update."""
+    return f"{context} in {os.fsencode(config_path().absolute()).decode(errors='backslashreplace')}"
+
+
+def _has_endpoint_in(context: str, cluster: KnownCluster) -> bool:
+    """Whether an entry of version 0.2, which has the name alone as its key, is that of this context."""
+    entry = read_config().contexts.get(context)
+    written = re.findall(r"(?:\w+://)?([^/\s,;]+)[^\s,;]*", " ".join(entry.endpoints).lower()) if entry else []
+    places = [url.lower().partition("://")[2].partition("/")[0] for url in cluster.nodes]
+    return any(place == one or place.startswith(f"{one}:") for place in places for one in written)
 
 
 def _read() -> dict[str, KnownCluster]:

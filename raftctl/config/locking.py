@@ -2,25 +2,63 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
+import tempfile
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import Final
+
+_ONLY_THE_FILE: Final = frozenset({errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS})
+"""What a directory says whose files can be written, but not replaced."""
+_held: Final[set[tuple[int, Path]]] = set()
+"""The folders that are locked, each with its thread."""
 
 
 @contextmanager
 def exclusive(path: str | Path) -> Iterator[None]:
-    """Wait for other processes and threads that edit a file, and keep them out. Not reentrant.
+    """Wait for other processes and threads that edit a file, and keep them out. Reentrant.
 
     The lock is on the file's directory, as the file itself is replaced. Where there is no such lock
     the edit goes ahead, and reports its own errors.
     """
     folder = Path(os.path.realpath(path)).parent
+    mine = threading.get_ident(), folder
+    if mine in _held:
+        yield
+        return
     with ExitStack() as held:
+        _held.add(mine)
+        held.callback(_held.discard, mine)
         with suppress(OSError):
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
             held.callback(os.close, handle)
             fcntl.flock(handle, fcntl.LOCK_EX)
         yield
+
+
+def replace_file(target: Path, data: bytes) -> None:
+    """Replace a file at once, with its permissions. One that is mounted by itself can only be
+    written over.
+    """
+    try:
+        handle, name = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}-")
+        try:
+            with os.fdopen(handle, "wb") as file:
+                file.write(data)
+                file.flush()
+                os.fsync(file.fileno())
+                if target.exists():
+                    os.fchmod(file.fileno(), target.stat().st_mode & 0o777)
+            Path(name).replace(target)
+        except BaseException:
+            Path(name).unlink(missing_ok=True)
+            raise
+    except OSError as error:
+        if error.errno not in _ONLY_THE_FILE or not target.exists():
+            raise
+        target.write_bytes(data)

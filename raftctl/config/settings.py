@@ -225,7 +225,7 @@ class Settings:
     def _chosen_endpoints(self) -> tuple[Sequence[str], str]:
         """Return the endpoints as written, and where."""
         if self.flags.endpoint:
-            return [url.strip() for given in self.flags.endpoint for url in given.split(",")], "--endpoint"
+            return [url for given in self.flags.endpoint for url in _parts(given) or [given]], "--endpoint"
         from_env = None if self.flags.context else variable("ENDPOINT")
         if from_env and (named := _parts(from_env)):
             return named, "RAFTCTL_ENDPOINT"

@@ -32,6 +32,8 @@ class Page(NamedTuple):
 
 
 _MARK: Final = "the items"
+_UNFOLDED: Final = 100_000
+"""The width of a pipe."""
 _ITEM_INDENT: Final = "\n      "
 """Where an item begins in `{"data": {"items": [`, with an indent of 2."""
 
@@ -153,7 +155,7 @@ class Output:
         if isinstance(part, str):
             return _fitted(part, stream)
         if not stream.isatty():
-            return plain(part)
+            return drawn(part, _UNFOLDED, color=True) if self._colors(stream) else plain(part)
         return drawn(part, terminal_columns(stream), color=self._colors(stream))
 
     def prose(self, text: str, indent: str = "  ") -> str:

@@ -13,7 +13,6 @@ Source: docs/decisions/0013-a-run-is-its-journal.md; write-ahead logging.
 
 from __future__ import annotations
 
-import contextlib
 import datetime as dt
 import fcntl
 import hashlib
@@ -28,6 +27,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.common.durable import sync_directory
+from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import state_path
 from raftctl.config.reading import decoded
 from raftctl.errors import CtlError
@@ -82,7 +82,7 @@ class Journal:
         try:
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             path, handle = _create_unique(folder, f"{now:%Y%m%dT%H%M%SZ}-{what}")
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(handle, fcntl.LOCK_EX)  # `is_running` may hold it for a moment
             sync_directory(folder)
         except OSError as error:
             raise CtlError("config", f"no journal can be written in {folder}: {error}", hint="see RAFTCTL_STATE") from error
@@ -359,11 +359,10 @@ def import_journal(source: Path, confirm: Callable[[RunFile], None] = lambda _ru
         raise CtlError("config", message, hint=f"compare it with: raftctl runs show {run_id}")
     if not here:
         confirm(run)
-    new = path.with_suffix(".new")
-    with contextlib.suppress(FileNotFoundError):
-        new.unlink()
-    write_durably(new, data)
-    new.replace(path)
+    with exclusive(path):
+        if path.exists() and (path.read_bytes() != here or is_running(path)):
+            raise CtlError("locked", f"another process of this machine is running {run_id}", hint="wait for it")
+        replace_file(path, data)
     sync_directory(path.parent)
     return run_id
 

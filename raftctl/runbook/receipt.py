@@ -11,8 +11,9 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
+from raftctl.config.locking import replace_file
 from raftctl.runbook.framework import Runbook
-from raftctl.runbook.journal import Journal, RunFile, read_run, write_durably
+from raftctl.runbook.journal import Journal, RunFile, read_run
 from raftctl.session import Session
 from raftctl.text import printable
 
@@ -37,10 +38,7 @@ def write_receipt(journal: Journal, data: dict[str, Any]) -> Path:
     """Write the receipt next to the journal, unless it exists; return its path."""
     path = journal.path.with_suffix(".receipt.json")
     if not path.exists():
-        new = path.with_suffix(".new")
-        new.unlink(missing_ok=True)
-        write_durably(new, json.dumps(data, indent=2).encode() + b"\n")
-        new.replace(path)
+        replace_file(path, json.dumps(data, indent=2).encode() + b"\n")
     return path
 
 

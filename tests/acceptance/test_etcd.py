@@ -56,8 +56,8 @@ def test_the_tab_key_and_a_forgotten_engine(cluster: EtcdCluster):
 
 def test_leadership_is_transferred_and_seen(cluster: EtcdCluster):
     target = leader_of(cluster) % 3 + 1
-    assert f"node {target} leads term" in cluster.done("transfer-leader", "--to", str(target), "--yes")
-    assert leader_of(cluster) == target
+    result = cluster.data("transfer-leader", "--to", str(target), "--yes")
+    assert (result["leader"], leader_of(cluster)) == (target, target)
     assert "already leads" in cluster.done("transfer-leader", "--to", str(target), "--yes")
     assert "No rule forbids this" in cluster.done("explain", "transfer-leader", "--to", str(target % 3 + 1))
 

@@ -5,10 +5,6 @@ from __future__ import annotations
 import asyncio
 import random
 import re
-import shutil
-import socket
-import subprocess
-import time
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
@@ -27,11 +23,11 @@ from tests.browser import chromium
 from tests.certificates import Authority
 from tests.management.test_access import secured
 from tests.management.test_tls import settings_of
+from tests.nginx import nginx
 from tests.ports import free_ports
 from tests.runtime.test_main import Files
 
 TRUSTED = (ip_network("10.0.0.0/24"), ip_network("127.0.0.1"))
-NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
 SECTION = (Path(__file__).parents[2] / "docs/clients.md").read_text().partition("## Behind nginx")[2]
 LOGIN = """
     listen 127.0.0.1:%d;
@@ -103,8 +99,6 @@ async def test_a_weak_tag_of_the_current_revision_is_explained(client):
 @pytest.fixture
 async def site(node, tmp_path):
     """The URL of nginx, with a login by cookie, in front of a node with TLS."""
-    if NGINX is None:
-        pytest.skip("nginx is not installed")
     authority = Authority(tmp_path)
     authority.node(1)
     node.tls = NodeTls(load_tls(settings_of(authority), 1))
@@ -120,27 +114,11 @@ async def site(node, tmp_path):
     }.items():
         assert written in documented
         documented = documented.replace(written, here)
-    paths = "".join(f"{kind}_temp_path {tmp_path};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    (tmp_path / "nginx.conf").write_text(
-        f"daemon off; master_process off; pid {tmp_path}/pid; events {{}} http {{ access_log off; {paths}\n{documented} }}"
-    )
-    process = subprocess.Popen([NGINX, "-p", tmp_path, "-c", tmp_path / "nginx.conf", "-e", "stderr"])  # noqa: ASYNC220
     try:
-        await asyncio.to_thread(wait_for_port, process, port)
-        yield f"http://localhost:{port}"
+        with nginx(tmp_path, port, documented):
+            yield f"http://localhost:{port}"
     finally:
-        process.kill()
-        process.wait()
         await server.stop()
-
-
-def wait_for_port(process: subprocess.Popen, port: int) -> None:
-    while True:
-        assert process.poll() is None, "nginx has ended"
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)) == 0:
-                return
-        time.sleep(0.02)
 
 
 @pytest.fixture

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import itertools
+import random
 
 import httpx
 import pytest
 
-from tests.raftctl.fake_cluster import problem, url
+from tests.raftctl.fake_cluster import node_of, problem, url
 
 BALANCER = 9
 LINE = f"snapshot --node 2 -e {url(BALANCER)}"
@@ -62,3 +63,51 @@ def test_a_change_by_an_older_node_that_was_not_meant_is_reported(raftctl, balan
     acted = balance(3, refuses=False)
     assert "node 3 has carried it out" in raftctl(LINE, code=9).err
     assert acted == [3]
+
+
+@pytest.fixture
+def behind(cluster, monkeypatch):
+    """Close the nodes' own addresses, and draw the node for each request at random from those listed."""
+    backends, draw, answer = [1, 2, 3], random.Random(1), cluster._answer
+
+    def forward(request):
+        if node_of(request) != BALANCER:
+            raise httpx.ConnectError("refused")
+        node = draw.choice(backends)
+        request.url = request.url.copy_with(port=httpx.URL(url(node)).port)
+        if request.headers.get("x-raft-node", str(node)) != str(node):
+            reply = problem(409, "other_node")
+        elif request.url.path.startswith("/v1/kv") and node != cluster.leader:
+            reply = problem(421, "not_leader", leader={"id": cluster.leader, "management": url(cluster.leader)})
+        else:
+            reply = answer(request)
+        reply.headers["x-raft-node"] = str(node)
+        return reply
+
+    monkeypatch.setattr(cluster, "_answer", forward)
+    monkeypatch.setenv("RAFTCTL_ENDPOINT", url(BALANCER))
+    return backends
+
+
+def test_every_node_is_met_behind_a_balancer(raftctl, behind):
+    assert raftctl("status -o json").data["reachable"] == 3
+    assert raftctl("doctor -o json").data["findings"] == []
+    assert [raftctl(f"snapshot --node {node} -o json").data["node"] for node in (1, 2, 3)] == [1, 2, 3]
+
+
+def test_writes_meet_the_leader_behind_a_balancer(cluster, raftctl, behind):
+    for number in range(8):
+        raftctl(f"kv put k{number} v")
+    assert len(cluster.keys) == 8
+
+
+def test_a_node_that_the_balancer_never_leads_to_is_said_to_be_so(raftctl, behind):
+    behind.remove(3)
+    assert "led to other nodes 36 times" in raftctl("status -o json").data["nodes"][2]["error"]["detail"]
+    raftctl("snapshot --node 3", code=4)
+
+
+@pytest.mark.parametrize("line", ["snapshot", "elect", "runtime-config set enable_tick=on --yes"])
+def test_a_node_that_was_not_named_is_said_to_be_chosen(cluster, raftctl, line):
+    assert "this is for node 1" in raftctl(f"{line} -e {url(2)}").err
+    assert "this is for node" not in raftctl(f"{line} -e {url(1)}").err

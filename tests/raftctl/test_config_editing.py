@@ -5,16 +5,26 @@ kept.
 from __future__ import annotations
 
 import errno
+import json
+import os
 import random
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import Mock
 
+import msgspec
 import pytest
 import tomli
 import tomlkit
 
-from raftctl.config.editing import add_context
-from raftctl.config.file import ContextEntry, read_config
+from raftctl.config.editing import add_context, change_context
+from raftctl.config.file import ContextEntry, NodeEntry, read_config
+from raftctl.config.known_clusters import KnownCluster, recall, remember
+from raftctl.local_cluster import Sandbox
+from tests.ports import free_sandbox_port
+from tests.raftctl.fake_cluster import url
 
 USERS = """# Mine, do not touch.
 current-context = 'orders'   # where I work
@@ -148,3 +158,60 @@ def test_use_names_a_variable_that_takes_precedence(raftctl, monkeypatch):
     assert raftctl("context use demo").err == ""
     monkeypatch.setenv("RAFTCTL_ENDPOINT", "http://127.0.0.1:1")
     assert "unset RAFTCTL_ENDPOINT" in raftctl("context use demo").err
+
+
+def test_changes_of_one_context_at_once_are_all_kept(raftctl):
+    def number(node):
+        change_context("demo", lambda now: msgspec.structs.replace(now, nodes=now.nodes | {node: NodeEntry()}))
+
+    with ThreadPoolExecutor(8) as threads:
+        list(threads.map(number, range(1, 9)))
+    assert len(read_config().contexts["demo"].nodes) == 8
+
+
+def test_clusters_that_processes_remember_at_once_are_all_kept(raftctl):
+    names = [f"c{number}" for number in range(40)]
+    program = "import sys; from raftctl.config.known_clusters import *; [remember(n, KnownCluster(n, n, {})) for n in sys.argv[1:]]"
+    processes = [subprocess.Popen([sys.executable, "-c", program, *names[first::2]]) for first in range(2)]
+    assert [process.wait() for process in processes] == [0, 0]
+    assert [recall(name).id for name in names] == names
+
+
+def test_two_commands_on_the_local_cluster_keep_each_others_processes(tmp_path, monkeypatch):
+    one = Sandbox.create(tmp_path / "dev", 2, free_sandbox_port())
+    other = Sandbox.load(tmp_path / "dev")
+    monkeypatch.setattr(subprocess, "Popen", lambda *_words, **_options: Mock(pid=os.getpid()))
+    one.start(1)
+    other.start(2)
+    assert [Sandbox.load(tmp_path / "dev").running(node) for node in (1, 2)] == [True, True]
+
+
+def test_a_context_of_the_same_name_in_another_file_has_its_own_cluster(raftctl, tmp_path, monkeypatch):
+    remember("demo", KnownCluster("a", "orders", {}))
+    with monkeypatch.context() as other:
+        other.setenv("RAFTCTL_CONFIG", str(tmp_path / "other.toml"))
+        assert recall("demo") is None
+        raftctl("context add demo -e n1:1")
+    assert recall("demo").id == "a"
+
+
+def test_a_cluster_that_version_0_2_remembered_counts_for_the_context_with_its_endpoints(cluster, raftctl, tmp_path):
+    (tmp_path / "state").mkdir()
+    file = tmp_path / "state" / "known-clusters.json"
+    file.write_text(json.dumps({"demo": {"id": "d" * 32, "name": "orders", "nodes": {"http://n1:9101": 1}}}))
+    assert recall("demo") is None
+    file.write_text(json.dumps({"demo": {"id": "d" * 32, "name": "orders", "nodes": {url(1): 1}}}))
+    assert "context use" in raftctl("kv put a 1", code=None).err
+    raftctl("context use demo")
+    raftctl("kv put a 1")
+
+
+@pytest.mark.parametrize("endpoints", ["n1:1,n2:2", "n1:1;n2:2", "n1:1 n2:2", "n1:1, n2:2"])
+def test_add_splits_endpoints_and_keeps_no_format_of_its_own_output(raftctl, endpoints):
+    assert raftctl("context add new -o json -e", endpoints).data["endpoints"] == ["http://n1:1", "http://n2:2"]
+    assert read_config().contexts["new"].output is None
+
+
+def test_the_variable_gives_colour_in_a_pipe(cluster, raftctl, monkeypatch):
+    monkeypatch.setenv("RAFTCTL_COLOR", "always")
+    assert "\x1b[" in raftctl("status").out

@@ -459,7 +459,8 @@ def test_the_reason_reaches_the_audit_log_of_the_node(cluster, raftctl):
 def test_a_refused_pre_vote_suggests_a_transfer_if_there_is_a_leader(cluster, raftctl, leader):
     cluster.lead(leader)
     cluster.answers("/v1/trigger/elect", problem(409, "pre_vote_refused"))
-    assert ("transfer-leader --to 2" in raftctl(LINES["elect"], code=5).err) == (leader is not None)
+    said = " ".join(raftctl(LINES["elect"], code=5).err.split())
+    assert ("transfer-leader --to 2" in said) == ("elect --node 2 --no-pre-vote" in said) == (leader is not None)
 
 
 @pytest.mark.parametrize(("command", "prefix"), [("elect", ""), ("transfer-leader", "leadership transferred: ")])

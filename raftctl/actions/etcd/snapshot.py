@@ -57,7 +57,7 @@ def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
 
     Raises: CtlError: damaged, or the file cannot be written. An older file is kept then.
     """
-    part = path.with_name(f"{path.name}.part")
+    part = path.with_name(f"{path.name}.{os.getpid()}.part")
     try:
         try:
             with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:

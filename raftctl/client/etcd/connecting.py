@@ -17,7 +17,7 @@ from raftctl.client.etcd.polling import Poller
 from raftctl.client.http_types import Tls
 from raftctl.client.interface import ClusterClient
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
-from raftctl.config.file import ContextEntry, NodeEntry, read_config
+from raftctl.config.file import ContextEntry, NodeEntry
 from raftctl.config.settings import Settings
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
@@ -67,12 +67,14 @@ def _with_port(url: str) -> str:
 def _keep(context: str, new: Mapping[str, int]) -> None:
     """Write the numbers of members into the context. Where the file cannot be written, they are the
     same the next time unless the members change."""
-    from raftctl.config.editing import add_context  # noqa: PLC0415 (loads tomlkit)
+    from raftctl.config.editing import change_context  # noqa: PLC0415 (loads tomlkit)
 
-    with contextlib.suppress(CtlError):
-        entry = read_config().contexts[context]
+    def numbered(entry: ContextEntry) -> ContextEntry:
         nodes = dict(entry.nodes)
         default = NodeEntry(driver="kubeadm" if entry.manifest else "manual")
         for member, number in new.items():
             nodes[number] = msgspec.structs.replace(nodes.get(number, default), member=member)
-        add_context(context, msgspec.structs.replace(entry, nodes=nodes), replace=True)
+        return msgspec.structs.replace(entry, nodes=nodes)
+
+    with contextlib.suppress(CtlError):
+        change_context(context, numbered)
