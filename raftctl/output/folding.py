@@ -6,6 +6,7 @@ stands on a line of its own, which the terminal wraps and still copies as one li
 
 from __future__ import annotations
 
+import os
 import re
 from typing import Final
 
@@ -45,7 +46,7 @@ def _folded(line: str, width: int, indent: str | None) -> str:
         head = re.match(_HEAD, re.sub(_COLOUR, "", line))
         indent = " " * (head.end() if head else len(line) - len(line.lstrip()) + 2)
     lines: list[str] = []
-    for piece in pieces(line):
+    for piece in pieces(_with_tilde(line, width)):
         if not lines:
             lines.append(piece)
         elif _width(lines[-1] + piece) <= width:
@@ -54,6 +55,12 @@ def _folded(line: str, width: int, indent: str | None) -> str:
             word = piece.lstrip()
             lines.append(indent[: max(0, width - _width(word))] + word)
     return "\n".join(lines)
+
+
+def _with_tilde(line: str, width: int) -> str:
+    """Shorten the paths below the home directory that are wider than the terminal."""
+    path = rf"(?<!\S){re.escape(os.environ.get('HOME', '~'))}(/\S+)"
+    return re.sub(path, lambda match: f"~{match[1]}" if len(match[0]) > width else match[0], line)
 
 
 def pieces(line: str) -> list[str]:

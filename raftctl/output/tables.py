@@ -55,6 +55,8 @@ class Table(NamedTuple):
 
 _RICH_ROWS_MAX: Final = 200
 """A longer table that fits is plain text: Rich would take a minute for 100,000 keys."""
+_LIST_COLUMNS_MAX: Final = 3
+"""A list of keys keeps one line for each, however long they are."""
 _ANY_WIDTH: Final = 1 << 30
 """Rich gets folded cells, and must not break or cut them."""
 _ANSI: Final = {Tone.GOOD: "32", Tone.WARN: "33", Tone.BAD: "31", Tone.STRONG: "1", Tone.DIM: "2"}
@@ -97,7 +99,7 @@ def widened(table: Table) -> list[Column]:
 
 def drawn(table: Table, width: int, *, color: bool) -> str:
     """Return the table for a terminal of that width. Spare columns are left out; if it has none,
-    long cells are folded.
+    long cells are folded, and if that is not enough each row becomes a paragraph.
     """
     if _fits(table, width):
         return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _by_rich(table, width, color=color)
@@ -109,7 +111,7 @@ def drawn(table: Table, width: int, *, color: bool) -> str:
     while spare and not _fits(_without(table, gone), width):
         gone.add(spare.pop(0)[1])
     rest = _without(table, gone)
-    found = [drawn(rest, width, color=color) if _fits(rest, width) else plain(rest)]
+    found = [drawn(rest, width, color=color) if _fits(rest, width) else _by_rich(rest, width, color=color)]
     left_out = [column.title for at, column in enumerate(table.columns) if at in gone and at not in below]
     if left_out:
         found.append(folded(f"(columns left out: {listed(left_out)})", width))
@@ -125,19 +127,29 @@ def _fits(table: Table, width: int) -> bool:
     return max(map(len, plain(table).splitlines()), default=0) <= width
 
 
-def _widths(table: Table, width: int) -> list[int]:
-    """Return the width of each column: the widest are narrowed, as far as their words allow."""
+def _widths(table: Table, width: int) -> list[int] | None:
+    """Return the width of each column: the widest are narrowed. None: their words do not fit."""
     columns = [[column.title, *(_text(row[at]) for row in table.rows)] for at, column in enumerate(table.columns)]
     least = [max(len(texts[0]), *(len(one.lstrip()) for text in texts for one in ["", *pieces(text)])) for texts in columns]
     for most in range(width, 0, -1):
         widths = [max(floor, min(most, max(map(len, texts)))) for floor, texts in zip(least, columns, strict=True)]
         if sum(widths) + 2 * (len(widths) - 1) <= width:
             return widths
-    return [_ANY_WIDTH] * len(columns)
+    return None
+
+
+def _as_records(table: Table, width: int) -> str:
+    """Return a paragraph for each row, with a line for each cell."""
+    widest = max(len(column.title) for column in table.columns)
+    rows = [zip(table.columns, map(_text, row), strict=True) for row in table.rows]
+    records = ["\n".join(f"{column.title:<{widest}}  {text}" for column, text in cells if text) for cells in rows]
+    return folded("\n\n".join(records), width)
 
 
 def _by_rich(table: Table, width: int, *, color: bool) -> str:
     widths = _widths(table, width)
+    if widths is None:
+        return _as_records(table, width) if len(table.columns) > _LIST_COLUMNS_MAX else plain(table)
     from rich.console import Console  # noqa: PLC0415
     from rich.table import Table as RichTable  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415

@@ -143,6 +143,17 @@ def test_folding_breaks_no_command_and_no_path(whole):
         assert all(len(line) <= width or line.rstrip(";,") == whole for line in lines)
 
 
+def test_a_long_path_in_the_home_directory_is_shortened(monkeypatch):
+    monkeypatch.setenv("HOME", "/home/alice")
+    assert folded("receipt: /home/alice/runs/a.json", 20) == "receipt:\n  ~/runs/a.json"
+
+
+def test_a_table_whose_words_do_not_fit_becomes_paragraphs(cluster, screen):
+    shown = screen("member list -o wide")[1]
+    assert max(map(len, shown.splitlines())) <= 80
+    assert "\nMANAGEMENT   http://127.0.0.1:9102\n" in shown
+
+
 def test_a_line_for_a_file_is_not_folded():
     assert folded(Verbatim("a b " * 30), 20) == "a b " * 30
 
