@@ -88,13 +88,14 @@ class Action(Plan, frozen=True, kw_only=True):
     `seen` returns a sentence once an observation shows the effect. `voters`: the voters afterwards,
     for a membership change.
     `works`: whether an observation shows that the node is still at it, so that the default of
-    `--timeout` does not end the wait.
+    `--timeout` does not end the wait. `catches_up`: the node whose progress is shown meanwhile.
     """
 
     requested: dict[str, object]
     send: Callable[[], ActionReply]
     seen: Callable[[Observation], str | None]
     voters: Collection[int] | None = None
+    catches_up: int | None = None
     works: Callable[[Observation], bool] = lambda _observed: False
 
     @property

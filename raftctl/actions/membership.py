@@ -47,7 +47,9 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         done=f"node {node} is a member and has caught up",
         more=[f"node {node} ({address.raft}) receives all data and does not vote; next: raftctl member promote {node}"],
     )
-    return replace(action, works=lambda after: (own := after.replication(node)) is not None and own.state == "snapshot")
+    return replace(
+        action, catches_up=node, works=lambda after: (own := after.replication(node)) is not None and own.state == "snapshot"
+    )
 
 
 def add_all(session: Session, observed: Observation, members: Mapping[int, Address], *, as_voters: bool) -> Action:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from typing import Final, TypeVar
 
 import msgspec
 
+from raft_engine.common.progress import ProgressBar
 from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
 from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
@@ -24,6 +26,7 @@ from raftctl.output.prompt import Tier
 from raftctl.output.tables import Table, Tone
 from raftctl.session import Session
 from raftctl.text import are, listed, node_list, printable
+from raftctl.views.catch_up import show_catch_up
 from raftctl.views.cluster import headline
 from raftctl.views.findings import rules_summary, rules_table
 
@@ -177,7 +180,8 @@ def _do(session: Session, actions: Sequence[Action], results: list[ActionReply])
         else:
             waiting.append(sent)
     if waiting:
-        _see(session, waiting, results)
+        with session.output.progress() if waiting[0].action.catches_up else nullcontext() as bar:
+            _see(session, waiting, results, bar)
     if refused is not None:
         raise refused
 
@@ -195,7 +199,7 @@ def _sent(session: Session, action: Action) -> _Sent:
         return _Sent(action, reply, "sent")
 
 
-def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply]) -> None:
+def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar | None) -> None:
     """Poll until all effects are observed. Raises: CtlError: `not_observed`, the first that is not
     in time.
     """
@@ -209,6 +213,10 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply])
                 now = {"leader": observed.leader.node_id, "term": observed.leader.term} if observed.leader else {}
                 results.append(msgspec.structs.replace(one.reply, observed=True, detail=detail, **now))
                 left.remove(one)
+        if bar is not None and left:
+            show_catch_up(bar, observed, left[0].action.catches_up or 0)
+        elif bar is not None:
+            bar.finish()
         if is_default and any(one.action.works(observed) for one in left):
             session.deadline.restart()
         if observed.statuses and not (last and session.deadline.is_over):  # a poll that was cut short proves nothing

@@ -58,7 +58,9 @@ def list_runs(session: Session) -> None:
     if not items:
         session.output.note("no runs yet")
     titles = (*(name.upper() for name in _COLUMNS), "OUTCOME", "JOURNAL")
-    view = [Table([Column(title) for title in titles], rows)] if items else []
+    view = (
+        [Table([Column(title, spare={"BEGAN": 2, "COMMAND": 1}.get(title, 0)) for title in titles], rows)] if items else []
+    )
     session.output.show("runs", {"items": items}, view, items=items, names=[item["run"] for item in items])
 
 

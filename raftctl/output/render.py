@@ -137,7 +137,7 @@ class Output:
             case OutputFormat.NAME:
                 self._write(f"{printable(name)}\n")
             case OutputFormat.TABLE | OutputFormat.WIDE:
-                self._write(f"{line}\n")
+                self._write(f"{_fitted(line, sys.stdout)}\n")
         if self._lost_by is not None:
             raise self._lost_by
 

@@ -56,7 +56,7 @@ class Table(NamedTuple):
 _RICH_ROWS_MAX: Final = 200
 """A longer table that fits is plain text: Rich would take a minute for 100,000 keys."""
 _LIST_COLUMNS_MAX: Final = 3
-"""A list of keys keeps one line for each, however long they are."""
+"""Rows with so few cells are folded as lines, not turned into paragraphs."""
 _ANY_WIDTH: Final = 1 << 30
 """Rich gets folded cells, and must not break or cut them."""
 _ANSI: Final = {Tone.GOOD: "32", Tone.WARN: "33", Tone.BAD: "31", Tone.STRONG: "1", Tone.DIM: "2"}
@@ -149,7 +149,7 @@ def _as_records(table: Table, width: int) -> str:
 def _by_rich(table: Table, width: int, *, color: bool) -> str:
     widths = _widths(table, width)
     if widths is None:
-        return _as_records(table, width) if len(table.columns) > _LIST_COLUMNS_MAX else plain(table)
+        return _as_records(table, width) if len(table.columns) > _LIST_COLUMNS_MAX else folded(plain(table), width, "  ")
     from rich.console import Console  # noqa: PLC0415
     from rich.table import Table as RichTable  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415

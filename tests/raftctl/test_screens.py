@@ -15,6 +15,8 @@ from raftctl.errors import ExitCode
 from raftctl.output.folding import Verbatim, folded
 from tests.raftctl.fake_cluster import log_id
 from tests.raftctl.maintenance_cluster import NEW, mocked
+from tests.raftctl.test_backup import KEYS, backup_of
+from tests.raftctl.test_backup_restore import member
 from tests.screens import NOTATION, assert_fits
 
 CHANGES = [
@@ -128,7 +130,7 @@ def test_messages_of_nodes_are_put_into_words(detail, expected):
         "raftctl member add 4=10.0.0.4:7101,https://10.0.0.4:9101 --yes",
         "raft-engine wipe --config NODE.toml --recover-until T2-N1.101 --reason 'a swap, of the disk'",
         "--name cp4 --initial-cluster-state existing",
-        "chmod 600 '/home/a b/token'",
+        "chmod 600 '/etc/a b/token'",
         "/var/lib/raft/" + "long-" * 20 + "name",
     ],
 )
@@ -144,8 +146,8 @@ def test_folding_breaks_no_command_and_no_path(whole):
 
 
 def test_a_long_path_in_the_home_directory_is_shortened(monkeypatch):
-    monkeypatch.setenv("HOME", "/home/alice")
-    assert folded("receipt: /home/alice/runs/a.json", 20) == "receipt:\n  ~/runs/a.json"
+    monkeypatch.setenv("HOME", "/srv/alice")
+    assert folded("receipt: /srv/alice/runs/a.json", 20) == "receipt:\n  ~/runs/a.json"
 
 
 def test_a_table_whose_words_do_not_fit_becomes_paragraphs(cluster, screen):
@@ -173,6 +175,25 @@ def test_progress_goes_from_0_to_100_once(monkeypatch, capsys):
     assert percents == sorted(percents)
     assert (percents[0], percents.count(100)) == (0, 1)
     assert "22 %, 1.0 KiB of 2.0 KiB sent, 6.9 s left" in shown
+
+
+def test_adding_a_member_shows_its_catch_up(cluster, raftctl):
+    def accepted(_request):
+        row = {"state": "snapshot", "snapshot_sent_bytes": 1024, "snapshot_size_bytes": 2048}
+        cluster.nodes[1]["replication"]["4"] = row
+        return httpx.Response(202, json={"action": "add_learner", "node": 1})
+
+    cluster.answers("/v1/membership/learners", accepted)
+    assert "22 %, 1.0 KiB of 2.0 KiB sent" in raftctl(f"member add {NEW} --yes --timeout 2s", code=7).err
+
+
+def test_a_restore_fits_with_its_question(cluster, screen, tmp_path):
+    for status in cluster.nodes.values():
+        status |= {"cluster_id": "", "birth": "blank", "state": "follower", "leader": None, "membership": {}}
+    (tmp_path / "x.raftbackup").write_bytes(backup_of(KEYS))
+    code, shown = screen(f"backup restore {tmp_path}/x.raftbackup {' '.join(map(member, (1, 2, 3)))}")
+    assert code == ExitCode.DECLINED, shown
+    assert_fits(shown.rpartition("error:")[0])
 
 
 def test_purge_log_up_to_the_snapshot_of_each_node(cluster, raftctl):

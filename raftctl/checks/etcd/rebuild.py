@@ -16,7 +16,7 @@ from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
-from raftctl.text import listed
+from raftctl.text import counted, listed
 
 Digests = Mapping[int, DigestReply | CtlError]
 
@@ -41,7 +41,7 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
         finding(
             "quorum-without-target",
             len(up) >= needed,
-            f"{len(up)} other voters are up",
+            f"{counted(len(up), 'other voter')} up",
             f"at least {needed}: etcd removes a member only with a quorum",
             hint=f"start the other members first; if they are lost: {TO_RESTORE_ETCD}",
         ),

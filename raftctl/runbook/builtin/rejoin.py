@@ -269,7 +269,7 @@ class Rejoin(Runbook):
         return WipeOrder(
             recover_until=self._barrier(run),
             engine_run=run.fact("life", EngineRun),
-            reason=str(run.facts["reason"]) or f"raftctl rejoin-node, run {run.run_id}",
+            reason=str(run.facts["reason"]) or f"wiped by rejoin-node in run {run.run_id}",
         )
 
     def _barrier(self, run: Run) -> LogId:

@@ -28,11 +28,12 @@ from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines
 from raftctl.runbook.drivers.interface import status_if_up
 from raftctl.runbook.drivers.selection import driver_of, driver_option
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
-from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, progress_text, show_catch_up
+from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, progress_text
 from raftctl.runbook.steps.digest_proof import prove_equal
 from raftctl.runbook.steps.leadership import ARM_TTL_S, disarm, leader_without, retry_on_leader_change
 from raftctl.session import Session
 from raftctl.text import human_seconds
+from raftctl.views.catch_up import show_catch_up
 
 ADMIT_S: Final = 60.0
 """The leader notices a blank node when it next connects to it, perhaps after a back-off."""

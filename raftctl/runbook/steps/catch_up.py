@@ -17,6 +17,7 @@ from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
 from raftctl.runbook.steps.leadership import allow_revert
 from raftctl.text import human_seconds
+from raftctl.views.catch_up import show_catch_up
 
 STALL_S: Final = 30.0
 """Without progress for this time the node is stuck: far longer than an election or a slow disk
@@ -27,9 +28,6 @@ LAG_SMALL: Final = 500
 flight.
 """
 _POLL_EVERY_S: Final = 0.2
-_SENT: Final = 0.45
-_INSTALLED: Final = 0.9
-"""The shares of the progress bar at which these phases end, as on the status page."""
 
 
 class CatchUp(msgspec.Struct, frozen=True):
@@ -152,20 +150,6 @@ def _show(
     if replication is not None:
         watch.snapshot_bytes = max(watch.snapshot_bytes, replication.snapshot_size_bytes)
     show_catch_up(bar, observed, target, until.index)
-
-
-def show_catch_up(bar: ProgressBar, observed: Observation, target: int, until: int = 1) -> None:
-    """Show the present phase: snapshot transfer, installation of the snapshot, or log entries."""
-    status, replication = observed.status(target), observed.replication(target)
-    restoring = status.restoring if status is not None else None
-    if restoring is not None and restoring.size_bytes:
-        bar.update(restoring.restored_bytes, restoring.size_bytes, "bytes installed", until=_INSTALLED)
-    elif replication is not None and replication.state == "snapshot" and replication.snapshot_size_bytes:
-        bar.update(replication.snapshot_sent_bytes, replication.snapshot_size_bytes, "bytes sent", until=_SENT)
-    elif replication is not None and replication.state == "replicate":
-        applied = index_of(status.applied) if status is not None else 0
-        end = index_of(observed.leader.last_log) if observed.leader is not None else until
-        bar.update(min(index_of(replication.matching), applied), max(end, until), "entries applied")
 
 
 def progress_text(observed: Observation, target: int) -> str:
