@@ -100,7 +100,7 @@ def _add_machines(
     if grows:
         named = (one.host.strip("[]") if one.has_usual_port else for_shell(one.management) for one in machines)
         context = "" if entry is None or session.settings.context_name == name else f" -c {name}"
-        last = ["Add to the cluster:", f"  raftctl member add {' '.join(named)} --voter{context}"]
+        last = ["Add to the cluster:", f"  raftctl member add {' '.join(named)} --voter" + context]
     steps = [] if session.flags.dry_run else [*_copy_and_start(machines, places), *last]
     view = [*map(session.output.prose, lines), *steps]
     data = {"cluster": name, "certificates": str(folder.path), "items": items}

@@ -96,12 +96,12 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
     for one, nodes in found.items():
         credential = f"certificate {one.certificate}" if one.certificate else "token"
         rows.append([one.name, one.role, credential, *([", ".join(map(str, nodes))] if asks else [])])
-    view: list[Table | str] = [Table(columns, rows) if rows else "no tokens"]
+    view: list[Table | str] = [Table(columns, rows) if rows else "no tokens are known"]
     session.output.show("tokens", {"items": items}, view, items=items, names=list(dict.fromkeys(one.name for one in found)))
 
 
 def _of_nodes(session: Session) -> dict[Client, list[int]]:
-    """Return the nodes that admit each client. Raises: CtlError: no node reports them."""
+    """Return the nodes that admit each client."""
     answers = session.client.settings(
         [node.node_id for node in session.observe().nodes if node.node_id and not node.is_misplaced]
     )

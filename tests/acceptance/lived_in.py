@@ -28,7 +28,7 @@ class LivedIn(Cluster):
     def __init__(self, directory: Path, **raft: int | bool) -> None:
         super().__init__(directory, LEARNER, name="orders", **{**CALM, **raft})
         self.machines = dict(self.nodes)
-        self.ca, self.tokens, self.token = (directory / name for name in ("certs/ca.crt", "tokens", "alice.token"))
+        self.ca, self.tokens, self.token = (directory / name for name in ("certs/ca.crt", "certs/tokens", "alice.token"))
         self._lost = itertools.count(1)
 
     def begin(self) -> None:
@@ -114,8 +114,7 @@ class LivedIn(Cluster):
     def _secure(self) -> None:
         self.raftctl("cert", "ca", "--domain", self.name)
         self.raftctl("cert", "node", *(f"{node_id}=127.0.0.1" for node_id in self.nodes))
-        self.tokens.write_text(self.raftctl("token", "admin", "alice").stdout)
-        self.tokens.chmod(0o600)
+        self.raftctl("token", "create", "admin", "alice")
         tls = ssl.create_default_context(cafile=self.ca)
         for node in self:
             own = self.ca.with_name(f"node-{node.node_id}")

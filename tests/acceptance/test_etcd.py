@@ -60,6 +60,7 @@ def test_leadership_is_transferred_and_seen(cluster: EtcdCluster):
     assert (result["leader"], leader_of(cluster)) == (target, target)
     assert "already leads" in cluster.done("transfer-leader", "--to", str(target), "--yes")
     assert "No rule forbids this" in cluster.done("explain", "transfer-leader", "--to", str(target % 3 + 1))
+    assert "leadership transferred" in cluster.done("transfer-leader", "--yes")
 
 
 def test_hashes_of_all_members_are_compared(cluster: EtcdCluster):
