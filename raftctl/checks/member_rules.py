@@ -8,7 +8,7 @@ from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.limits import CONTACT_MS_MIN, LAG_MAX, SPACE_RESERVE_BYTES
 from raftctl.checks.recovery_advice import to_restore_quorum
 from raftctl.cluster.models import index_of
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.wording import voter_sets
 from raftctl.text import by_count, human_bytes, human_ms, listed
 
@@ -26,9 +26,12 @@ def one_leader(observed: Observation) -> Finding:
 
 
 def config_settled(observed: Observation, target: int | None) -> Finding:
-    """One committed voter set that every running member knows. `target` need not know it."""
+    """One committed voter set that every running member knows. `target` need not know it, nor a node
+    that the leader does not reach: the next change may be what brings that one back.
+    """
     membership = observed.membership
-    members = {*membership.voters, *membership.learners} - {target}
+    unreached = {node for node, why in observed.absences.items() if why is Absence.UNREACHED}
+    members = {*membership.voters, *membership.learners} - {target} - unreached
     asked = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
     log_ids = {status.membership.order for status in asked}
     committed = "committed" if membership.committed else "not committed"
