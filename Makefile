@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo test test-all test-rest test-plain quick acceptance verify fix simulate simulate-slice simulate-rejoins crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test compiled-wheel clean
+.PHONY: help demo test test-all test-rest test-plain quick acceptance verify fix simulate simulate-slice simulate-rejoins simulate-operator crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test compiled-wheel clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -24,6 +24,9 @@ MINUTES ?= 5
 # A soak is an hour long unless MINUTES says otherwise.
 SOAK_MINUTES := $(if $(filter file,$(origin MINUTES)),60,$(MINUTES))
 REJOINS ?= 50
+COMMANDS ?= 10000
+FIRST ?= new
+JOBS ?= 2
 MIXED ?= 0
 SEEDS ?= 300
 TLS := none
@@ -112,6 +115,9 @@ simulate-slice: $(TOOLS) $(NEEDED_BY_BUILD) ## What each change must pass: SEEDS
 
 simulate-rejoins: $(TOOLS) $(NEEDED_BY_BUILD) ## Nodes wiped, lost and put back under all other faults, until REJOINS=50 of them are whole again
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --rejoins $(REJOINS) --seconds 40 --jobs 2
+
+simulate-operator: $(TOOLS) ## The real raftctl on simulated clusters under faults: COMMANDS=10000 commands on new seeds, or from FIRST=1 on; JOBS=2
+	@$(BIN)/python -m tests.operator --commands $(COMMANDS) --first $(FIRST) --jobs $(JOBS)
 
 crash-points: $(TOOLS) ## The stores in every crash, each recovery cut and failed too; MIXED=200 further scripts, ONLY=wipe for some
 	@$(BIN)/python -m raft_engine.testing.crash_campaign --jobs 2 --mixed $(MIXED) --only "$(ONLY)"

@@ -1,0 +1,150 @@
+"""An operator who does what `doctor` and the hints say, word by word, until the cluster is healthy."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+
+from tests.operator import events, procedures
+from tests.operator.kernel import sleep
+from tests.operator.machine import ELECTION_S
+from tests.operator.oracles import perform
+from tests.operator.procedures import SURE
+
+COMMANDS_MAX = 10
+ROUNDS_MAX = 16
+_COMMAND = re.compile(r"raftctl ((?:[a-z][\w-]*)(?: (?:--?[\w-]+|[\w./:=,'-]*\w'?))*)")
+_PROSE = re.compile(r",? (?:or|unless|continues|finishes|undoes|writes|shows|starts|adds|lists|then|as|and) .*")
+_ONLY_LOOKS = ("status", "doctor", "watch", "top", "nodes", "runs list", "runs show", "context show", "context list")
+
+
+class Operator:
+    """`typed`: the commands that the advice made it type; looking at `doctor` is not counted."""
+
+    def __init__(self, world, rng):
+        self.world, self.rng, self.typed = world, rng, []
+        self._tried = set()
+
+    def heal(self):
+        """Stop the faults, and follow the advice."""
+        world = self.world
+        world.note("  * the faults stop")
+        events.stop_faults(world)
+        for _ in range(ROUNDS_MAX):
+            world.settle(lambda: not world.illness(), 2 * ELECTION_S if self._may_heal_alone() else 0.1)
+            if not any(world.has_context(desk) for desk in world.desks[:1]) and world.members:
+                world.write_contexts(world.members)
+            findings = [(desk, one) for desk in self._desks() for one in self._findings(desk)]
+            if world.violations or (not findings and not world.illness()):
+                return
+            if not any(self._follow(one["fix"] or "", one["node"], desk) for desk, one in findings):
+                sleep(ELECTION_S)
+            if len(self.typed) > COMMANDS_MAX:
+                break
+        if not world.violations:
+            left = "; ".join(f"{one['rule']}: {one['evidence']} (fix: {one['fix']})" for _desk, one in findings)
+            text = f"after {len(self.typed)} commands {world.illness() or 'all is well'}, and doctor says: {left}"
+            world.fail("bad advice", text)
+
+    def _may_heal_alone(self):
+        return set(self.world.members) <= self.world.engines().keys() or self.world.leader() is None
+
+    def _desks(self):
+        """Return the first operator's machine, and any other with a run that has not ended."""
+        return dict.fromkeys([self.world.desks[0], *(one.desk for one in self.world.runs.values() if not one.has_ended)])
+
+    def _findings(self, desk):
+        doctor = perform(self.world, ["doctor", "-o", "json"], desk=desk)
+        found = doctor.document["data"]["findings"] if doctor.document else []
+        if not self.world.illness():
+            found = [one for one in found if one["severity"] != "info"]
+        return [one for one in found if self.world.foreign is None or self.world.foreign.url not in one["evidence"]]
+
+    def _follow(self, advice, node, desk):
+        """Do the first thing in a text that can be done; return whether there was one."""
+        for words, act in BY_HAND.items():
+            if (found := re.search(words, advice)) and act(self, node, found):
+                self.world.note(f"  the operator follows: {advice}")
+                return True
+        for text in _COMMAND.findall(advice):
+            line = _PROSE.sub("", text)
+            state = (line, self.world.illness(), self.world.disturbances, len(self.world.engines()))
+            if line.startswith((*_ONLY_LOOKS, "recover plan")) or re.search(r"\b[A-Z]+\b", line) or state in self._tried:
+                continue
+            self._tried.add(state)
+            self._type(line, node, desk)
+            return True
+        return False
+
+    def _type(self, line, node, desk):
+        self.typed.append(line)
+        command = perform(self.world, [*shlex.split(line), *SURE, "-o", "json", "--timeout", "15s"], desk=desk)
+        if command.code != 0 and command.err.text and len(self.typed) <= COMMANDS_MAX and not self.world.violations:
+            self._follow(json.loads(command.err.text)["hint"] or "", node, desk)
+
+    # -- what no command does; each returns whether it did something -------------------------------
+
+    def _machines(self, node, found):
+        named = [int(word) for word in re.findall(r"\b\d+\b", found[0])] or [node]
+        if named == [None]:  # an endpoint whose node is not known
+            return [self.world.machine(one) for one in self.world.members]
+        return [self.world.machine(one) for one in named]
+
+    def start(self, node, found):
+        down = [one for one in self._machines(node, found) if one.node is None and not one.is_destroyed]
+        for machine in down:
+            machine.start()
+        return any(machine.node is not None for machine in down)
+
+    def start_empty(self, node, found):
+        """A machine that is destroyed is replaced by a new one at its address."""
+        down = [one for one in self._machines(node, found) if one.node is None]
+        for machine in down:
+            machine.empty()
+            machine.start()
+        return bool(down)
+
+    def stop(self, node, found):
+        machine = self.world.machine(node)
+        runs = machine.node is not None
+        machine.stop()
+        return runs
+
+    def empty(self, node, found):
+        machine = self.world.machine(node)
+        machine.empty()
+        machine.start()
+        return True
+
+    def start_engine(self, node, found):
+        world, machine = self.world, self.world.machine(node)
+        if any(not first.has_ended for first in world.runs.values() if first is machine.stopped_by):
+            return False
+        self.typed.append(found[0])
+        machine.start_engine()
+        return True
+
+    def recover(self, node, found):
+        world = self.world
+        engines, membership = world.engines(), world.membership
+        whole = {one for one in world.members if one in engines and membership.is_member(engines[one].me)}
+        gone = {one for one in world.members if world.machine(one).is_destroyed or world.machine(one).node} - whole
+        if not any(2 * len(gone & set(config)) >= len(config) for config in membership.configs) or not whole:
+            return False
+        if any(world.machine(one).node and not world.machine(one).metrics for one in world.members):
+            return False
+        self.typed += ["recover plan", "recover finish"]
+        procedures.recover(world, self.rng, {})
+        return True
+
+
+BY_HAND = {
+    r"(?:start|bring back) nodes? [\d, and]*\d": Operator.start,
+    r"^start its process": Operator.start,
+    r"^start its process(?=,)": Operator.start_empty,
+    r"^stop its process": Operator.stop,
+    r"move its data directory away": Operator.empty,
+    r"curl .*/v1/node/start-raft": Operator.start_engine,
+    r"if a majority is destroyed: raftctl recover plan": Operator.recover,
+}

@@ -1,0 +1,203 @@
+"""Runs a command, and judges its outcome by the state of the nodes."""
+
+from __future__ import annotations
+
+import json
+import re
+
+from tests.operator.command import Command
+from tests.operator.drawing import is_long
+from tests.operator.kernel import kernel
+from tests.operator.promises import ANY, engine_run
+from tests.operator.terminal import KILLED, Terminal
+from tests.operator.world import ROLES
+
+PATIENCE_S = 4000.0
+"""Longer than any limit of a command."""
+_REFUSALS = frozenset({2, 3, 5, 12, 13, 20})
+_SAYS_UNCHANGED = re.compile(r"nothing was (changed|done)\b(?! now)")
+_MAY_BE_IN_PART = frozenset({"rolling-restart", "runbook run", "backup restore", "retired remove", "member add"})
+"""Their steps stand each by itself, and stay when a later one is refused."""
+_ORDER_OF_CONFIRMATIONS = ("", "yes", "name")
+_FACETS = {
+    "add": ("role",),
+    "vote": ("role",),
+    "unvote": ("role", "leader"),
+    "remove": ("role", "leader"),
+    "address": ("role",),
+    "elect": ("leader",),
+    "transfer-leader": ("leader",),
+    "purge-log": ("purged",),
+    "runtime-config": ("flags",),
+    "allow-next-revert": ("permission",),
+    "stop-raft": ("engine", "flags", "leader", "purged"),
+}
+"""What each kind of change may alter."""
+
+
+def perform(world, words, *, desk=None, must_succeed=False, **circumstances):
+    """Run a command of raftctl to its end, judge it, and return it."""
+    command = Command(world, desk or world.desks[0], [str(word) for word in words], **circumstances)
+    before = _facets(world) if command.was_calm else None
+    journals = _journals(command)
+    command.begin().main.join(PATIENCE_S)
+    if command.code is None:
+        world.fail("hang", f"{command} has not ended in {PATIENCE_S:g} s")
+        command.kill()
+        command.main.join()
+    world.running.remove(command)
+    world.counts[command.name, "killed" if command.code == KILLED else command.code] += 1
+    world.note(f"  {'killed' if command.code == KILLED else f'exit {command.code}'}{_said(command)}")
+    for run in sorted(_journals(command) - journals):
+        if command.name.split()[0] in run:
+            world.runs.setdefault(run, command)
+    _judge(world, command, before)
+    if command.code != 0 and (must_succeed or _has_no_excuse(command)):
+        world.fail("needless failure", f"{command} exits with {command.code}, although nothing is wrong")
+    while command.helpers:
+        command.helpers.pop().join()
+    world.check_data()
+    return command
+
+
+def offline(world, words):
+    """Run `raft-engine`, which must succeed, and return its output."""
+    world.note(f"raft-engine {' '.join(map(str, words))}".replace(f"{world.root}/", ""))
+    tool = Terminal(world.desks[0], ["raft-engine", *map(str, words)]).begin().wait()
+    if tool.code != 0 and (words[0] != "inspect" or not tool.out.text):
+        world.fail("needless failure", f"raft-engine {words[0]} exits with {tool.code}: {tool.crash or tool.err.text}")
+    return tool.out.text
+
+
+def _journals(command):
+    folder = command.desk.state / "runs"
+    return {path.stem for path in folder.glob("*.jsonl")} if is_long(command.words[1:]) else set()
+
+
+def _said(command):
+    text = command.err.text
+    if command.world.is_traced:
+        parts = [re.sub(r"\n\s*", " ", part) if part.startswith("{") else part for part in (text, command.out.text)]
+        return "".join(f"\n{'':14}| {line}" for part in parts for line in part.splitlines())
+    if command.name == "doctor" and command.code in {10, 11} and command.document:
+        return ": " + "; ".join(one["evidence"] for one in command.document["data"]["findings"])[:400]
+    if command.code in {0, KILLED}:
+        return ""
+    found = re.search(r'^error: (.*)|"message": "(.*)"', text, re.MULTILINE)
+    return f": {(found[1] or found[2])[:400]}" if found else ""
+
+
+def _has_no_excuse(command):
+    is_confirmed = command.confirmation == "name" or (command.answer == "yes" and not command.has("--yes"))
+    is_free = command.promise.is_sound and command.has_clear_way and not command.world.has_open_run
+    return is_free and command.is_undisturbed and (is_confirmed or not command.promise.may) and not command.is_dry
+
+
+def _judge(world, command, before):
+    if command.code == 1:
+        world.fail("crash", f"{command} exits with 1\n{command.crash or command.err.text}")
+        return
+    _judge_output(world, command)
+    if command.promise.check is not None and not world.violations:
+        command.promise.check()
+    _judge_changes(world, command)
+    if command.code == 0 and not command.is_dry:
+        _judge_effects(world, command)
+    if command.code == 8 or (command.code == 130 and "undone" in command.err.text) or _has_aborted(command):
+        _judge_undo(world, command)
+    if command.code not in {9, KILLED} and (command.origin is command or command.code in {0, 8}):
+        command.origin.has_ended = not command.is_dry or command.origin.has_ended
+    if before is not None and command.is_undisturbed:
+        _judge_state(world, command, before)
+
+
+def _has_aborted(command):
+    return command.name == "runs abort" and command.code == 0 and not command.is_dry and not command.origin.has_ended
+
+
+def _judge_output(world, command):
+    text = command.out.text + command.err.text
+    if "Traceback (most" in text:
+        world.fail("crash", f"{command} prints a traceback")
+    if "-secret-" in text and any(world.secret(role) in text for role in ROLES):
+        world.fail("secret", f"{command} prints a token")
+    if command.code == 14 and command.name != "backup verify" and "damaged.raftbackup" not in str(command):
+        world.fail("untrue", f"{command} reports damage, and there is none")
+    if command.option("-o") != "json" or command.code in {KILLED, 130} or command.name in {"watch", "top", "help"}:
+        return
+    try:
+        documents = [json.loads(part) for part in (command.out.text, command.err.text * (not command.answer)) if part]
+    except ValueError:
+        world.fail("not JSON", f"{command} prints something else than one document")
+    else:
+        if not documents and not command.answer:
+            world.fail("not JSON", f"{command} prints no document")
+
+
+def _judge_changes(world, command):
+    if command.is_dry and command.has_sent_change:
+        world.fail("changed", f"{command} has sent a change")
+    if not command.changes:
+        return
+    if _ORDER_OF_CONFIRMATIONS.index(command.confirmation) < _ORDER_OF_CONFIRMATIONS.index(command.promise.asks):
+        world.fail("unconfirmed", f"{command} has caused {command.changes} without the confirmation that this needs")
+    is_in_part = command.has("--all") or command.origin.name in _MAY_BE_IN_PART or len(command.named) > 1
+    error = command.err.text.rpartition("error")[2] if command.code else ""
+    if (command.code in _REFUSALS and not is_in_part) or (_SAYS_UNCHANGED.search(error) and command.code not in {8, 9}):
+        world.fail("changed", f"{command} is refused with {command.code}, but has caused {command.changes}")
+
+
+def _judge_effects(world, command):
+    for text, holds in command.promise.effects.items():
+        if holds() or (text in command.seen and not command.is_undisturbed):
+            continue
+        if command.is_quiet and not command.is_undisturbed:
+            continue
+        world.fail("no effect", f"{command} exits with 0, but this is not so: {text}")
+
+
+def _judge_undo(world, command):
+    for node, machine in world.machines.items():
+        if machine.stopped_by is command.origin and machine.node is not None and machine.metrics is None:
+            world.fail("not undone", f"{command} says that all is undone, but the engine of node {node} is stopped")
+        if machine.wiped_by is command.origin and machine.metrics is not None and machine.metrics.recovery is not None:
+            world.fail("not undone", f"{command} says that all is undone, but node {node} lacks its data")
+
+
+def _facets(world):
+    """Return the state of a calm cluster that does not change by itself."""
+    membership, leader = world.membership, world.leader()
+    found = {("leader", ANY): leader and (leader.me, leader.term)}
+    for node, address in membership.nodes.items():
+        metrics, progress = world.metrics(node), leader and leader.replication.get(node)
+        found["role", node] = (node in membership.learners, address)
+        found["engine", node] = metrics and engine_run(world.machines[node])
+        found["flags", node] = metrics and metrics.runtime_flags
+        found["purged", node] = metrics and metrics.purged
+        found["permission", node] = bool(progress and progress.revert_armed_ms is not None)
+    return found
+
+
+def _judge_state(world, command, before):
+    """Compare the state with that before the command, as nothing else has acted."""
+    allowed = {(facet, subject) for kind, subject in command.changes for facet in _FACETS.get(kind, ())}
+    allowed |= {("leader", ANY) for facet, _ in allowed if facet in {"leader", "flags"}}
+    if command.code == 7 or any(kind == "new-cluster" for kind, _ in command.changes):
+        return
+    after = _facets(world)
+    for facet in sorted(before.keys() | after.keys(), key=str):
+        is_allowed = (
+            facet in allowed or ("role", facet[1]) in allowed or (("leader", ANY) in allowed and facet[0] == "permission")
+        )
+        if before.get(facet) != after.get(facet) and not is_allowed:
+            world.fail("changed", f"{command} has changed {facet} from {before.get(facet)} to {after.get(facet)}")
+    if command.changes and command.name not in {"runtime-config set", "drain"} and not world.settle(world.leader):
+        world.fail("harm", f"after {command} no node leads")
+
+
+def raise_violations(world):
+    """Raises: Violation: the first one, or the failure of a thread."""
+    if kernel.crashes:
+        world.fail("crash", kernel.crashes[0])
+    if world.violations:
+        raise world.violations[0]
