@@ -24,7 +24,7 @@ from raftctl.text import for_shell, node_list, printable
 _CATCH_UP_S: Final = 900.0
 
 
-@timeout_means(_CATCH_UP_S, "Time for the upload, and for the catch-up")
+@timeout_means(_CATCH_UP_S, "Time for the data to arrive, and for the nodes to follow")
 def restore(
     session: Session,
     file: Annotated[Path | None, typer.Argument(metavar="FILE", help="Backup.")] = None,

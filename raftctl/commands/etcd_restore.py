@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import mmap
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, cast
@@ -29,10 +30,10 @@ from raftctl.runbook.etcd.etcdutl import Etcdutl, find_etcdutl
 from raftctl.runbook.etcd.restore import EtcdRestore, EtcdRestoreParams, SnapshotFile
 from raftctl.runbook.etcd.static_pod import manifest_of, options_of_pod
 from raftctl.runbook.runner import start
-from raftctl.runbook.shell_values import check_harmless
 from raftctl.session import Session, no_answer_error
 from raftctl.text import for_shell
 
+_PLAIN: Final = re.compile(r"\w[\w.:@%+/\[\]-]*")
 _FORGETS_S: Final = 10.0
 """Until a follower has forgotten a leader that has just died."""
 
@@ -156,6 +157,7 @@ def _check_members(members: Sequence[Member]) -> None:
         raise usage("the members are not known", "name each: --member NAME=PEER-URL,CLIENT-URL")
     words = [word for member in members for word in (member.name, *member.peer_urls, member.client_urls[0])]
     for word in words:
-        check_harmless(word.replace("[", "").replace("]", ""), "a member's name or URL", "restore")
+        if _PLAIN.fullmatch(word) is None:
+            raise usage(f"{word!r} cannot be the name or a URL of a member", "name each: --member NAME=PEER-URL,CLIENT-URL")
         if words.count(word) > 1:
             raise usage(f"two members have {word}", "name each member once, with addresses of its own")

@@ -77,16 +77,30 @@ def test_a_snapshot_replaces_the_data_and_the_revision_never_goes_back(tmp_path:
         assert cluster.data("verify", "digest")["equal"] is True
 
 
-def test_a_survivor_goes_on_alone_if_the_other_machines_are_gone(tmp_path: Path):
+def test_a_survivor_goes_on_alone_and_a_replaced_run_changes_nothing(tmp_path: Path):
     with EtcdCluster(tmp_path, program=CURRENT) as cluster:
         cluster.form()
         cluster.etcdctl("put", "key-1", "x")
         cluster.kill(2)
         cluster.kill(3)
-        cluster.data(*RESTORE, "--from-survivor", "--member", "m1", "--driver", "local", *YES)
+        first = cluster.data(*RESTORE, "--from-survivor", "--member", "m1", "--driver", "local", *YES)
         assert keys(cluster) == ["key-1"]
         assert cluster.data("context", "show")["endpoints"] == [cluster.clients[1]]
         assert cluster.raftctl("health").returncode == 0
+
+        waiting = cluster.raftctl(
+            *RESTORE, first["backup"], "--driver", "manual", "--timeout", "5s", "--override", "same-cluster", *YES
+        )
+        assert (waiting.returncode, "please go to node 1" in waiting.stderr) == (9, True)
+        again = (*RESTORE, first["backup"], "--driver", "local", "--override", "same-cluster")
+        assert refused_by(cluster, *again) == ["no-other-restore"]
+        cluster.data(*again, "--override", "no-other-restore", *YES)
+        cluster.etcdctl("put", "key-2", "x")
+        assert (
+            "has taken the place"
+            in cluster.raftctl("runs", "resume", re.search(r"runs resume (\S+)", waiting.stderr)[1]).stderr
+        )
+        assert keys(cluster) == ["key-1", "key-2"]
 
 
 def test_a_failed_load_puts_the_old_data_back(tmp_path: Path):

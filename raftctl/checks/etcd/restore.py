@@ -45,7 +45,7 @@ def liveness_rules(observed: Observation, listening: Mapping[int, str], restored
     return [
         unknown("members-known", f"something runs at {listed(mute)}", wanted, hint=hint, overridable=True)
         if mute
-        else finding("members-known", True, f"running: {listed(listening) or 'none'}", wanted),
+        else finding("members-known", True, f"running: {listed(listening) or 'none'}", wanted, overridable=True),
         finding(
             "left-out-stopped",
             not left,

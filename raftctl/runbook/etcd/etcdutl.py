@@ -6,6 +6,7 @@ Source: etcd's etcdutl/snapshot/v3_snapshot.go; its guide to disaster recovery (
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
 import tarfile
 from collections.abc import Sequence
@@ -38,7 +39,10 @@ class Etcdutl(msgspec.Struct, frozen=True):
         try:
             found = re.search(r'"revision":(\d+)', _run(self.program, ["snapshot", "status", "-w", "json", snapshot], again))
         except CtlError as error:
-            raise CtlError("damaged", f"{snapshot} cannot be used: {error.message}", hint="use another snapshot") from error
+            hint = (
+                f"use another snapshot; for the details: {shlex.join([self.program, 'snapshot', 'status', str(snapshot)])}"
+            )
+            raise CtlError("damaged", f"etcdutl cannot read {snapshot}", hint=hint) from error
         return int(found[1]) if found is not None else 0
 
     def build(self, snapshot: Path, options: Sequence[str], archive: Path, again: Poll) -> None:

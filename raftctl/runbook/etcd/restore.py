@@ -2,13 +2,14 @@
 
 Every data directory is made on this machine before a member is stopped, so the others need no
 etcdutl. The revision goes up and is marked as compacted: a client that watches must list again. Old
-data is renamed, and put back if the run is undone, which is possible until a restored member answers.
+data is renamed, and put back if the run is undone, which is possible until a majority runs.
 Source: etcd's guide to disaster recovery.
 """
 
 from __future__ import annotations
 
 import hashlib
+import itertools
 import secrets
 import shutil
 import time
@@ -30,6 +31,7 @@ from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.editing import add_context
 from raftctl.errors import CtlError
 from raftctl.runbook.builtin.rolling_restart import NO_NODE
+from raftctl.runbook.drivers.command import SEEN_S
 from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts, how_driven
 from raftctl.runbook.etcd.etcdutl import TO_GET_ETCDUTL, Etcdutl
 from raftctl.runbook.etcd.rejoin import client_of, initial_cluster, prove_equal, until_accepted
@@ -83,7 +85,7 @@ class EtcdRestore(Runbook):
         params, cluster, best = self.params, session.settings.context_name or "", best_copy(observed)
         file, listening = params.file, self._listening(params.members | params.left_out)
         present = max((status.etcd.revision for status in observed.statuses if status.etcd), default=0)
-        earlier = self._restores(cluster)
+        earlier = _restores(cluster)
         given = [run.began["facts"]["revision"] for run in earlier]  # the same file twice must not give the same revision
         revision = max(present, file.revision if file else 0, *given) + params.bump if params.etcdutl.bumps else 0
         facts: Facts = {
@@ -116,7 +118,7 @@ class EtcdRestore(Runbook):
                 f"{how_driven(facts, node, params.drivers[node])}"
                 for node in self._nodes
             ),
-            "start them as a new cluster: once one answers there is no way back",
+            "start them as a new cluster: once a majority runs there is no way back",
             f"compare their data, and let the context {cluster} follow",
         ]
         what = f"restoring cluster {cluster} from {Path(file.path).name if file else 'a survivor'}"
@@ -124,14 +126,10 @@ class EtcdRestore(Runbook):
             cluster=cluster, what=what, findings=findings, steps=steps, notes=self._losses(observed, present), facts=facts
         )
 
-    def _restores(self, cluster: str) -> list[RunFile]:
-        """Return those of this machine, the latest first."""
-        return [run for run in read_runs() if (run.began.get("command"), run.began.get("cluster")) == (self.name, cluster)]
-
     def _rules_of(self, file: SnapshotFile) -> list[Finding]:
         wanted, hint = "the hash at its end matches", "for a copy of member/snap/db: --override snapshot-intact"
         return [
-            finding("snapshot-intact", True, f"{human_bytes(file.size_bytes)}, verified", wanted)
+            finding("snapshot-intact", True, f"{human_bytes(file.size_bytes)}, verified", wanted, overridable=True)
             if file.has_hash
             else unknown("snapshot-intact", "it has no hash, or is cut short", wanted, hint=hint, overridable=True),
             same_cluster(_peer_urls(file.members), _peer_urls((self.params.members | self.params.left_out).values())),
@@ -161,9 +159,9 @@ class EtcdRestore(Runbook):
             Step(name="snapshot", title="Save the present data", do=self._save),
             Step(name="build", title="Make the data of each member", do=self._build, undo=_remove_archives),
             Step(name="stop", title="Stop all members", precheck=self._recheck, do=self._stop, undo=self._put_back),
-            Step(name="load", title="Set the old data aside, and load the new", do=self._load),
-            Step(name="start", title="Start all members", do=self._start),
-            Step(name="prove", title="Compare the data of all members", do=self._prove),
+            Step(name="load", title="Set the old data aside, and load the new", precheck=self._recheck, do=self._load),
+            Step(name="start", title="Start all members", precheck=_check_latest, do=self._start),
+            Step(name="prove", title="Compare the data of all members", precheck=_check_latest, do=self._prove),
         ]
 
     def _save(self, run: Run) -> Facts:
@@ -205,6 +203,7 @@ class EtcdRestore(Runbook):
 
     def _recheck(self, run: Run) -> None:
         """The others may have returned while the plan was confirmed, or the data was made."""
+        _check_latest(run)
         if self.params.file is not None or not (observed := client_of(run).observe(full_timeout_for=ALL_NODES)).statuses:
             return
         if (error := refusal([quorum_lost(observed)], "stopping the members")) is not None:
@@ -225,8 +224,6 @@ class EtcdRestore(Runbook):
         return {"summary": "no member accepts a connection"}
 
     def _load(self, run: Run) -> Facts:
-        if running := self._listening(self.params.members):  # before a run was resumed
-            raise CtlError("refused", f"{node_list(running, 'was', 'were')} started again", hint="run the command again")
         for node in self._driven(run):
             self._act(run, node, "load")
         asked = [node for node in self._nodes if node not in self._driven(run)]
@@ -276,12 +273,17 @@ class EtcdRestore(Runbook):
         client.follow(cluster_id, urls)
 
     def why_no_undo(self, run: Run) -> str | None:
-        if run.has_begun("start"):
-            self._not_restored(run)
-        return "the restored cluster has begun to serve" if run.facts.get("serves") else None
+        if not run.has_begun("start") or _successor(run) is not None:
+            return None
+        self._not_restored(run)
+        may_serve = run.facts.get("serves") or 2 * len(self._listening(self.params.members)) > len(self._nodes)
+        return "the restored cluster may have accepted writes" if may_serve else None
 
     def _put_back(self, run: Run) -> None:
         """Only members that ran are started: one without data must not return under its old id."""
+        if (successor := _successor(run)) is not None:
+            run.note(f"the members are left as run {successor} has made them")
+            return
         driven, ran = self._driven(run), run.facts["running"]
         touched = [
             node for node in self._nodes if (f"stopping_{node}" in run.facts if node in driven else run.has_begun("start"))
@@ -292,14 +294,14 @@ class EtcdRestore(Runbook):
         for node in ran:
             if node in touched or node not in running:
                 self._act(run, node, "start", "start it with its old data", as_before=True)
-        self._await(run, "running", driven, lambda: sorted({*ran} & {*driven} - {*self._listening(self.params.members)}))
+        again = run.poll(SEEN_S)
+        while down := sorted({*ran} & {*driven} - {*self._listening(self.params.members)}):
+            if not again():
+                raise CtlError("not_observed", f"{node_list(down, 'does', 'do')} not run")
         if "backup" in run.facts:  # without a quorum, a member that was started again sends no other
             run.note(f"the snapshot stays: raftctl backup restore {for_shell(run.facts['backup'])}")
 
     def _act(self, run: Run, node: int, verbs: str, request: str = "", *, as_before: bool = False) -> MemberDriver:
-        latest = next((one for one in self._restores(run.facts["cluster"]) if one.outcome != "undone"), None)
-        if latest is not None and latest.run_id != run.run_id and any(one.get("step") == "stop" for one in latest.records):
-            raise CtlError("refused", f"run {latest.run_id} has taken the place of this one", hint="raftctl runs list")
         member, driver = self.params.members[node], self._driver(run, node, as_before=as_before)
         everyone = [*self.params.members.values(), *(self.params.left_out.values() if as_before else ())]
         values = {
@@ -384,6 +386,25 @@ class EtcdRestore(Runbook):
         ]
 
 
+def _restores(cluster: str) -> list[RunFile]:
+    """Return those of this machine, the latest first."""
+    return [
+        run for run in read_runs() if (run.began.get("command"), run.began.get("cluster")) == (EtcdRestore.name, cluster)
+    ]
+
+
+def _successor(run: Run) -> str | None:
+    """Return a later restore that has touched the members. An older one must leave them alone."""
+    later = itertools.takewhile(lambda one: one.run_id != run.run_id, _restores(run.facts["cluster"]))
+    stopping = [one for one in later if any(record.get("step") == "stop" for record in one.records)]
+    return next((one.run_id for one in stopping if one.outcome != "undone"), None)
+
+
+def _check_latest(run: Run) -> None:
+    if (successor := _successor(run)) is not None:
+        raise CtlError("refused", f"run {successor} has taken the place of this one")
+
+
 def _peer_urls(members: Iterable[Member]) -> list[str]:
     return [url for member in members for url in member.peer_urls]
 
@@ -403,5 +424,5 @@ def _remove_archives(run: Run) -> None:
 def _has_space(needed: int) -> Finding:
     folder = next(path for path in (runs_path(), *runs_path().absolute().parents) if path.exists())
     free = shutil.disk_usage(folder).free
-    measured, hint = f"{human_bytes(free)} free in {folder}", "free some, or set RAFTCTL_STATE to another directory"
+    measured, hint = f"{human_bytes(free)} free", f"free some in {folder}, or set RAFTCTL_STATE to another directory"
     return finding("space", free >= needed, measured, f"{human_bytes(needed)} for the copies", hint=hint)

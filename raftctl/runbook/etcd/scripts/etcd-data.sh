@@ -24,6 +24,11 @@ check_stopped() {
   fi
 }
 
+umask 077
+mkdir -p "$data"
+exec 9< "$data"
+flock 9 # that of an interrupted run may still be at work
+
 case $verb in
 load)
   if [ -e "$data/$retired" ] && [ -e "$data/member" ]; then
@@ -33,7 +38,6 @@ load)
   check_stopped
   new=$data/incoming
   if [ ! -e "$data/$retired" ] || [ ! -e "$new" ]; then # else it was interrupted after unpacking
-    umask 077
     rm -rf "$new"
     mkdir -p "$new"
     tar -x -f - -C "$new" member
