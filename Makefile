@@ -139,13 +139,13 @@ mutants: $(TOOLS) ## How many seeds the simulator needs to find each of the know
 	@$(BIN)/python tests/simulation/mutants.py --table --jobs 2 $(if $(AFRESH),--afresh)
 
 bench: $(TOOLS) ## Every claim of speed, beside its peers in one run: a table, JSON and a plot; ROWS="puts reads" for some; TLS=peers or TLS=all for the cost of TLS; BESIDE=COMMIT compares with that
-	@$(BIN)/python benchmarks/run.py --list --tls $(TLS) $(ROWS) >/dev/null
+	@$(BIN)/python benchmarks/run.py --list --tls $(TLS) --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS) >/dev/null
 	@sh benchmarks/install.sh
-	@.bench/venv/bin/python benchmarks/run.py --tls $(TLS) --beside "$(BESIDE)" $(ROWS)
+	@.bench/venv/bin/python benchmarks/run.py --tls $(TLS) --beside "$(BESIDE)" --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS)
 
-scale: $(TOOLS) ## How rate, latency, memory and start-up go with nodes, clients, values, log, keys and clusters; CURVES="nodes log" for some
+scale: $(TOOLS) ## How rate, latency, memory and start-up go with nodes, clients, values, log, keys and clusters; CURVES="nodes log" for some; KEYS=10000000 for more keys
 	@sh benchmarks/install.sh
-	@.bench/venv/bin/python benchmarks/scale.py $(CURVES)
+	@.bench/venv/bin/python benchmarks/scale.py $(if $(KEYS),--keys-max $(KEYS)) $(CURVES)
 
 soak: $(TOOLS) ## Three real nodes under mixed load with faults for MINUTES=60 minutes: nothing is lost, and no memory, file or disk grows
 	@$(BIN)/python benchmarks/soak.py --minutes $(SOAK_MINUTES)

@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import base64
-import http.client
 import os
-import random
 import shutil
 import statistics
 import subprocess
-import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Self
+from typing import Final
 
-from load import Load, wrk
+from load import Load, key_name, wrk
+from operations import ROWS, Session, Size
+from operators import OperatedOurs
 from shapes import Point, powers_of
-from soak_samples import MIB, disk_bytes, percentile
-from systems import BIN, ROOT, WORK, BenchError, Ours, call
+from soak_samples import MIB, disk_bytes
+from systems import BIN, ROOT, WORK, BenchError, Ours, call, installed_build
 
 QUIET: Final = "snapshot_logs_since_last = 0\n"
 """Snapshots only when they are asked for."""
@@ -32,8 +31,6 @@ FILL_BATCH: Final = 4096
 """Puts in one entry: as many as are allowed."""
 FILLED_VALUE: Final = b"v" * 100
 LOG_VALUE_BYTES: Final = 16
-PAUSE_S: Final = 0.004
-"""Between two puts of the steady writer: a load, not a flood."""
 SERVES_WITHIN_S: Final = 120.0
 
 
@@ -176,37 +173,17 @@ def until_it_serves(url: str) -> None:
 
 
 def keys(sizes: Sizes) -> Iterator[Point]:
-    """1,000 keys and more: memory, time and size of a snapshot, p99 of puts beside one and while a
-    node is rebuilt from one.
-    """
-    there = 0
-    with Ours(CALM, QUIET) as system:
-        leader = system.leader()
-        url = system.urls[leader]
-        cluster = str(call(f"{url}/v1/status")["cluster"])
-        for count in sizes.some(powers_of(10, 1000, sizes.keys_max)):
-            point = Point(count)
-            fill(url, there, count)
-            there = count
-            with Writer(url, count) as writer:
-                for _ in range(sizes.rounds):
-                    point.add("p99 of a put, ms", writer.p99_ms(lambda: time.sleep(2 * sizes.seconds)))
-                    took: list[float] = []
-                    p99_ms = writer.p99_ms(lambda took=took: took.extend(snapshots(url, 2 * sizes.seconds)))
-                    point.add("p99 of a put beside snapshots, ms", p99_ms)
-                    point.add("a snapshot, s", statistics.median(took))
-                    system.raftctl("snapshot", "--all")
-                    system.raftctl("purge-log", "--upto", str(10**12), "--all")
-                    begun = time.perf_counter()
-                    node = str((leader + 1) % 3 + 1)
-                    p99_ms = writer.p99_ms(lambda node=node: system.raftctl("rejoin-node", node, "--confirm", cluster))
-                    point.add("a node rebuilt, s", time.perf_counter() - begun)
-                    point.add("p99 of a put meanwhile, ms", p99_ms)
-                    if system.leader() != leader:
-                        raise BenchError("leadership moved: the machine is too busy for this curve")
-            point.add("memory of the leader, MiB", system.rss_mib()[leader])
-            point.add("snapshot, MiB", disk_bytes(system.directory / f"n{leader + 1}" / "snapshots") / MIB)
-            yield point
+    """10,000 keys and more, once each: rejoin, backup, restore, digest, snapshot, list, and a node's memory."""
+    for count in sizes.some(powers_of(10, 10_000, sizes.keys_max)):
+        session = Session(OperatedOurs(tree=installed_build()), Size(count, len(FILLED_VALUE)))
+        session.measure(seconds=0)
+        point = Point(count)
+        for name, value in session.figures.items():
+            if name in ROWS:
+                point.add(f"{name}, {ROWS[name].unit}", value)
+        yield point
+        if session.failures:
+            raise BenchError("; ".join(session.failures))
 
 
 def fill(url: str, first: int, last: int) -> None:
@@ -214,76 +191,11 @@ def fill(url: str, first: int, last: int) -> None:
     value = base64.b64encode(FILLED_VALUE).decode()
     for begin in range(first, last, FILL_BATCH):
         numbers = range(begin, min(last, begin + FILL_BATCH))
-        call(f"{url}/v1/kv", {"ops": [{"op": "put", "key": name(n), "value_base64": value} for n in numbers]}, timeout_s=60)
-
-
-def name(number: int) -> str:
-    return f"key{number:08}"
-
-
-def snapshots(url: str, seconds: float) -> list[float]:
-    """Have one snapshot after the other for so long, at least one; return how long each took, in
-    seconds.
-    """
-    took: list[float] = []
-    end = time.perf_counter() + seconds
-    while not took or time.perf_counter() < end:
-        begun = time.perf_counter()
-        call(f"{url}/v1/trigger/snapshot?wait=300s", {}, timeout_s=320)
-        took.append(time.perf_counter() - begun)
-    return took
-
-
-class Writer:
-    """As a context: one thread that puts small values under random keys at a steady, moderate
-    rate.
-    """
-
-    def __init__(self, url: str, key_count: int) -> None:
-        self._address = url.removeprefix("http://")
-        self._key_count = key_count
-        self._took: list[tuple[float, float]] = []
-        self._trouble: list[str] = []
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._write)
-
-    def __enter__(self) -> Self:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        self._thread.join()
-
-    def p99_ms(self, action: Callable[[], object]) -> float:
-        """Do it, and return the 99th percentile of the puts that began meanwhile."""
-        begun = time.monotonic()
-        action()
-        ended = time.monotonic()
-        while self._thread.is_alive() and (not self._took or self._took[-1][0] < ended):
-            time.sleep(PAUSE_S)  # a put that began meanwhile may still be under way: it counts
-        if self._trouble:
-            raise BenchError(f"the writer was refused: {self._trouble[0]}")
-        return 1000 * percentile([took for at, took in self._took if begun <= at <= ended], 0.99)
-
-    def _write(self) -> None:
-        dice = random.Random(1)
-        connection = http.client.HTTPConnection(self._address, timeout=30)
-        try:
-            while not self._stop.is_set():
-                begun = time.monotonic()
-                connection.request("PUT", f"/v1/kv/{name(dice.randrange(self._key_count))}", body=FILLED_VALUE)
-                reply = connection.getresponse()
-                body = reply.read()
-                if reply.status != 200:
-                    self._trouble.append(f"{reply.status} {body[:200]!r}")
-                    return
-                self._took.append((begun, time.monotonic() - begun))
-                self._stop.wait(PAUSE_S)
-        except OSError as error:
-            self._trouble.append(repr(error))
-        finally:
-            connection.close()
+        call(
+            f"{url}/v1/kv",
+            {"ops": [{"op": "put", "key": key_name(n), "value_base64": value} for n in numbers]},
+            timeout_s=60,
+        )
 
 
 # -- many clusters ---------------------------------------------------------------------------------

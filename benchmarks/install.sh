@@ -11,6 +11,8 @@ makes_environments() {
 }
 
 missing=""
+[ -e /usr/include/sqlite3ext.h ] || missing="$missing libsqlite3-dev"
+[ -e /usr/include/zlib.h ] || missing="$missing zlib1g-dev"
 for pair in wrk:wrk h2load:nghttp2-client etcd:etcd-server etcdctl:etcd-client; do
     command -v "${pair%%:*}" >/dev/null 2>&1 || missing="$missing ${pair#*:}"
 done
@@ -39,7 +41,7 @@ home="$("$python" -c 'import sys; print(sys.base_prefix)')"
 [ "$(.bench/venv/bin/python -c 'import sys; print(sys.base_prefix)' 2>/dev/null)" = "$home" ] || rm -rf .bench/venv
 [ -x .bench/venv/bin/python ] || "$python" -m venv .bench/venv
 in_bench=.bench/venv/bin/python
-$in_bench -c "import httpx, matplotlib, raftctl" 2>/dev/null || $in_bench -m pip install --quiet --editable ".[bench]"
+$in_bench -c "import grpc, httpx, matplotlib, raftctl" 2>/dev/null || $in_bench -m pip install --quiet --editable ".[bench]"
 $in_bench -c "import pysyncobj" 2>/dev/null || $in_bench -m pip install --quiet pysyncobj
 [ -x .bench/venv/bin/patronictl ] || $in_bench -m pip install --quiet patroni psycopg2-binary
 sh scripts/install_etcd.sh .bench/etcd-3.5

@@ -11,6 +11,7 @@ import asyncio
 import base64
 import json
 import os
+import random
 import re
 import shutil
 import struct
@@ -23,7 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, Self
 
 from systems import BenchError, System
 
@@ -83,7 +84,7 @@ def h2load_put(system: System, connections: int, seconds: float, value_bytes: in
     if program is None:
         raise BenchError("h2load is missing (Debian: apt-get install nghttp2-client)")
     key, value = b"key00000001", b"v" * value_bytes
-    message = _field(1, key) + _field(2, value)
+    message = proto_field(1, key) + proto_field(2, value)
     with tempfile.NamedTemporaryFile() as frame:
         frame.write(b"\0" + struct.pack(">I", len(message)) + message)
         frame.flush()
@@ -98,7 +99,7 @@ def h2load_put(system: System, connections: int, seconds: float, value_bytes: in
     return Load(float(rate[1]), 0.0, 0.0, int(counts[2]) + int(counts[3]))
 
 
-def _field(number: int, data: bytes) -> bytes:
+def proto_field(number: int, data: bytes) -> bytes:
     """One length-delimited field of a protocol buffer."""
     size = bytearray()
     length = len(data)
@@ -131,9 +132,14 @@ def longest_gap_ms(acknowledged: Sequence[float], acted_at: float, end: float) -
     return 1000 * max(later - earlier for earlier, later in pairwise(points))
 
 
-def put_request(api: str) -> bytes:
-    """Return a whole put of 256 bytes through an API of `System.api`."""
-    key, value = "probe", "v" * 256
+def key_name(number: int) -> str:
+    """Return a key as put.lua names it."""
+    return f"key{number:08}"
+
+
+def put_request(api: str, key: str = "probe", value_bytes: int = 256) -> bytes:
+    """Return a whole put through an API of `System.api`."""
+    value = "v" * value_bytes
     if api == "etcd":
         body = json.dumps(
             {"key": base64.b64encode(key.encode()).decode(), "value": base64.b64encode(value.encode()).decode()}
@@ -165,6 +171,66 @@ async def ask(reader: asyncio.StreamReader, writer: Writer, request: bytes) -> t
         await reader.readuntil(b"0\r\n\r\n")
     location = re.search(r"location: https?://[^:]*:(\d+)", head)
     return int(head.split()[1]), int(location[1]) if location else None
+
+
+class SteadyWriter:
+    """As a context: puts to random keys at a fixed rate, over 16 connections to the leader.
+
+    A put's time counts from when it was due, so a stall counts for every put that it delays. A put
+    that fails is repeated.
+    """
+
+    CONNECTIONS = 16
+    GIVES_UP_S = 60
+
+    def __init__(self, system: System, per_s: float, keys: int, value_bytes: int) -> None:
+        self._system, self._per_s, self._keys, self._value_bytes = system, per_s, keys, value_bytes
+        self._took_s: list[float] = []
+        self._sent = 0
+        self._until = float("inf")
+        self._thread = ThreadPoolExecutor(1)
+
+    def __enter__(self) -> Self:
+        self._port = self._port_of_leader()
+        self._begun = time.perf_counter()
+        self._running = self._thread.submit(asyncio.run, self._write())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._until = time.perf_counter()
+        self._thread.shutdown()
+        self._running.result()
+
+    @property
+    def p99_ms(self) -> float:
+        return 1000 * sorted(self._took_s)[len(self._took_s) * 99 // 100]
+
+    def _port_of_leader(self) -> int:
+        return int(self._system.urls[self._system.leader()].rpartition(":")[2])
+
+    async def _write(self) -> None:
+        await asyncio.gather(*(self._connection() for _ in range(self.CONNECTIONS)))
+
+    async def _connection(self) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", self._port)
+        while (due := self._begun + self._sent / self._per_s) < self._until:
+            self._sent += 1
+            await asyncio.sleep(due - time.perf_counter())
+            request = put_request(self._system.api, key_name(random.randrange(self._keys)), self._value_bytes)
+            while not await self._is_accepted(reader, writer, request):
+                if time.perf_counter() > due + self.GIVES_UP_S:
+                    raise BenchError(f"{self._system.name} has refused a put for {self.GIVES_UP_S} s")
+                writer.close()
+                reader, writer = await asyncio.open_connection("127.0.0.1", await asyncio.to_thread(self._port_of_leader))
+            self._took_s.append(time.perf_counter() - due)
+        writer.close()
+
+    async def _is_accepted(self, reader: asyncio.StreamReader, writer: Writer, request: bytes) -> bool:
+        try:
+            async with asyncio.timeout(self.GIVES_UP_S):
+                return (await ask(reader, writer, request))[0] == 200
+        except (OSError, EOFError):
+            return False
 
 
 def open_loop(

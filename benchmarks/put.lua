@@ -59,16 +59,19 @@ local function many(first)
 end
 
 local requests = {}
+local is_prepared = batch > 1 or keys <= 10000  -- more requests would take long to prepare
 
 init = function()
   math.randomseed(os.time())
+  if not is_prepared then return end
   local count = batch > 1 and 64 or keys
   for number = 1, count do
-    requests[number] = batch > 1 and many(number * batch) or one(number)
+    requests[number] = batch > 1 and many(number * batch) or one(number - 1)
   end
 end
 
 request = function()
+  if not is_prepared then return one(math.random(keys) - 1) end
   return requests[math.random(#requests)]
 end
 

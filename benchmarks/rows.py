@@ -13,7 +13,7 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -48,6 +48,9 @@ class Options:
     tls: str = NO_TLS
     beside: str = ""
     """A commit of ours that is measured as a further peer."""
+    sizes: Sequence[str] = ("keys", "bytes")
+    systems: Sequence[str] = ("ours", "etcd")
+    """What the group `operations` measures."""
 
 
 Group = Callable[[Options], Iterator["Row"]]
@@ -65,6 +68,8 @@ class Row:
     below: bool = False
     samples: dict[str, list[float]] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
+    enough: float = 0.0
+    """A figure of ours below this meets every goal."""
 
     def add(self, name: str, value: float) -> None:
         self.samples.setdefault(name, []).append(value)
@@ -81,7 +86,7 @@ class Row:
 
     def is_met(self, peer: str) -> bool:
         ratio, goal = self.ratio(peer), self.goals[peer]
-        return ratio <= goal if self.below else ratio >= goal
+        return statistics.median(self.samples["ours"]) < self.enough or (ratio <= goal if self.below else ratio >= goal)
 
 
 def turns(systems: list[str], rounds: int) -> Iterator[str]:

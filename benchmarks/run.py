@@ -6,6 +6,7 @@ table at the end.
     python benchmarks/run.py --quick              one short round of each: does it run?
     python benchmarks/run.py --tls all            what TLS costs, beside etcd with TLS
     python benchmarks/run.py --beside COMMIT      has any row become worse than in that commit?
+    python benchmarks/run.py operations --sizes keys --systems ours
     python benchmarks/run.py --list
 
 Results are kept in benchmarks/results/: one JSON file a run, with date, commit and machine, the
@@ -30,16 +31,18 @@ from types import FrameType
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from command_line import COMMAND_GROUPS
+from operations import OPERATION_GROUPS, size_of
 from rows import ENGINE_GROUPS, Group, Options, Row
 from surroundings import ROOT, about, at_least_one, end_on_sigterm, stem_for
 from systems import NO_TLS, TLS_MODES, BenchError
 from tls_rows import TLS_GROUPS
 
-GROUPS = ENGINE_GROUPS | COMMAND_GROUPS
+GROUPS = ENGINE_GROUPS | COMMAND_GROUPS | OPERATION_GROUPS
 ROUNDS_MIN = 3
 WORSE_MAX = 0.05
 QUICK_TLS_S = 4.0
 """In one second, a busy machine may not get beyond the handshakes."""
+QUICK_SIZES = ("2000x100",)
 BUSY_LOAD = 0.5
 """A machine with a higher load is not idle: other programs run on it."""
 STEADY = 1.5
@@ -72,6 +75,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         metavar="COMMIT",
         help="also measure the plain source of this commit; no row may be 5 %% worse",
     )
+    parser.add_argument("--sizes", default="", help='of operations: "keys bytes" (default), or keys x bytes like 50000x100')
+    parser.add_argument(
+        "--systems", default="", help='of operations: "ours etcd" (default); one takes the other from its last run'
+    )
     parser.add_argument("--list", action="store_true", help="name the groups and what they measure")
     parser.add_argument("--name", default=None, help="of the files in benchmarks/results (default: date and commit)")
     options = parser.parse_args(arguments)
@@ -82,6 +89,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(f"no group{with_tls} is called {unknown[0]!r}; there are: {', '.join(groups)}")
     if options.beside and options.tls != NO_TLS:
         parser.error("--beside measures without TLS; benchmarks/pairs.py --tls compares two clones with it")
+    sizes, systems = options.sizes.split() or (QUICK_SIZES if options.quick else Options.sizes), options.systems.split()
+    try:
+        list(map(size_of, sizes))
+    except ValueError as error:
+        parser.error(f"--sizes: {error} is not keys, bytes, or keys x bytes like 50000x100")
+    if not set(systems) <= set(Options.systems):
+        parser.error("--systems takes ours, etcd or both")
     chosen = {name: groups[name] for name in options.groups or groups}
     if options.list:
         for name, group in chosen.items():
@@ -101,6 +115,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.quick
         else Options(options.rounds, options.seconds, options.repetitions, options.tls, options.beside)
     )
+    how.sizes, how.systems = sizes, systems or how.systems
     rows, trouble, is_interrupted = _measured(chosen, how)
     if rows and (problem := write(rows, how, stem, load_before)):
         trouble.append(problem)
@@ -197,7 +212,8 @@ def as_markdown(rows: list[Row], title: str) -> str:
 
 
 def _with_spread(values: list[float]) -> str:
-    return f"{statistics.median(values):,.1f} ({min(values):,.1f} to {max(values):,.1f})"
+    spread = f" ({min(values):,.1f} to {max(values):,.1f})" if len(values) > 1 else ""
+    return f"{statistics.median(values):,.1f}{spread}"
 
 
 def write(rows: list[Row], how: Options, stem: Path, load_before: float) -> str:

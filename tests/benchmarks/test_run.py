@@ -157,4 +157,5 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "snapshot-stall",
         "command-line",
         "command-line-tls",
+        "operations",
     ] == listed

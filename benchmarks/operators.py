@@ -1,0 +1,274 @@
+"""What an operator does with a full cluster, in the commands of each system.
+
+Both have their default settings, except that etcd has a quota of 8 GiB, allows transactions of
+1,000 puts, and shortens its log every 10,000 entries, so that a new member receives the database.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from load import proto_field
+from systems import CLUSTER, BenchError, Etcd, Ours, System, call, free_ports
+
+WITHIN_S: Final = 900
+"""For one operation."""
+ETCD_CALM_S: Final = 5.5
+"""etcd refuses to change its members for five seconds after one has connected."""
+
+Items = Sequence[tuple[bytes, bytes]]
+
+
+def until(what: str, holds: Callable[[], object], within_s: float = WITHIN_S) -> None:
+    """Return when `holds` is true. A node that does not answer counts as false."""
+    end = time.monotonic() + within_s
+    while time.monotonic() < end:
+        with suppress(OSError):
+            if holds():
+                return
+        time.sleep(0.03)
+    raise BenchError(f"no {what} after {within_s:g} s")
+
+
+class Operated(System):
+    """What the operations of both systems have in common."""
+
+    def run(self, *words: object) -> bytes:
+        """Run a command that must succeed, and return its output."""
+        command = [str(word) for word in words]
+        environment = self.environment() | {
+            "ETCDCTL_API": "3",
+            "RAFTCTL_STATE": str(self.directory / "raftctl"),
+            "RAFTCTL_CONFIG": str(self.directory / "raftctl.toml"),
+        }
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)  # an installation does not compile at each start
+        done = subprocess.run(
+            command, capture_output=True, check=False, env=environment, cwd=self.directory, timeout=WITHIN_S
+        )
+        if done.returncode != 0:
+            said = (done.stderr or done.stdout)[-300:].decode(errors="replace").strip()
+            raise BenchError(f"{' '.join(command[:6])} ended with {done.returncode}: {said}")
+        return done.stdout
+
+    def follower(self) -> int:
+        return (self.leader() + 1) % len(self.urls)
+
+    def settle(self) -> None:
+        """Wait until every node has applied what the leader has."""
+        goal = self.applied(self.leader())
+        until("node that has caught up", lambda: all(self.applied(number) >= goal for number in range(len(self.urls))), 120)
+
+    def start_alone(self, command: Sequence[object], serves: Callable[[], object]) -> None:
+        """Start a further process, which ends with the cluster, and wait until it serves."""
+        with (self.directory / "alone.log").open("ab") as log:
+            process = subprocess.Popen(
+                [*map(str, command)], stdout=log, stderr=log, cwd=self.directory, env=self.environment()
+            )
+        self.processes.append(process)
+        until("restored node that serves", lambda: process.poll() is not None or serves())
+        if process.poll() is not None:
+            raise BenchError(f"the restored node has ended: {self._last_words()}")
+
+    def applied(self, number: int) -> int:
+        raise NotImplementedError
+
+
+class OperatedOurs(Operated, Ours):
+    """Through raftctl."""
+
+    def control(self, *words: object) -> bytes:
+        return self.run(sys.executable, "-m", "raftctl", *words, "-e", ",".join(self.urls), "--timeout", f"{WITHIN_S}s")
+
+    def change(self, *words: object) -> None:
+        self.control(*words, "--yes", "--confirm", CLUSTER)
+
+    def applied(self, number: int) -> int:
+        status: Any = self.status(number)
+        return int((status["applied"] or {"index": 0})["index"])
+
+    def term(self) -> int:
+        return int(str(self.status(self.leader())["term"]))
+
+    def data_directory(self, number: int) -> Path:
+        return self.directory / f"n{number + 1}"
+
+    def write(self, leader: int, items: Items) -> None:
+        puts = [{"op": "put", "key": key.decode(), "value_base64": base64.b64encode(value).decode()} for key, value in items]
+        self.call(leader, "/v1/kv", {"ops": puts}, timeout_s=60)
+
+    def snapshot(self) -> None:
+        self.control("trigger", "snapshot", "--all", "--yes")
+
+    def shorten_log(self) -> None:
+        self.snapshot()
+        self.change("purge-log", "--upto", "snapshot", "--all")
+
+    def digest(self) -> None:
+        self.control("verify", "digest")
+
+    def list_keys(self) -> int:
+        return self.control("kv", "list", "key", "-o", "name").count(b"\n")
+
+    def backup(self, file: Path) -> None:
+        self.control("backup", "save", file)
+
+    def verify(self, file: Path) -> None:
+        self.run(sys.executable, "-m", "raftctl", "backup", "verify", file)
+
+    def rejoin(self) -> float:
+        """Rebuild a follower and compare its data. Return when it became a voter that serves."""
+        number = self.follower()
+        starts = self.status(number)["engine_starts"]
+
+        def votes() -> bool:
+            status = self.status(number)
+            return status["engine_starts"] != starts and not status["recovering"] and _serves_ours(self.urls[number])
+
+        with ThreadPoolExecutor(1) as thread:
+            command = thread.submit(self.change, "rejoin-node", number + 1)
+            until("voter", lambda: command.done() or votes())
+            votes_at = time.perf_counter()
+            command.result()
+        return votes_at
+
+    def clean_up(self) -> None:
+        for retired in self.directory.glob("n*/retired-*"):
+            shutil.rmtree(retired)
+
+    def restore(self, file: Path) -> None:
+        """Begin a new cluster of one node from a backup, and wait until it serves."""
+        management, raft = (f"127.0.0.1:{port}" for port in free_ports(2))
+        settings = f'cluster = "{CLUSTER}"\nnode_id = 1\ndata_dir = "alone"\n[listen]\nmanagement = "{management}"\nraft = "{raft}"\n'
+        (self.directory / "alone.toml").write_text(settings)
+        program = [sys.executable, "-m", "raft_engine"]
+        self.run(*program, "new-cluster", "--config", "alone.toml", "--from", file)
+        self.start_alone([*program, "serve", "--config", "alone.toml"], lambda: _serves_ours(f"http://{management}"))
+
+
+class OperatedEtcd(Operated, Etcd):
+    """Through the etcdctl and etcdutl beside the server. Keys are loaded through gRPC."""
+
+    _joined_at = 0.0
+
+    def command(self, number: int) -> list[str]:
+        state = "existing" if self._joined_at else "new"
+        limits = [f"--quota-backend-bytes={8 << 30}", "--max-txn-ops=1000", "--snapshot-count=10000"]
+        return [*super().command(number), *limits, f"--initial-cluster-state={state}"]
+
+    def control(self, numbers: Sequence[int], *words: object) -> bytes:
+        endpoints = ",".join(self.urls[number] for number in numbers)
+        return self.run(self._tool("etcdctl"), *words, "--endpoints", endpoints, f"--command-timeout={WITHIN_S}s")
+
+    def _tool(self, *names: str) -> Path:
+        for name in names:
+            if (path := Path(self.binary).with_name(name)).exists():
+                return path
+        raise BenchError(f"there is no {names[-1]} beside {self.binary}")
+
+    def applied(self, number: int) -> int:
+        return int(str(self.status(number).get("raftAppliedIndex", 0)))
+
+    def term(self) -> int:
+        return int(str(self.status(self.leader())["raftTerm"]))
+
+    def data_directory(self, number: int) -> Path:
+        return self.directory / f"n{number}"
+
+    def write(self, leader: int, items: Items) -> None:
+        import grpc
+
+        # TxnRequest.success, RequestOp.request_put, PutRequest.key and .value
+        request = b"".join(
+            proto_field(2, proto_field(2, proto_field(1, key) + proto_field(2, value))) for key, value in items
+        )
+        with grpc.insecure_channel(self.urls[leader].removeprefix("http://"), [("grpc.enable_http_proxy", 0)]) as channel:
+            try:
+                channel.unary_unary("/etcdserverpb.KV/Txn")(request, timeout=60)
+            except grpc.RpcError as error:
+                raise OSError(str(error)) from error
+
+    def settle(self) -> None:
+        super().settle()
+        time.sleep(max(0.0, self._joined_at + ETCD_CALM_S - time.monotonic()))
+
+    def shorten_log(self) -> None:
+        """Do nothing: etcd has no command for it."""
+
+    def digest(self, numbers: Sequence[int] = (0, 1, 2)) -> None:
+        statuses: list[Any] = [self.status(number, 60) for number in numbers]
+        revision = min(int(status["header"]["revision"]) for status in statuses)
+        replies = json.loads(self.control(numbers, "endpoint", "hashkv", "--rev", revision, "-w", "json"))
+        if len({reply["HashKV"]["hash"] for reply in replies}) != 1:
+            raise BenchError("the members of etcd have different hashes")
+
+    def list_keys(self) -> int:
+        return len(self.control([self.leader()], "get", "key", "--prefix", "--keys-only").split())
+
+    def backup(self, file: Path) -> None:
+        self.control([self.follower()], "snapshot", "save", file)
+
+    def verify(self, file: Path) -> None:
+        self.run(self._tool("etcdutl", "etcdctl"), "snapshot", "status", file)
+
+    def rejoin(self) -> float:
+        """Replace a follower by an empty member and compare its data. Return when it served."""
+        leader, number = self.leader(), self.follower()
+        self.who_leads()
+        status: Any = self.status(number)
+        self.kill(number)
+        self.data_directory(number).rename(self.directory / "retired")
+        self._change_members(leader, "remove", f"{int(status['header']['member_id']):x}")
+        self._change_members(leader, "add", f"n{number}", "--peer-urls", self._peers[number])
+        self._joined_at = time.monotonic()
+        self.restart(number)
+        until("new member that serves", lambda: _serves_etcd(self.urls[number]))
+        serves_at, self._joined_at = time.perf_counter(), time.monotonic()
+        self.digest([leader, number])
+        return serves_at
+
+    def _change_members(self, leader: int, *words: str) -> None:
+        def is_done() -> bool:
+            try:
+                self.control([leader], "member", *words)
+            except BenchError as error:
+                if "unhealthy cluster" in str(error):
+                    return False
+                raise
+            return True
+
+        until("change of members", is_done, 60)
+
+    def clean_up(self) -> None:
+        shutil.rmtree(self.directory / "retired", ignore_errors=True)
+
+    def restore(self, file: Path) -> None:
+        """Begin a new cluster of one member from a snapshot, and wait until it serves."""
+        client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
+        member = [
+            "--name=alone",
+            "--data-dir=alone",
+            f"--initial-cluster=alone={peer}",
+            f"--initial-advertise-peer-urls={peer}",
+        ]
+        self.run(self._tool("etcdutl", "etcdctl"), "snapshot", "restore", file, *member)
+        urls = [f"--listen-peer-urls={peer}", f"--listen-client-urls={client}", f"--advertise-client-urls={client}"]
+        self.start_alone([self.binary, *member, *urls, f"--quota-backend-bytes={8 << 30}"], lambda: _serves_etcd(client))
+
+
+def _serves_ours(url: str) -> bool:
+    """Return whether a linearizable read finds a key."""
+    return bool(call(f"{url}/v1/kv?prefix=key&limit=1&timeout=1s")["items"])
+
+
+def _serves_etcd(url: str) -> bool:
+    return "kvs" in call(f"{url}/v3/kv/range", {"key": base64.b64encode(b"key00000000").decode()}, timeout_s=0.3)
