@@ -5,6 +5,8 @@ that come back.
 from __future__ import annotations
 
 import random
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -13,6 +15,8 @@ from raftctl.actions.backup_file import BackupFile
 from tests.acceptance.cluster import QUICK, Cluster, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.ledger import Ledger
+from tests.acceptance.lived_in import LivedIn
+from tests.acceptance.test_upgrade import old_raftctl, source_of
 
 FILLER_BYTES = 1_000_000
 FILLERS = 24
@@ -138,3 +142,26 @@ def test_an_interrupted_stream_is_resumed_and_builds_no_snapshot(make_cluster: C
     assert (resumed["resumed"], resumed["up_to_date"], len(contents(tmp_path / "x"))) == (True, True, FILLERS)
     assert "saving: " in cluster.raftctl("backup", "save", str(tmp_path / "x")).stderr
     assert node.status()["snapshot"] == snapshot
+
+
+def test_backups_pass_between_this_version_and_0_2(make_cluster: ClusterMaker, tmp_path: Path):
+    cluster, released = make_cluster(2), source_of("ef15685", tmp_path)
+    cluster[1].source = released
+    cluster.begin()
+    cluster.put("k", b"v")
+    for node in "12":
+        new, old = tmp_path / f"new-{node}", tmp_path / f"old-{node}"
+        cluster.raftctl("backup", "save", str(new), "--node", node)
+        old_raftctl(cluster, released, "backup", "save", str(old), "--node", node)
+        assert old_raftctl(cluster, released, "backup", "get", str(new), "k") == "v"
+        assert contents(old)["k"] == b"v"
+
+
+def test_a_large_backup_goes_through_tls_into_a_pipe(lived_in: LivedIn, tmp_path: Path):
+    value = random.Random(2).randbytes(FILLER_BYTES // 2).hex()
+    for number in range(FILLERS // 2):
+        lived_in.put(f"filler/{number}", value.encode())
+    with (tmp_path / "piped").open("wb") as file:
+        command = [sys.executable, "-m", "raftctl", "backup", "save", "-"]
+        subprocess.run(command, stdout=file, cwd=lived_in.directory, env=lived_in.environment(), check=True)
+    assert contents(tmp_path / "piped")[f"filler/{FILLERS // 2 - 1}"] == value.encode()
