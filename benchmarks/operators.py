@@ -80,7 +80,7 @@ class Operated(System):
             raise BenchError(f"the restored node has ended: {self._last_words()}")
 
     def applied(self, number: int) -> int:
-        raise NotImplementedError
+        raise BenchError(f"{self.name} does not say what node {number} has applied")
 
 
 class OperatedOurs(Operated, Ours):
