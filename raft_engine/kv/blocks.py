@@ -18,6 +18,8 @@ BLOCK_ROWS_MAX: Final = 1000
 """Limits how long the thread that makes a block blocks others, even if the rows are short."""
 ROW_BYTES: Final = 16
 """What a row counts towards `BLOCK_BYTES` beside its key and value."""
+PAGE_BYTES: Final = 4 * 1024 * 1024
+"""A page of a list ends with the row or the block that reaches this."""
 KEYS_TAG: Final = 1
 LENGTH: Final = struct.Struct("<I")
 
@@ -33,6 +35,11 @@ class Block(NamedTuple):
     data: bytes
     row_count: int
     last_key: bytes
+
+    @property
+    def rows_data(self) -> memoryview:
+        """The encoded rows, without the header of their array: one byte up to 15 rows, else three."""
+        return memoryview(self.data)[LENGTH.size + 2 + (1 if self.row_count < 16 else 3) :]
 
 
 def framed(content: object) -> bytes:

@@ -319,6 +319,9 @@ class DiskStore(KeyValueStore):
         assert limit >= 1
         return self._read_span(prefix, after, lambda span: span.rows(limit))
 
+    def scan_packed(self, prefix: bytes, after: bytes, limit: int) -> tuple[object, bytes | None]:
+        return self._read_span(prefix, after, lambda span: span.packed_rows(limit))
+
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         return self._read_span(prefix, after, lambda span: span.keys(limit))
 

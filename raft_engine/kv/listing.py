@@ -11,26 +11,22 @@ import contextlib
 import sqlite3
 import threading
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from raft_engine.kv.blocks import BLOCK_ROWS_MAX, LENGTH, Row
+from raft_engine.kv.blocks import BLOCK_ROWS_MAX, PAGE_BYTES, Row
 from raft_engine.kv.commands import KEY_BYTES_MAX
 from raft_engine.kv.database import ROWS_PER_STATEMENT, connect, raise_translated, read_blocks, read_meta, read_rows, size_of
 from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
-PAGE_BYTES: Final = 4 * 1024 * 1024
-"""A page of rows ends with the one that reaches this."""
 _CACHE_KIB: Final = 1024
 _BEYOND_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 _COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
 _KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
 _JOINED_KEYS: Final = f"SELECT count(*), sum(length(key)), CAST(group_concat(key, char(10)) AS BLOB) FROM ({_KEYS})"  # noqa: S608 (constants)
-_decode_block = msgspec.msgpack.Decoder(tuple[int, list[Row]]).decode
 
 
 class Span(msgspec.Struct, frozen=True):
@@ -49,11 +45,7 @@ class Span(msgspec.Struct, frozen=True):
 
     def rows(self, limit: int) -> tuple[list[Row], bytes | None]:
         """Return the first rows, and the key to continue after (None: no more)."""
-        if limit <= BLOCK_ROWS_MAX:
-            rows = read_rows(self.connection, self.path, self.start, self.end)
-        else:
-            blocks = read_blocks(self.connection, self.path, self.start, self.end)
-            rows = chain.from_iterable(_decode_block(memoryview(block.data)[LENGTH.size :])[1] for block in blocks)
+        rows = read_rows(self.connection, self.path, self.start, self.end)
         page: list[Row] = []
         size = 0
         for row in merged(rows, self.changes) if self.changes else rows:
@@ -62,6 +54,26 @@ class Span(msgspec.Struct, frozen=True):
             page.append(row)
             size += len(row[0]) + len(row[1])
         return page, None
+
+    def packed_rows(self, limit: int) -> tuple[object, bytes | None]:
+        """As `rows`, for msgpack. Blocks without a change are not decoded; the page may be short."""
+        if limit < 2 * BLOCK_ROWS_MAX:
+            return self.rows(limit)
+        first_change = min(self.changes, default=self.end)
+        parts: list[memoryview] = []
+        count = size = 0
+        last: bytes | None = None
+        for block in read_blocks(self.connection, self.path, self.start, self.end):
+            if block.last_key >= first_change or count + block.row_count > limit or size >= PAGE_BYTES:
+                break
+            parts.append(block.rows_data)
+            count, size, last = count + block.row_count, size + len(block.data), block.last_key
+        else:
+            if not self.changes:
+                last = None
+        if not count:
+            return self.rows(limit)
+        return msgspec.Raw(b"".join([b"\xdd", count.to_bytes(4), *parts])), last
 
     def keys(self, limit: int) -> tuple[list[bytes], bytes | None]:
         """As `rows`, from the index alone, which has no checksums. Deletions may shorten the page.

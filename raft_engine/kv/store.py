@@ -15,14 +15,17 @@ Source: dissertation 6.3 (idempotency); etcd `mvcc` (revisions).
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
+from itertools import accumulate
 from pathlib import Path
 from threading import Lock
 from typing import ClassVar, Final
 
 import msgspec
 
+from raft_engine.kv.blocks import PAGE_BYTES
 from raft_engine.kv.commands import (
     ABSENT,
     DELETE,
@@ -144,6 +147,12 @@ class KeyValueStore(ABC):
         Returns:
             The items, and the key to continue after (None: no more).
         """
+
+    def scan_packed(self, prefix: bytes, after: bytes, limit: int) -> tuple[object, bytes | None]:
+        """As `scan`, with about 4 MiB of rows that are only fit to be encoded as msgpack."""
+        rows, following = self.scan(prefix, after, limit)
+        fit = bisect_left(list(accumulate(len(row[0]) + len(row[1]) for row in rows)), PAGE_BYTES) + 1
+        return (rows[:fit], rows[fit - 1][0]) if fit < len(rows) else (rows, following)
 
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         """As `scan`, without values and revisions. A page may be short, or empty, and still not the last."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from functools import partial
 from typing import Final, TypeVar
 
+from raftctl.client import transport
 from raftctl.client.http import NoTimeLeftError
 from raftctl.cluster.models import KeyPage
 from raftctl.errors import CtlError
@@ -69,6 +71,7 @@ def pages(
     limit: int | None = None,
     page_keys: int | None = None,
     consistency: str = "linearizable",
+    ahead: bool = False,
 ) -> Iterator[KeyPage]:
     """Yield the keys with a prefix in order, each page within `--timeout` and of a moment of its own.
 
@@ -77,16 +80,31 @@ def pages(
         after: Begin after this key.
         limit: End after this many keys; the last page then has a `next` if there may be more.
         page_keys: Less than `PAGE_KEYS`, for smaller pages.
+        ahead: Ask for the next page while the caller works on this one, and leaves the client alone.
     """
-    while limit is None or limit > 0:
+
+    def read(after: bytes | None, size: int, result: Future[KeyPage]) -> None:
         session.deadline.restart()
-        size = min(page_keys or PAGE_KEYS, limit or PAGE_KEYS)
         ask = partial(session.client.kv_list, prefix, after=after, limit=size, consistency=consistency, content=content)
-        page = until_decided(session, ask)
-        yield page
-        if page.next is None:
-            return
+        try:
+            result.set_result(until_decided(session, ask))
+        except Exception as error:  # noqa: BLE001 (raised where the page is awaited)
+            result.set_exception(error)
+
+    page: KeyPage | None = None
+    while limit != 0 and (page is None or after is not None):
+        coming: Future[KeyPage] = Future()
+        work = partial(read, after, min(page_keys or PAGE_KEYS, limit or PAGE_KEYS), coming)
+        if ahead and page is not None:
+            transport.in_background(work)
+        if page is not None:
+            yield page
+        if not ahead or page is None:
+            work()
+        page = coming.result()
         after, limit = page.next, limit and limit - len(page.rows or page.keys)
+    if page is not None:
+        yield page
 
 
 def count_keys(session: Session, prefix: bytes, consistency: str = "linearizable") -> int:

@@ -286,8 +286,10 @@ def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _retired(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Data that a run may still need, or that must stay, is not reported."""
+    if facts.unfinished_runs or facts.now.absences or any(status.run for status in facts.now.statuses):
+        return
     for node, found in facts.retired.items():
-        if sizes := [one.size_bytes for one in found.items if one.kept is None and not facts.unfinished_runs]:
+        if sizes := [one.size_bytes for one in found.items if one.kept is None]:
             evidence = f"keeps {human_bytes(sum(sizes))} of old data that the cluster does not need"
             yield Diagnosis(
                 severity=Severity.INFO, node=node, evidence=evidence, fix=f"raftctl retired remove --node {node}"

@@ -138,7 +138,9 @@ def list_keys(
     def shown() -> Iterator[Page]:
         left = limit
         content, size = "keys" if is_names else "rows", _ON_TERMINAL if sys.stdout.isatty() else None
-        for page in pages(session, _bytes(prefix), content, limit=limit, page_keys=size, consistency=consistency):
+        for page in pages(
+            session, _bytes(prefix), content, limit=limit, page_keys=size, consistency=consistency, ahead=True
+        ):
             left = left and left - len(page.rows or page.keys)
             if left == 0 and page.next is not None:
                 ending["complete"] = False
@@ -151,8 +153,8 @@ def list_keys(
 
 def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page:
     if for_people:
-        keys, values, revisions = zip(*rows, strict=True) if rows else ((), (), ())
-        return Page(rows=list(zip(_texts(keys), map(str, revisions), _texts(values), strict=True)))
+        keys, values = _texts([row[0] for row in rows]), _texts([row[1] for row in rows])
+        return Page(rows=list(zip(keys, [str(row[2]) for row in rows], values, strict=True)))
     return Page(
         [
             {

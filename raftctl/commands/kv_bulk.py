@@ -59,7 +59,7 @@ def delete(
     session.check_name(cluster)
     doomed, own = Keys(), Keys()
     with closing(Changes()) as changes:
-        for page in pages(session, os.fsencode(prefix), "revisions"):
+        for page in pages(session, os.fsencode(prefix), "revisions", ahead=True):
             for name, _, revision in page.rows:
                 if name.startswith(OWN_PREFIX):
                     own.add(name)
@@ -123,7 +123,7 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
     total = count_keys(session, prefix)
     count = 0
     with key_progress(session, "exporting", total if has_bar else 0) as bar:
-        for number, page in enumerate(pages(session, prefix, "rows"), 1):  # noqa: B007 (used after the loop)
+        for number, page in enumerate(pages(session, prefix, "rows", ahead=True), 1):  # noqa: B007 (used after the loop)
             lines = [encode_line(key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX)]
             write(b"".join(lines))
             count += len(lines)

@@ -18,7 +18,7 @@ from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.tables import Column, Table
 from raftctl.runbook.journal import unfinished_run
-from raftctl.runbook.lock import read_lock
+from raftctl.runbook.lock import is_over, read_lock
 from raftctl.session import Session
 from raftctl.text import by_count, human_bytes, printable
 
@@ -97,9 +97,10 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
         held = read_lock(session.client)  # also if it has expired: that run may be resumed
     except CtlError as error:
         return [up, unknown("no-run", error.message, "no unfinished run")]
-    run = held.holder.run if held is not None else unfinished_run(observed.cluster)
+    run = held.holder.run if held is not None and not is_over(held.holder.run) else unfinished_run(observed.cluster)
+    hint = held.advice() if held is not None and held.left_s > 0 else "finish it first; see: raftctl doctor"
     measured = f"run {printable(run)} is not over" if run else "there is none"
-    return [up, finding("no-run", run is None, measured, "no unfinished run", hint="see: raftctl runs list")]
+    return [up, finding("no-run", run is None, measured, "no unfinished run", hint=hint)]
 
 
 def _found(session: Session, observed: Observation, node: int | None) -> tuple[list[tuple[int, Retired]], bool]:

@@ -303,13 +303,13 @@ def test_a_limit_cuts_a_list_and_says_so(many, raftctl):
 
 
 @pytest.mark.parametrize("output", ["name", "table", "json", "jsonl"])
-def test_a_page_is_written_before_the_next_one_is_read(many, raftctl, monkeypatch, output):
-    """So a list takes the memory of one page, however long it is."""
+def test_only_one_page_is_read_ahead(many, raftctl, monkeypatch, output):
+    """So a list takes the memory of two pages, however long it is."""
     written = []
     write = Output._write
     monkeypatch.setattr(Output, "_write", lambda self, text: (written.append(len(many.requests)), write(self, text)))
     raftctl("kv list -o", output)
-    assert 4 == len(set(written))
+    assert 3 == len(set(written))
 
 
 def test_an_error_before_the_first_page_leaves_no_half_document(cluster, raftctl):

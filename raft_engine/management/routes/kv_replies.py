@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Sequence
-from itertools import accumulate
 from typing import Final
 
 import msgspec
@@ -137,15 +135,11 @@ def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: byte
         body["count"] = store.count_with_prefix(prefix, after)
     elif content == b"keys":
         body["keys"], body["next"] = store.scan_keys(prefix, after, limit)
+    elif content == b"rows":
+        body["rows"], body["next"] = store.scan_packed(prefix, after, limit)
     else:
-        rows, following = store.scan(prefix, after, limit)
-        if content == b"revisions":
-            rows = [(key, b"", revision) for key, _, revision in rows]
-        elif not store.is_on_disk:  # which limits the size itself
-            sizes = list(accumulate(len(row[0]) + len(row[1]) for row in rows))
-            if (fit := bisect_left(sizes, LIST_BYTES_MAX) + 1) < len(rows):
-                rows, following = rows[:fit], rows[fit - 1][0]
-        body = {"rows": rows, "next": following}
+        rows, body["next"] = store.scan(prefix, after, limit)
+        body["rows"] = [(key, b"", revision) for key, _, revision in rows]
     reply = Reply(200, msgspec.msgpack.encode(body), b"application/vnd.msgpack")
     pacer.pause()
     return reply
