@@ -49,7 +49,7 @@ def plan_and_continue(cluster: LivedIn, page: Reader, survivors=(1,), more: str 
     for node_id in survivors:
         cluster[node_id].start()
     cluster.put("recovered", b"yes")
-    committed = int(re.search(rf"^ *{first} +\S+ +\S+\.(\d+)", shown, re.MULTILINE)[1])
+    committed = int(re.search(rf"^ *{first} +entry \d+, term \d+ +entry (\d+)", shown, re.MULTILINE)[1])
     return json.loads((cluster.directory / "plan.json").read_text())["plan"] | {"surely_committed": committed}
 
 
