@@ -17,9 +17,9 @@ from raftctl.checks.findings import LockHolder
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.trigger_rules import check_member
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.steps.goal import reach
 from raftctl.runbook.steps.leadership import hand_over
 from raftctl.runbook.steps.node_outage import away_rules, check_rules, target_member
 from raftctl.session import Session
@@ -85,7 +85,6 @@ class Drain(Runbook):
                 name="hand-over",
                 title=f"Transfer leadership away from node {node}",
                 do=self._hand_over,
-                verify=self._ensure_not_leader,
             ),
         ]
 
@@ -106,26 +105,21 @@ class Drain(Runbook):
         return {"summary": f"node {self._node} campaigns again when there is no leader"}
 
     def _set(self, run: Run, *, campaigns: bool) -> None:
-        """Change the setting, and check it, even after a lost reply."""
-        try:
-            run.client.set_runtime_config(self._node, {"enable_elect": campaigns}, wait_s=_WAIT_S)
-        except CtlError as error:
-            if not error.outcome_unknown:
-                raise
-        again = run.poll(_WAIT_S)
-        while run.client.status(self._node).runtime_config.enable_elect is not campaigns:
-            if not again():
-                raise CtlError(
-                    "not_observed", f"node {self._node} still does not have enable_elect = {str(campaigns).lower()}"
-                )
+        node = self._node
+
+        def is_set(observed: Observation) -> bool:
+            status = observed.status(node)
+            return status is not None and not status.stopped and status.runtime_config.enable_elect is campaigns
+
+        def switch(_observed: Observation) -> None:
+            run.client.set_runtime_config(node, {"enable_elect": campaigns}, wait_s=_WAIT_S)
+
+        reach(run, is_set, switch, f"node {node} still does not have enable_elect = {str(campaigns).lower()}")
 
     def _hand_over(self, run: Run) -> Facts:
+        """A restart since the last step has switched its elections on again."""
+        self._set(run, campaigns=False)
         return hand_over(run, self._node)
-
-    def _ensure_not_leader(self, run: Run) -> None:
-        leader = run.client.observe().leader
-        if leader is None or leader.node_id == self._node:
-            raise CtlError("not_observed", "no other node leads")
 
     def receipt(self, run: Run) -> Facts:
         return {"undo": self.params.undo, "handed_to": run.facts.get("handed_to")}

@@ -11,25 +11,24 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding
 from raftctl.checks.member_rules import no_lock, one_leader
-from raftctl.cluster.models import Address, Expect, NodeStatus
+from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps.catch_up import wait_for_learner
 from raftctl.runbook.steps.digest_proof import prove_equal
-from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, retry_on_leader_change
+from raftctl.runbook.steps.goal import is_settled, reach, same_members
+from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner
 from raftctl.runbook.steps.node_outage import check_rules
 from raftctl.session import Session
 from raftctl.text import are, human_seconds, node_list, printable
-
-_POLL_EVERY_S: Final = 0.2
 
 
 class GrowParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,7 +90,7 @@ class FinishRecovery(Runbook):
             Step(name="preflight", title="Check all rules again", do=self._preflight),
             Step(name="add", title=f"Add {node_list(others, 'as a learner', 'as learners')}", do=self._add, nodes=others),
             Step(name="catch-up", title="Wait until each has received all data", do=self._catch_up, nodes=others),
-            Step(name="promote", title="Make them voters in one joint change", do=self._promote, verify=self._are_voters),
+            Step(name="promote", title="Make them voters in one joint change", do=self._promote),
             Step(name="prove", title="Compare the data with the leader", do=self._prove),
         ]
 
@@ -175,14 +174,8 @@ class FinishRecovery(Runbook):
 
     def _add(self, run: Run) -> Facts:
         for node in self.others:
-            retry_on_leader_change(run, lambda node=node: self._add_one(run, node))  # type: ignore[misc]
+            add_learner(run, node, self.params.members[node])
         return {"summary": node_list(self.others, "is a member", "are members")}
-
-    def _add_one(self, run: Run, node: int) -> None:
-        observed = run.client.observe()
-        if observed.role(node) != "-":
-            return
-        run.client.add_learner(node, self.params.members[node], expect=self._expectation(observed), wait_s=0.0)
 
     def _catch_up(self, run: Run) -> Facts:
         begun = time.monotonic()
@@ -194,26 +187,16 @@ class FinishRecovery(Runbook):
         return {"catch_up_s": seconds, "summary": f"all have caught up in {human_seconds(seconds)}"}
 
     def _promote(self, run: Run) -> Facts:
-        voters: list[int] = []
+        def are_voters(observed: Observation) -> bool:
+            return is_settled(observed) and self._voters(observed) == sorted(observed.membership.voters)
 
-        def attempt() -> None:
-            observed = run.client.observe()
-            voters[:] = self._voters(observed)
-            if set(observed.membership.voters) != set(voters):
-                run.client.set_voters(voters, retain=True, expect=self._expectation(observed), wait_s=BARRIER_WAIT_S)
+        def promote(observed: Observation) -> None:
+            expect = same_members(observed)
+            if is_settled(observed):
+                run.client.set_voters(self._voters(observed), retain=True, expect=expect, wait_s=BARRIER_WAIT_S)
 
-        retry_on_leader_change(run, attempt)
+        voters = self._voters(reach(run, are_voters, promote, f"not all of {node_list(self.others)} are voters"))
         return {"voters": voters, "summary": are("voter", voters)}
-
-    def _are_voters(self, run: Run) -> None:
-        again = run.poll(BARRIER_WAIT_S, every_s=_POLL_EVERY_S)
-        while True:
-            membership = run.client.observe().membership
-            is_settled = membership.committed and len(membership.configs) == 1
-            if is_settled and set(membership.voters) >= {self.params.first, *self.params.members}:
-                return
-            if not again():
-                raise CtlError("needs_attention", f"{are('voter', membership.voters)}, still")
 
     def _prove(self, run: Run) -> Facts:
         proofs = {}
@@ -226,16 +209,6 @@ class FinishRecovery(Runbook):
         observed = run.client.observe()
         nodes = {*self.params.members, *filter(observed.is_up, observed.membership.voters)}
         return [node for node in sorted(nodes) if observed.leader is None or node != observed.leader.node_id]
-
-    def _expectation(self, observed: Observation) -> Expect:
-        leader = observed.leader
-        if leader is None:
-            raise CtlError("no_leader", "no node leads at the moment")
-        if leader.cluster_id != self.params.cluster_id:
-            raise CtlError(
-                "refused", f"node {leader.node_id} leads cluster {leader.cluster_id}, not {self.params.cluster_id}"
-            )
-        return Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
 
     # -- the receipt -------------------------------------------------------------------------------
 

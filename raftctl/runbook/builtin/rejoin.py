@@ -35,15 +35,14 @@ from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps import wipe
 from raftctl.runbook.steps.catch_up import watch_catch_up
 from raftctl.runbook.steps.digest_proof import prove_equal
+from raftctl.runbook.steps.goal import leader_wait_s, retry_on_leader_change
 from raftctl.runbook.steps.leadership import (
     ARM_TTL_S,
     allow_revert,
     barrier_without,
     disarm,
     hand_over,
-    leader_wait_s,
     leader_without,
-    retry_on_leader_change,
 )
 from raftctl.session import Session
 from raftctl.text import human_bytes, human_seconds, node_list
@@ -182,8 +181,6 @@ class Rejoin(Runbook):
                 break
         if error is not None:
             raise error
-        if any(item.verdict is Verdict.STEP for item in findings):
-            raise CtlError("refused", f"node {self._target} leads again; run the command again", rule_ids=["not-leader"])
         self._check_identity(run, observed.status(self._target))
         self._driver(run)  # fails now if its settings are missing
         return {"summary": "all rules hold"}
@@ -200,6 +197,8 @@ class Rejoin(Runbook):
     def _stop(self, run: Run) -> Facts:
         """Record the run of the engine that ends here: the wipe applies to it alone."""
         status = status_if_up(run.client, self._target)
+        if status is not None and status.leads and not status.stopped:  # it was elected since the plan
+            hand_over(run, self._target)
         if status is not None:
             run.record(life=status.engine_run)
         self._driver(run).stop()

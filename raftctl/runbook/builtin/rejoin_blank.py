@@ -30,7 +30,8 @@ from raftctl.runbook.drivers.selection import driver_of, driver_option
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, progress_text
 from raftctl.runbook.steps.digest_proof import prove_equal
-from raftctl.runbook.steps.leadership import ARM_TTL_S, disarm, leader_without, retry_on_leader_change
+from raftctl.runbook.steps.goal import retry_on_leader_change
+from raftctl.runbook.steps.leadership import ARM_TTL_S, disarm, leader_without
 from raftctl.session import Session
 from raftctl.text import human_seconds
 from raftctl.views.catch_up import show_catch_up

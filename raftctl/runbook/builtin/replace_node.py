@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -27,19 +27,18 @@ from raftctl.checks.member_rules import (
     quorum_without_target,
 )
 from raftctl.checks.trigger_rules import check_member
-from raftctl.cluster.models import Address, Expect
+from raftctl.cluster.models import Address
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.steps.catch_up import wait_for_learner
 from raftctl.runbook.steps.digest_proof import prove_equal
-from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, hand_over, leader_without, retry_on_leader_change
+from raftctl.runbook.steps.goal import is_settled, reach, same_members
+from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner, hand_over
 from raftctl.runbook.steps.node_outage import check_rules
 from raftctl.session import Session
 from raftctl.text import are, for_shell, human_bytes, human_seconds, listed, node_list
-
-_POLL_EVERY_S: Final = 0.2
 
 
 class ReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,7 +103,6 @@ class ReplaceNode(Runbook):
                 name="replace",
                 title=f"Replace node {old} with node {new} in one joint change",
                 do=self._replace,
-                verify=self._is_replaced,
                 undo=self._not_replaced,
             ),
             Step(name="prove", title="Compare the data with the leader", do=lambda run: prove_equal(run, new)),
@@ -151,39 +149,22 @@ class ReplaceNode(Runbook):
         )
 
     def _add(self, run: Run) -> Facts:
-        new, address = self.params.new, self.params.address
-
-        def attempt() -> None:
-            observed = run.client.observe()
-            if new in {*observed.membership.voters, *observed.membership.learners}:
-                return
-            leader = leader_without(observed, new)
-            expect = Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
-            run.client.add_learner(new, address, expect=expect, wait_s=0.0)
-
-        retry_on_leader_change(run, attempt)
-        self._until(
-            run, lambda observed: new in {*observed.membership.voters, *observed.membership.learners}, "is not a member"
-        )
+        new = self.params.new
+        add_learner(run, new, self.params.address)
         return {"summary": f"node {new} is a learner"}
 
     def _remove_new_node(self, run: Run) -> None:
         """Remove the new node, unless it was a learner before the run."""
         new = self.params.new
-        if run.facts["was_learner"]:
-            return
 
-        def attempt() -> None:
-            observed = run.client.observe()
+        def remove(observed: Observation) -> None:
             if new in observed.membership.voters:
                 raise point_of_no_return(f"node {new} is already a voter")
             if new in observed.membership.learners:
-                leader = leader_without(observed, new)
-                expect = Expect(term=leader.term, leader=leader.node_id)
-                run.client.remove_member(new, expect=expect, wait_s=BARRIER_WAIT_S)
+                run.client.remove_member(new, expect=same_members(observed), wait_s=BARRIER_WAIT_S)
 
-        retry_on_leader_change(run, attempt)
-        self._until(run, lambda observed: new not in observed.membership.learners, "is still a learner")
+        if not run.facts["was_learner"]:
+            reach(run, lambda seen: is_settled(seen) and seen.role(new) == "-", remove, f"node {new} is still a learner")
 
     def _catch_up(self, run: Run) -> Facts:
         new = self.params.new
@@ -200,30 +181,23 @@ class ReplaceNode(Runbook):
     def _replace(self, run: Run) -> Facts:
         old, new = self.params.old, self.params.new
 
-        def attempt() -> None:
-            observed = run.client.observe()
-            voters = observed.membership.voters
-            if new in voters and old not in voters:
+        def is_replaced(observed: Observation) -> bool:
+            return is_settled(observed) and observed.role(new) == "voter" and observed.role(old) == "-"
+
+        def replace(observed: Observation) -> None:
+            expect = same_members(observed)
+            if not is_settled(observed):
                 return
-            if observed.leader is not None and observed.leader.node_id == old:  # it was elected again
+            if expect.leader == old:  # it was elected again
                 hand_over(run, old)
-                observed = run.client.observe()
-            leader = leader_without(observed, old)
-            expect = Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
-            wanted = sorted({*voters, new} - {old})
-            run.client.set_voters(wanted, retain=False, expect=expect, wait_s=BARRIER_WAIT_S)
+            elif observed.role(old) == "learner" and observed.role(new) == "voter":
+                run.client.remove_member(old, expect=expect, wait_s=BARRIER_WAIT_S)
+            else:
+                wanted = sorted({*observed.membership.voters, new} - {old})
+                run.client.set_voters(wanted, retain=False, expect=expect, wait_s=BARRIER_WAIT_S)
 
-        retry_on_leader_change(run, attempt)
+        reach(run, is_replaced, replace, f"node {old} is not replaced")
         return {"summary": f"node {new} votes instead of node {old}"}
-
-    def _is_replaced(self, run: Run) -> None:
-        self._until(run, self._done, "is not replaced")
-
-    def _done(self, observed: Observation) -> bool:
-        membership = observed.membership
-        members = {*membership.voters, *membership.learners}
-        is_settled = membership.committed and len(membership.configs) == 1
-        return is_settled and self.params.new in membership.voters and self.params.old not in members
 
     def _not_replaced(self, run: Run) -> None:
         if self.params.new in run.client.observe().membership.voters:
@@ -233,12 +207,6 @@ class ReplaceNode(Runbook):
         if self.params.new in run.client.observe().membership.voters:
             return f"node {self.params.new} is a voter: the change of voters is in progress or done"
         return None
-
-    def _until(self, run: Run, seen: Any, what: str) -> None:
-        again = run.poll(BARRIER_WAIT_S, every_s=_POLL_EVERY_S)
-        while not seen(run.client.observe()):
-            if not again():
-                raise CtlError("not_observed", f"node {self.params.new} {what} after {human_seconds(BARRIER_WAIT_S)}")
 
     # -- the receipt -------------------------------------------------------------------------------
 

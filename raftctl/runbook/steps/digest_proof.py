@@ -15,7 +15,8 @@ from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Facts, Run
-from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, LEADER_CHANGED
+from raftctl.runbook.steps.goal import LEADER_CHANGED
+from raftctl.runbook.steps.leadership import BARRIER_WAIT_S
 
 DIGEST_WAIT_S: Final = 45.0
 """How long to wait for a digest before asking again. Shorter than the lock lasts."""

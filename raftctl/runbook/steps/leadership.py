@@ -1,73 +1,37 @@
-"""Requests of runbooks to the leader: transfer, barrier, permission to rejoin. If the leader
-changes, they are sent to the new one.
+"""Requests of runbooks to the leader: transfer, new learner, barrier, permission to rejoin. If the
+leader changes, they are sent to the new one.
 Source: docs/rejoin.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftctl.checks.trigger_rules import best_successor
-from raftctl.cluster.models import BarrierReply, Expect, NodeStatus, index_of
+from raftctl.cluster.models import Address, BarrierReply, Expect, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Facts, Run
+from raftctl.runbook.steps.goal import is_settled, leader_of, reach, retry_on_leader_change, same_members
 from raftctl.text import node_list
 
-T = TypeVar("T")
 ARM_TTL_S: Final = 600.0
 """The permission ends by itself if this program is killed."""
 BARRIER_WAIT_S: Final = 10.0
 _POLL_EVERY_S: Final = 0.05
 """Writes in progress end within milliseconds."""
-LEADER_WAIT_S: Final = 60.0
-"""For a cluster that loses its leader during a step: a hundred elections, or the restart of a
-process.
-"""
-LEADER_CHANGED: Final = frozenset(
-    {"not_leader", "no_leader", "no_quorum", "leadership_lost", "precondition_failed", "transfer_in_progress"}
-)
-"""Errors after a change of leadership: poll again, then repeat the step."""
-
-
-def leader_wait_s(run: Run) -> float:
-    """How long a step waits for a leader: LEADER_WAIT_S, or --timeout if that is shorter."""
-    return min(LEADER_WAIT_S, run.session.settings.timeout_s(LEADER_WAIT_S))
-
-
-def retry_on_leader_change(run: Run, attempt: Callable[[], T]) -> T:
-    """Return the result of `attempt`, repeated while it fails because leadership changes.
-
-    Raises: CtlError: the error of the last attempt.
-    """
-    again = run.poll(leader_wait_s(run), every_s=0.2)
-    last_message = ""
-    while True:
-        try:
-            return attempt()
-        except CtlError as error:
-            if error.code not in LEADER_CHANGED and not (error.outcome_unknown and error.is_transient):
-                raise
-            if error.message != last_message:
-                last_message = error.message
-                run.note(f"{error.message}; trying again")
-            if not again():
-                raise
 
 
 def leader_without(observed: Observation, target: int) -> NodeStatus:
     """Return the leader. Raises: CtlError: there is none, or it is the target."""
-    leader = observed.leader
-    if leader is None:
-        raise CtlError("no_leader", "no node leads at the moment")
+    leader = leader_of(observed)
     if leader.node_id == target:
         raise CtlError("is_leader", f"node {target} leads; this is not possible for the leader", rule_ids=["not-leader"])
     return leader
 
 
 def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> Facts:
-    """Transfer leadership away from the target, if it leads. Drained voters are used only if there
+    """Return when another node than the target leads. Drained voters get leadership only if there
     is no other.
 
     When this returns, the target has answered all writes that it accepted, and may be stopped or
@@ -76,30 +40,27 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> Facts
     Args:
         timeout_s: for the target to apply its log.
     """
-    observed = run.session.observe()
-    leader = observed.leader
-    if leader is None or leader.node_id != target:
+    has_led = False
+
+    def transfer(observed: Observation) -> None:
+        nonlocal has_led
+        leader = leader_of(observed)
+        heirs = [
+            node_id
+            for node_id, progress in (leader.replication or {}).items()
+            if node_id in observed.membership.voters and progress.state == "replicate"
+        ]
+        if not heirs:
+            raise CtlError("target_unreachable", "no other voter can take over leadership")
+        has_led, expect = True, Expect(term=leader.term, leader=leader.node_id)
+        run.client.transfer_leader(best_successor(observed, heirs), expect=expect, wait_s=BARRIER_WAIT_S)
+
+    def another_leads(observed: Observation) -> bool:
+        return observed.leader is not None and observed.leader.node_id != target
+
+    now = leader_of(reach(run, another_leads, transfer, f"node {target} still leads"))
+    if not has_led:
         return {"summary": f"node {target} does not lead"}
-    heirs = [
-        node_id
-        for node_id, progress in (leader.replication or {}).items()
-        if node_id in observed.membership.voters and progress.state == "replicate"
-    ]
-    if not heirs:
-        raise CtlError("target_unreachable", "no other voter can take over leadership")
-    heir = best_successor(observed, heirs)
-    try:
-        run.client.transfer_leader(heir, expect=Expect(term=leader.term, leader=leader.node_id), wait_s=BARRIER_WAIT_S)
-    except CtlError as error:
-        if not error.outcome_unknown:
-            raise
-    again = run.poll(BARRIER_WAIT_S)
-    while True:
-        now = run.client.observe().leader
-        if now is not None and now.node_id != target:
-            break
-        if not again():
-            raise CtlError("not_observed", f"node {target} still leads")
     wait_for_writes(run, target, timeout_s)
     return {"handed_to": now.node_id, "summary": f"node {now.node_id} leads term {now.term}"}
 
@@ -118,6 +79,16 @@ def wait_for_writes(run: Run, node: int, timeout_s: float) -> None:
         if not again():
             raise CtlError("not_observed", f"node {node} has applied only {applied} of {taken} entries")
         status = run.client.status(node)
+
+
+def add_learner(run: Run, node: int, address: Address) -> None:
+    """Return when the node is a member."""
+
+    def add(observed: Observation) -> None:
+        if observed.role(node) == "-":
+            run.client.add_learner(node, address, expect=same_members(observed), wait_s=0.0)
+
+    reach(run, lambda observed: is_settled(observed) and observed.role(node) != "-", add, f"node {node} is not a member")
 
 
 def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target: int) -> BarrierReply:

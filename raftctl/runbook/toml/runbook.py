@@ -30,6 +30,7 @@ from raftctl.runbook.drivers.selection import check_driver
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.shell_syntax import check_program
 from raftctl.runbook.shell_values import check_harmless, fill_parameters
+from raftctl.runbook.steps.goal import retry_on_leader_change
 from raftctl.runbook.steps.node_outage import not_healthy, wait_until_healthy
 from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, filled, nodes_of, parse, place_of
 from raftctl.session import Session
@@ -202,15 +203,16 @@ class FileRunbook(Runbook):
 
     def _trigger(self, run: Run, entry: StepEntry, node: int | None, number: int) -> Facts:
         """Run a trigger with its rules, and wait for its effect."""
-        action = self._action(run, entry, node, number)
-        error = refusal(action.findings, action.what)
-        if error is not None:
-            raise error
-        try:
+
+        def send() -> Action:
+            action = self._action(run, entry, node, number)
+            error = refusal(action.findings, action.what)
+            if error is not None:
+                raise error
             action.send()
-        except CtlError as trouble:
-            if not trouble.outcome_unknown:
-                raise
+            return action
+
+        action = retry_on_leader_change(run, send)
         again = run.poll(self._limit_s(entry))
         while (seen := action.seen(run.client.observe())) is None:
             if not again():
@@ -319,10 +321,7 @@ def _campaigns(run: Run, node: int, *, campaigns: bool) -> Facts:
     steps = {step.name: step for step in Drain(DrainParams(node=node, undo=campaigns)).steps(run)}
     if campaigns:
         return steps["campaign"].do(run)
-    steps["mute"].do(run)
-    facts = steps["hand-over"].do(run)
-    steps["hand-over"].verify(run)
-    return {"summary": facts["summary"]}
+    return {"summary": steps["hand-over"].do(run)["summary"]}
 
 
 def _undo(step: Step, run: Run) -> None:

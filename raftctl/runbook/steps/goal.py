@@ -1,0 +1,106 @@
+"""Steps as goals: look, act only if the goal is not reached, and look again.
+
+Any node may lead at any moment, and any reply may get lost. So a step does not trust a reply, or
+what an earlier process did: it ends when a poll shows its goal. `act` may therefore be called any
+number of times, and sends its request on the condition that the poll still holds (`expect`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from raftctl.cluster.models import Expect, NodeStatus
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError
+from raftctl.runbook.framework import Run
+
+T = TypeVar("T")
+LEADER_WAIT_S: Final = 60.0
+"""For a cluster that loses its leader during a step: a hundred elections, or the restart of a
+process.
+"""
+LEADER_CHANGED: Final = frozenset(
+    {"not_leader", "no_leader", "no_quorum", "leadership_lost", "precondition_failed", "transfer_in_progress"}
+)
+"""Errors after a change of leadership: poll again, then repeat the step."""
+_PASSING: Final = LEADER_CHANGED | {"unreachable", "change_in_progress"}
+_POLL_EVERY_S: Final = 0.2
+
+
+def leader_wait_s(run: Run) -> float:
+    """How long a step waits for a leader: LEADER_WAIT_S, or --timeout if that is shorter."""
+    return min(LEADER_WAIT_S, run.session.settings.timeout_s(LEADER_WAIT_S))
+
+
+def reach(
+    run: Run, is_reached: Callable[[Observation], bool], act: Callable[[Observation], object], otherwise: str
+) -> Observation:
+    """Return the first poll that shows the goal, acting on each one that does not.
+
+    Args:
+        otherwise: Says what is so if the goal is not reached in time.
+
+    Raises:
+        CtlError: `not_observed`; an error of `act` that repeating does not help with, or its last one.
+    """
+
+    def attempt() -> Observation:
+        observed = run.client.observe()
+        if not is_reached(observed):
+            act(observed)
+            observed = run.client.observe()
+        if not is_reached(observed):
+            raise _NotYetError("not_observed", otherwise)
+        return observed
+
+    return retry_on_leader_change(run, attempt)
+
+
+class _NotYetError(CtlError):
+    """A request was accepted, and its effect is not seen yet."""
+
+
+def retry_on_leader_change(run: Run, attempt: Callable[[], T]) -> T:
+    """Return the result of `attempt`, repeated while it fails because leadership changes or a reply
+    is lost. For a goal that only the reply shows, such as a barrier.
+
+    Raises: CtlError: the error of the last attempt.
+    """
+    again = run.poll(leader_wait_s(run), every_s=_POLL_EVERY_S)
+    last_message = ""
+    while True:
+        try:
+            return attempt()
+        except _NotYetError:
+            if not again():
+                raise
+        except CtlError as error:
+            if error.code not in _PASSING and not (error.outcome_unknown and error.is_transient):
+                raise
+            if error.message != last_message:
+                last_message = error.message
+                run.note(f"{error.message}; trying again")
+            if not again():
+                raise
+
+
+def leader_of(observed: Observation) -> NodeStatus:
+    """Return the leader. Raises: CtlError: there is none."""
+    if observed.leader is None:
+        raise CtlError("no_leader", "no node leads at the moment")
+    return observed.leader
+
+
+def same_members(observed: Observation) -> Expect:
+    """Return the condition of a change of members: leader, term and members are as in this poll.
+
+    Raises: CtlError: no node leads.
+    """
+    leader = leader_of(observed)
+    return Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
+
+
+def is_settled(observed: Observation) -> bool:
+    """Whether a leader reports one committed set of voters."""
+    return observed.leader is not None and observed.membership.committed and len(observed.membership.configs) == 1
