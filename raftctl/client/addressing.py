@@ -71,6 +71,20 @@ def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str]
     raise CtlError("unreachable", f"{url} leads to other nodes, not to node {node}", hint=_HINT)
 
 
+def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None:
+    """Check an address that is not the node's own, before a change in a cluster with nodes before
+    0.3: those carry out what is meant for another node.
+
+    Raises: CtlError: `other_node`, it leads to several nodes.
+    """
+    search = Search(http, f"{url}/v1/status", 1, is_balancer=is_balancer)
+    while not search.is_balancer and search.next(str(node)) is not None:
+        pass
+    if search.is_balancer:
+        message = f"{url} leads to several nodes, and those before 0.3 do not refuse what is for node {node}"
+        raise CtlError("other_node", f"{message}; nothing was changed", hint=_HINT)
+
+
 class Search:
     """Asks one URL again and again, to meet each of the nodes that may stand behind it."""
 

@@ -406,7 +406,7 @@ class HttpClusterClient:
         *,
         wait_s: float = 0.0,
     ) -> T:
-        url = self._nodes.url_of(node)
+        url = self._nodes.url_of(node) if method == "GET" else self._nodes.url_to_change(node)
         return decoded(self._send(node, url, method, path, body, wait_s), kind, url)
 
     def _send(

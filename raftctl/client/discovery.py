@@ -10,7 +10,7 @@ from typing import Final, cast
 
 import msgspec
 
-from raftctl.client.addressing import Search
+from raftctl.client.addressing import Search, check_is_safe
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.endpoint_selection import ALONE_S, EndpointHistory
 from raftctl.client.http import Http, NoTimeLeftError
@@ -52,7 +52,7 @@ class Discovery:
         self._closed: dict[str, CtlError] = {}
         """Why own URLs do not answer whose nodes answer through a balancer. They are not polled again."""
         self._leader: int | None = None
-        self._surveyed = False
+        self._surveyed = self._has_old_nodes = False
         self.known = EndpointHistory(self.endpoints)
         """Which endpoints answer, for requests that any node can serve."""
 
@@ -299,6 +299,7 @@ class Discovery:
         self._homes = {node: address.management.rstrip("/") for node, address in observed.membership.nodes.items()}
         self._leader = observed.leader.node_id if observed.leader is not None else None
         self._surveyed = True
+        self._has_old_nodes |= any(status.version.startswith(("0.1.", "0.2.")) for status in observed.statuses)
 
     def leader(self) -> int:
         if self._leader is None:
@@ -345,6 +346,13 @@ class Discovery:
             known = ", ".join(map(str, sorted(self.urls))) or "none answered"
             raise CtlError("node_not_found", f"there is no node {node}; known nodes: {known}", hint="see: raftctl nodes")
         return self._own_url(node, url)
+
+    def url_to_change(self, node: int) -> str:
+        """As `url_of`, for a change that no other node may carry out."""
+        url = self.url_of(node)
+        if self._has_old_nodes and url != self._homes.get(node):
+            check_is_safe(self._http, node, url, is_balancer=url in self.balancers)
+        return url
 
     def _own_url(self, node: int, url: str) -> str:
         """Return the member's own URL if the node answers there, else `url`, which may be a

@@ -69,7 +69,11 @@ class HttpDriver:
 
     def _until(self, act: Callable[[], object], seen: Callable[[NodeStatus], bool], verb: str) -> None:
         """Send the request until it is answered, then wait for the effect."""
-        self._answered(act)
+        try:
+            self._answered(act)
+        except CtlError as error:
+            if error.code != "other_node" or not self._is(seen):
+                raise
         again = self._poll(self._retry_s)
         while not self._is(seen):
             if not again():
