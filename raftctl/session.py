@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final, cast
 
 from raftctl import signals
+from raftctl.checks.advice import workable
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.etcd.connecting import connect
@@ -266,6 +268,16 @@ class Session:
     def confirm(self, tier: Tier, question: str, cluster: str) -> None:
         with self.deadline.paused():
             confirm(self.settings, self.output, tier, question, cluster)
+
+    def show_error(self, error: CtlError) -> None:
+        """Print the error that ends the command. A refusal speaks of one request, and knows neither
+        the changes before it nor whether its hint can be followed now.
+        """
+        if self.changes.has_changed:
+            error.message = re.sub(r"nothing was (changed|done)\b", r"nothing more was \1", error.message)
+        elif self.seen is not None and error.exit_code is ExitCode.REFUSED:
+            error.hint = workable(self.seen, error.hint)
+        self.output.error(error)
 
     def close(self) -> None:
         if "client" in self.__dict__:

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_settings_rules, doctor_tls_rules
+from raftctl.checks.advice import workable
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.etcd import doctor as etcd_rules
 from raftctl.checks.runs import with_run
@@ -47,7 +48,7 @@ def examine(facts: DoctorInput) -> Report:
     if facts.now.is_etcd:
         rules = etcd_rules.RULES
     found = [msgspec.structs.replace(one, rule=name) for name, rule in rules.items() for one in rule(facts)]
-    found = with_run(facts, found)
+    found = with_run(facts, [msgspec.structs.replace(one, fix=workable(facts.now, one.fix)) for one in found])
     if _is_given_up(facts):
         found = [one for one in found if one.rule == "alarms"]
     order = list(Severity)

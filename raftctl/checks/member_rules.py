@@ -77,11 +77,13 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str
     return f"is {replication.condition}, {heard}", well
 
 
-def no_other_recovering(observed: Observation, target: int) -> Finding:
+def no_other_recovering(observed: Observation, target: int, *, may_be_blank: bool = False) -> Finding:
+    """`may_be_blank`: other nodes may wait with an empty directory; they count as down."""
+    lost = {status.node_id for status in observed.statuses if may_be_blank and observed.is_new_incarnation(status)}
     found: list[str] = []
     members = {*observed.membership.voters, *observed.membership.learners}
     for status in observed.statuses:
-        if status.node_id == target or status.node_id not in members:
+        if status.node_id == target or status.node_id not in members - lost:
             continue  # a blank node outside the cluster does not matter
         if status.recovering is not None:
             found.append(f"node {status.node_id} is recovering")
@@ -91,7 +93,7 @@ def no_other_recovering(observed: Observation, target: int) -> Finding:
     for node_id, replication in (leader.replication or {}).items() if leader is not None else ():
         if node_id != target and replication.revert_armed:
             found.append(f"node {node_id} may revert")
-        if node_id != target and replication.state == "reverted":
+        if node_id not in {target, *lost} and replication.state == "reverted":
             found.append(f"node {node_id} has reverted")
     threshold = "no other member blank, recovering, reverted or allowed to revert"
     return finding("no-other-recovering", not found, ", ".join(found) or "none", threshold)

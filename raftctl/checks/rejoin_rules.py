@@ -125,7 +125,7 @@ def blank_rules(observed: Observation, target: int, lock_holder: LockHolder | No
         one_leader(observed),
         config_settled(observed, target),
         others_healthy(observed, target),
-        no_other_recovering(observed, target),
+        no_other_recovering(observed, target, may_be_blank=True),
         quorum_without_target(observed, target),
         snapshot_or_log(observed),
         _blank_space(observed, target, starts=starts),

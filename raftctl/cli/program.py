@@ -59,7 +59,7 @@ def _run_reporting_errors(current: Invocation, arguments: Sequence[str]) -> int:
         sys.stdout.flush()
     except CtlError as error:
         signals.ignore_all()
-        current.session.output.error(error)
+        current.session.show_error(error)
         return error.exit_code
     except KeyboardInterrupt:
         signals.ignore_all()

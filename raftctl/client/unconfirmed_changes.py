@@ -6,6 +6,7 @@ A runbook is undone by Ctrl-C. A single request cannot be taken back once it was
 from __future__ import annotations
 
 import getpass
+import re
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -20,6 +21,8 @@ _FAILED_BEHIND: Final = 502
 _TIMED_OUT: Final = 504
 _OPEN: Final = frozenset({_ACCEPTED, _FAILED, _FAILED_BEHIND, _TIMED_OUT})
 """HTTP statuses after which the change may still take effect."""
+_BOOKKEEPING: Final = re.compile(r"/v1/(kv/raftctl%2F|barrier|backup)|Txn|Lease")
+"""Requests that leave nothing but raftctl's own records."""
 
 
 class UnconfirmedChanges:
@@ -31,6 +34,8 @@ class UnconfirmedChanges:
     def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
         self.check_with = "raftctl status"
         self.reason = self.run = self.command = ""
+        self.has_changed = False
+        """Whether a node has accepted a change."""
         self._on_change = on_change
         self._open: dict[str, None] = {}
         """Requests with an unknown outcome, in order."""
@@ -52,6 +57,7 @@ class UnconfirmedChanges:
                 self._open.pop(what, None)
 
         def answered(status: int) -> None:
+            self.has_changed |= 200 <= status < 300 and not _BOOKKEEPING.search(url)
             if status not in _OPEN:
                 decided()
 

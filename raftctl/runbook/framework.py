@@ -26,8 +26,8 @@ its journal. Rules for steps:
    steps: the next step may run in another process.
 2. `precheck` and `verify` only read. If `precheck` raises, the step has not started. `verify`
    raises unless the effect is observed.
-3. `do` may be called again after a crash at any point in it, so it checks first, or does only what
-is safe to repeat.
+3. `do` may be called again after a crash at any point in it, and any node may lead meanwhile. So it
+   states its goal (`steps/goal.py`), or does only what is safe to repeat.
 4. `undo` may be called after any part of `do`, and again after a crash in it. If an undo is no
    longer possible, it raises `point_of_no_return(...)`; then `secure` is called, and the run can
    only be finished.
@@ -70,6 +70,8 @@ AWAITS_OPERATOR: Final = "needs_operator"
 """The error of a step whose person has not acted yet."""
 _STOPS: Final = frozenset({"lock_lost", AWAITS_OPERATOR})
 """Failures after which nothing is undone, because another run or a person may be changing the cluster."""
+_REFUSALS: Final = frozenset({ExitCode.USAGE, ExitCode.REFUSED, ExitCode.AUTH, ExitCode.NOT_FOUND})
+"""These exit codes say that nothing was changed."""
 LOCAL_FACT: Final = "process_"
 """Begins the names of facts that stay on this machine: they hold commands, and perhaps secrets."""
 _MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where"})
@@ -361,7 +363,8 @@ class Run:
         text = f"undone: {'; '.join(undone)}" if undone else "nothing had to be undone"
         if error.code == "interrupted":
             return self.ended(CtlError(error.code, f"{error.message}; {text}"))
-        if not undone and error.code != "aborted":
+        is_late_refusal = self.session.changes.has_changed and error.exit_code in _REFUSALS
+        if not undone and error.code != "aborted" and not is_late_refusal:
             return self.ended(error)
         message = f"{what}: {error.message}; {text}"
         return self.ended(CtlError("undone", message, hint=error.hint, rule_ids=error.rule_ids, measured=error.measured))

@@ -1,0 +1,48 @@
+"""Checks advice against the rules that would refuse it. Every fix of `doctor` and the hint of every
+refusal passes `workable`.
+
+The rules about the node that a command names are left out, as the advice may say what to do to that
+node first. What to advise for a lost node or quorum is in `recovery_advice`; `runs` takes back the
+advice about a run's own steps.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from raftctl.checks.findings import Finding
+from raftctl.checks.member_rules import config_settled
+from raftctl.checks.rejoin_rules import blank_rules, rejoin_rules
+from raftctl.checks.trigger_rules import has_leader
+from raftctl.cluster.observation import Observation
+
+NOT_YET: Final = "that is refused at present"
+_OF_THE_NODE: Final = frozenset({"identity", "blank-target", "space", "no-lock"})
+_RULES: Final[Mapping[str, Callable[[Observation, int], list[Finding]]]] = {
+    r"rejoin-node (\d+) --blank": lambda observed, node: blank_rules(observed, node, None, starts=False),
+    r"rejoin-node (\d+)\b(?! --blank)": lambda observed, node: rejoin_rules(observed, node, None),
+    r"member (?:add|set-address|promote|demote|remove) '?(\d+)": lambda observed, _node: [
+        has_leader(observed),
+        config_settled(observed, None),
+    ],
+    r"(?:allow-next-revert --to|transfer-leader --to|drain) (\d+)": lambda observed, _node: [has_leader(observed)],
+}
+"""By the words after `raftctl`, with the node that they name."""
+
+
+def workable(observed: Observation, advice: str) -> str:
+    """Return the advice with the `--override` that its command needs now, or with what stands in
+    the way of that command.
+    """
+    for words, rules in () if observed.is_etcd or not observed.statuses else _RULES.items():
+        found = re.search(f"raftctl {words}", advice)
+        if found is None:
+            continue
+        failed = [one for one in rules(observed, int(found[1])) if one.verdict.refuses and one.rule not in _OF_THE_NODE]
+        if blocking := [one for one in failed if not one.overridable]:
+            return f"{advice}; {NOT_YET}: {blocking[0].measured}"
+        overrides = "".join(f" --override {one.rule}" for one in failed)
+        return advice[: found.end()] + overrides + advice[found.end() :]
+    return advice
