@@ -130,14 +130,14 @@ class Job:
         self.outcome()
 
 
-def shortest(seed, outcome):
+def shortest(seed, outcome, options):
     """Return the outcome of the fewest steps and events found that violate the same oracle."""
     size, replays = max(1, len(outcome.labels) // 2), 0
     while size and replays < _REPLAYS_MAX:
         start = 0
         while start < len(outcome.labels) and replays < _REPLAYS_MAX:
             labels, replays = outcome.labels, replays + 1
-            shorter = Job(seed, only={*labels[:start], *labels[start + size :]}).outcome()
+            shorter = Job(seed, is_rough=options.rough, only={*labels[:start], *labels[start + size :]}).outcome()
             if shorter.kind == outcome.kind:
                 outcome = shorter
             else:
@@ -146,11 +146,12 @@ def shortest(seed, outcome):
     return outcome
 
 
-def report(seed, outcome):
+def report(seed, outcome, options):
     print("\n".join(outcome.log))
     if outcome.kind:
         print(f"\nseed {seed} fails: {outcome.text}")
-        print(f"again: python -m tests.operator --seed {seed} --only {','.join(outcome.labels) or 'none'} --trace")
+        more = " --rough" * options.rough + f" --fault {options.fault}" * bool(options.fault)
+        print(f"again: python -m tests.operator --seed {seed} --only {','.join(outcome.labels) or 'none'}{more} --trace")
 
 
 def summary(counts, events):
@@ -179,7 +180,7 @@ def campaign(options):
     try:
         while True:
             while len(jobs) < options.jobs and counts.total() < options.commands and done + len(jobs) != options.seeds:
-                jobs.append(Job(next(seeds)))
+                jobs.append(Job(next(seeds), is_rough=options.rough, is_traced=options.trace))
             if not jobs:
                 break
             job = select.select(jobs, [], [])[0][0]
@@ -189,10 +190,10 @@ def campaign(options):
             events.update(outcome.events)
             failures += bool(outcome.kind)
             if outcome.kind and (options.keep_going or options.fault):
-                print(f"seed {job.seed} fails: {outcome.text}", flush=True)
+                print(*outcome.log[-400:] * options.trace, f"seed {job.seed} fails: {outcome.text}", sep="\n", flush=True)
             elif outcome.kind:
                 print(f"seed {job.seed} fails; looking for the shortest sequence", flush=True)
-                report(job.seed, shortest(job.seed, outcome))
+                report(job.seed, shortest(job.seed, outcome, options), options)
             if outcome.kind and not options.keep_going:
                 return failures
             if kernel.real_monotonic() - printed_at > _PROGRESS_EVERY_S:
@@ -212,11 +213,12 @@ def main():
     parser.add_argument("--seeds", type=int, help="or after so many seeds")
     parser.add_argument("--first", type=lambda text: int(time.time() if text == "new" else text), default=1, help="or: new")
     parser.add_argument("--jobs", type=int, default=1, help="seeds at a time")
+    parser.add_argument("--rough", action="store_true", help="mostly runbooks, and faults in every command")
     parser.add_argument("--keep-going", action="store_true", help="list the seeds that fail, and shorten none")
     parser.add_argument("--seed", type=int, help="print all that happens with this seed")
     parser.add_argument("--only", type=lambda text: set(text.split(",")), help="with --seed: these steps and events")
     parser.add_argument("--shorten", action="store_true", help="with --seed: look for the shortest sequence")
-    parser.add_argument("--trace", action="store_true", help="with --seed: also the output of commands")
+    parser.add_argument("--trace", action="store_true", help="also print the output of commands")
     parser.add_argument("--fault", help="put back this fault of known_faults.py")
     options = parser.parse_args()
     if os.environ.get("PYTHONHASHSEED") != "0":  # the order of sets is part of a run
@@ -228,8 +230,8 @@ def main():
     load()
     if options.seed is None:
         return 1 if campaign(options) else 0
-    outcome = Job(options.seed, only=options.only, is_traced=options.trace).outcome()
-    report(options.seed, shortest(options.seed, outcome) if options.shorten and outcome.kind else outcome)
+    outcome = Job(options.seed, only=options.only, is_traced=options.trace, is_rough=options.rough).outcome()
+    report(options.seed, shortest(options.seed, outcome, options) if options.shorten and outcome.kind else outcome, options)
     return 1 if outcome.kind else 0
 
 

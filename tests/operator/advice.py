@@ -7,13 +7,14 @@ import re
 import shlex
 
 from tests.operator import events, procedures
-from tests.operator.kernel import sleep
+from tests.operator.kernel import kernel, sleep
 from tests.operator.machine import ELECTION_S
 from tests.operator.oracles import perform
 from tests.operator.procedures import SURE
 
 COMMANDS_MAX = 10
 ROUNDS_MAX = 16
+LOCK_S = 150.0
 _COMMAND = re.compile(r"raftctl ((?:[a-z][\w-]*)(?: (?:--?[\w-]+|[\w./:=,'-]*\w'?))*)")
 _PROSE = re.compile(r",? (?:or|unless|continues|finishes|undoes|writes|shows|starts|adds|lists|then|as|and) .*")
 _ONLY_LOOKS = ("status", "doctor", "watch", "top", "nodes", "runs list", "runs show", "context show", "context list")
@@ -40,6 +41,9 @@ class Operator:
                 return
             if not any(self._follow(one["fix"] or "", one["node"], desk) for desk, one in findings):
                 sleep(ELECTION_S)
+                if world.has_open_run:
+                    world.note("  the operator waits for the lock to expire")
+                    kernel.epoch += LOCK_S
             if len(self.typed) > COMMANDS_MAX:
                 break
         if not world.violations:
@@ -67,21 +71,30 @@ class Operator:
             if (found := re.search(words, advice)) and act(self, node, found):
                 self.world.note(f"  the operator follows: {advice}")
                 return True
-        for text in _COMMAND.findall(advice):
+        for text in () if "refused at present" in advice else _COMMAND.findall(advice):
             line = _PROSE.sub("", text)
             state = (line, self.world.illness(), self.world.disturbances, len(self.world.engines()))
             if line.startswith((*_ONLY_LOOKS, "recover plan")) or re.search(r"\b[A-Z]+\b", line) or state in self._tried:
                 continue
             self._tried.add(state)
-            self._type(line, node, desk)
+            self._type(line, node, desk, is_plain=advice == f"raftctl {line}" and not self.world.has_open_run)
             return True
         return False
 
-    def _type(self, line, node, desk):
+    def _type(self, line, node, desk, *, is_plain=False):
+        """`is_plain`: the advice is this command, without a condition."""
         self.typed.append(line)
         command = perform(self.world, [*shlex.split(line), *SURE, "-o", "json", "--timeout", "15s"], desk=desk)
         if command.code != 0 and command.err.text and len(self.typed) <= COMMANDS_MAX and not self.world.violations:
-            self._follow(json.loads(command.err.text)["hint"] or "", node, desk)
+            hint = json.loads(command.err.text)["hint"] or ""
+            if command.code == 5 and is_plain:
+                self.world.fail("bad advice", f"doctor says {command}, which is refused")
+            elif (
+                not self._follow(hint, node, desk)
+                and (more := re.search(r"--override [\w-]+", hint))
+                and more[0] not in line
+            ):
+                self._type(f"{line} {more[0]}", node, desk)
 
     # -- what no command does; each returns whether it did something -------------------------------
 

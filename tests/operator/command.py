@@ -45,10 +45,11 @@ class Command(Terminal):
         self.origin, self.changes, self.helpers, self.seen = self, [], [], set()
         self.was_asked = self.is_bound = self.has_ended = self.is_overtaken = self.has_sent_change = False
         self.typed = ""
-        self._requests = self._changes = 0
+        self._requests = self._changes = self._happened = self.everyday_events = 0
         self._is_after_change = False
         self._parse(words)
         self.was_calm = not world.running and world.is_calm
+        self.met_open_run = not self.was_calm or world.has_open_run
         self.is_quiet = self.was_calm and not events
         self._disturbances = world.disturbances
         self.promise = promise_of(world, self)
@@ -94,6 +95,12 @@ class Command(Terminal):
         return self.was_calm and self.world.disturbances == self._disturbances
 
     @property
+    def met_only_everyday_events(self):
+        """Whether nothing has happened beside it but writes and changes of the leader."""
+        is_all = self.world.disturbances == self._disturbances + 2 * self.everyday_events
+        return self.was_calm and is_all and self._happened == self.everyday_events
+
+    @property
     def has_clear_way(self):
         """Whether it reaches the cluster with all rights, and is not told to do what cannot be done."""
         is_astray = self.reaches_only_balancer or any(map(self.has, ("-e", "-c", "--token-file", "--override")))
@@ -134,6 +141,7 @@ class Command(Terminal):
         self.events[moment] = None
         self.look()
         self.world.disturbances += 1
+        self._happened += 1
         fates = []
         helper = self.world.chance.spawn(lambda: fates.append(event(self, f"at {moment[0]} {moment[1]}")))
         self.helpers.append(helper)

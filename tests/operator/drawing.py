@@ -283,6 +283,8 @@ def draw_manner(world, rng, line):
     words += rng.choice([[], [], ["-o", "json"], ["-o", "json"], ["-o", rng.choice(("wide", "name", "jsonl"))]])
     if line[0] != "watch" and rng.random() < 0.95:
         words += ["--timeout", "15s" if " ".join(line).startswith(_SLOW) else rng.choice(("3s", "5s"))]
+    if line[0] in {"rejoin-node", "replace-node", "drain"}:
+        words += maybe(rng, 0.15, "--override", rng.choice(("others-healthy", "others-healthy", "one-leader")))
     way = rng.random()
     if way < 0.06 and world.has_tokens:
         words += ["--token-file", str(world.root / f"{rng.choice(('wrong', 'monitor', 'read', 'operate'))}.token")]

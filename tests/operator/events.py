@@ -6,6 +6,8 @@ commands). It returns what it did, or None if it cannot happen now.
 
 from __future__ import annotations
 
+import shutil
+
 from tests.operator.kernel import kernel, sleep
 from tests.operator.network import network
 from tests.operator.world import KEYS
@@ -82,16 +84,19 @@ def pause_node(world, rng, command):
 
 
 def lose_disk(world, rng, command):
-    """Only between commands in a healthy cluster, which can bear it."""
-    machine = _victim(world, rng, command)
-    if command is not None or not world.is_calm or (machine.id in world.voters and len(world.voters) < 3):
+    """Only between commands in a healthy cluster, and of no more voters than it can bear."""
+    if command is not None or not world.is_calm or len(world.voters) < 3:
         return None
-    machine.empty()
-    if rng.random() < 0.3:
-        machine.is_destroyed = True
-        return f"the machine of node {machine.id} is destroyed"
-    machine.start()
-    return f"node {machine.id} returns with an empty disk"
+    nodes, are_destroyed = (
+        sorted(rng.sample(world.members, rng.randint(1, (len(world.voters) - 1) // 2))),
+        rng.random() < 0.3,
+    )
+    for machine in map(world.machine, nodes):
+        machine.empty()
+        machine.is_destroyed = are_destroyed
+        if not are_destroyed:
+            machine.start()
+    return f"the nodes {nodes} {'are destroyed' if are_destroyed else 'return with empty disks'}"
 
 
 def cut_link(world, rng, command):
@@ -147,6 +152,20 @@ def kill_raftctl(world, rng, command):
     return command and (command.kill() or "raftctl is killed")
 
 
+def lose_journal(world, rng, command):
+    """The operator's machine was a runner of a CI job."""
+    if (
+        command is None
+        or len(world.running) > 1
+        or any(not first.has_ended and first is not command for first in world.runs.values())
+    ):
+        return None
+    command.kill()
+    command.main.join()
+    shutil.rmtree(command.desk.state / "runs", ignore_errors=True)
+    return "raftctl is killed, and its journals are gone"
+
+
 def press_ctrl_c(world, rng, command):
     return command and (command.interrupt() or "the operator presses Ctrl-C")
 
@@ -160,7 +179,8 @@ WEIGHTS = {
     kill_node: 10,
     start_node: 6,
     pause_node: 3,
-    lose_disk: 3,
+    lose_disk: 10,
+    lose_journal: 3,
     cut_link: 7,
     slow_link: 4,
     client_writes: 14,
@@ -179,6 +199,8 @@ def happen(world, event, rng, command=None, moment=""):
     if text:
         world.disturbances += 1
         world.events[event.__name__] += 1
+        if command is not None and event in {move_leadership, client_writes} and "is tried" not in text:
+            command.everyday_events += 1
         world.log.insert(place, f"{at - 1000:8.2f}    * {moment}{': ' * bool(moment)}{text}")
         for first in world.runs.values():
             first.is_overtaken |= command is None or command.origin is not first or first.code is not None

@@ -133,7 +133,7 @@ class Kernel:
         """Begin again. The threads so far never run again; they are kept, as freeing one resumes it."""
         self._abandoned.append(dict(vars(self)))
         asyncio._set_running_loop(None)
-        self.now = 1000.0
+        self.now, self.epoch = 1000.0, EPOCH
         self.ready = deque()
         self.numbers = itertools.count(1)
         self.crashes = []
@@ -430,7 +430,7 @@ class Loop(asyncio.BaseEventLoop):
 
 
 def wall_clock():
-    return EPOCH + kernel.now + kernel.current.process.ahead_s
+    return kernel.epoch + kernel.now + kernel.current.process.ahead_s
 
 
 def install():

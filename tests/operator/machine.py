@@ -77,7 +77,7 @@ class Machine:
         self.stopped_by = self.wiped_by = None
         """The command whose request has stopped or wiped its engine last."""
         self._thread = self._ending = self._loop = None
-        self._starting = []
+        self._starting, self._seen = [], ()
 
     def start(self):
         """Start its process, unless it runs; return when it listens, or has failed."""
@@ -140,12 +140,15 @@ class Machine:
         raft = self.node.raft if self.node is not None else None
         if raft is None:
             return None
+        if self._seen[:2] == (kernel.now, raft):
+            return self._seen[2]
         thread, ident = kernel.current, kernel.current.ident
         thread.ident = self._thread.ident  # no other thread runs meanwhile
         try:
-            return raft.metrics()
+            self._seen = (kernel.now, raft, raft.metrics())
         finally:
             thread.ident = ident
+        return self._seen[2]
 
     def values(self):
         """Return the clients' keys and values in its state machine."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import functools
 import random
 import socket
 import time
@@ -364,6 +365,9 @@ def install():
     Loop.network = network
     listener.Acceptor, node.ManagementServer, httpx.HTTPTransport = Acceptor, Endpoint, Seam
     transport.ssl = SimpleNamespace(SSLContext=lambda _protocol: None, PROTOCOL_TLS_CLIENT=None)  # unused, and slow to make
+    httpx._urls.urlparse = functools.cache(httpx._urls.urlparse)
+    in_background = transport.in_background
+    transport.in_background = lambda work: work() if kernel.current.process.is_quiet else in_background(work)
     socket.create_connection = _Probe
     socket.socket.connect = socket.socket.bind = socket.getaddrinfo = _no_socket
     socket.gethostname = lambda: kernel.current.process.hostname

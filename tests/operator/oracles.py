@@ -89,8 +89,11 @@ def _said(command):
 
 def _has_no_excuse(command):
     is_confirmed = command.confirmation == "name" or (command.answer == "yes" and not command.has("--yes"))
-    is_free = command.promise.is_sound and command.has_clear_way and not command.world.has_open_run
-    return is_free and command.is_undisturbed and (is_confirmed or not command.promise.may) and not command.is_dry
+    is_free = command.promise.is_sound and command.has_clear_way and not command.met_open_run
+    is_begun = is_long(command.words[1:]) and bool(command.changes) and command.met_only_everyday_events
+    return (
+        is_free and (command.is_undisturbed or is_begun) and (is_confirmed or not command.promise.may) and not command.is_dry
+    )
 
 
 def _judge(world, command, before):

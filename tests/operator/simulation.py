@@ -21,7 +21,9 @@ from tests.operator.world import KEYS, Violation, World
 STEPS = 120
 _ILL_STEPS_MAX = 5
 """Steps in a row that an unhealthy cluster has to bear."""
-_CHANGING = [name for name, (weight, _draw) in drawing.DRAWS.items() if weight >= 7 and name not in {"status", "health"}]
+_CHANGING = [
+    name for name, (weight, _draw) in drawing.DRAWS.items() if weight >= 7 and name not in {"status", "health", "heartbeat"}
+] + ["runbook run", "retired remove"]
 
 
 @dataclass
@@ -40,14 +42,16 @@ class Simulation:
     """
     Args:
         only: The labels of the steps and events to carry out; None: all.
+        is_rough: Draw only commands that change something, most of them runbooks, and let each meet faults.
     """
 
-    def __init__(self, root, seed, *, steps=STEPS, only=None, is_traced=False):
+    def __init__(self, root, seed, *, steps=STEPS, only=None, is_traced=False, is_rough=False):
         self.seed, self.steps, self.only, self.labels = seed, steps, only, []
         random.seed(seed)
         self.rng = rng = random.Random(f"{seed}")
         self.world = World(root, rng, is_traced=is_traced)
-        self.fault_share = rng.choice((0.1, 0.25, 0.25, 0.5))
+        self.fault_share = max(rng.choice((0.1, 0.2, 0.2, 0.4)), is_rough)
+        self.names = [*_CHANGING, *[name for name in _CHANGING if drawing.is_long(name.split())] * 3] if is_rough else None
         weights = events.WEIGHTS | {self._second_operator: 8}
         self.weights = {event: weight * rng.choice((0.1, 1, 1, 3)) for event, weight in weights.items()}
         self._ill_steps = 0
@@ -112,14 +116,14 @@ class Simulation:
             self._ill_steps = 0
         elif kind < 0.1:
             events.happen(world, events.client_writes, rng)
-        elif kind < 0.1 + self.fault_share / 5:
+        elif kind < 0.1 + min(self.fault_share, 0.5) / 5:
             events.happen(world, self._draw_event(rng), rng)
         elif kind > 0.993:
             procedure = rng.choice((procedures.restore, procedures.lose_majority, procedures.lose_majority))
             procedure(world, rng, {"events": self._draw_events(label, rng, is_long=True)})
         else:
             repeats = kind > 0.95 and world.last_words is not None and world.last_words[:2] != ["backup", "save"]
-            line = world.last_words = world.last_words if repeats else drawing.draw_line(world, rng)
+            line = world.last_words = world.last_words if repeats else drawing.draw_line(world, rng, self.names)
             words, manner = drawing.draw_manner(world, rng, line)
             happenings = self._draw_events(label, rng, is_long=drawing.is_long(line), asks=manner.get("answer"))
             first = world.runs.get(line[-1])
@@ -135,7 +139,9 @@ class Simulation:
             return found
         for number in range(rng.choice((1, 1, 2, 3) if is_long else (1, 1, 1, 2))):
             kind = "prompt" if asks and not found else rng.choice(("request", "change", "after"))
-            most = {"prompt": 1, "request": 90 if is_long else 8}.get(kind, 9 if is_long else 1)
+            most = {"prompt": 1, "request": rng.choice((20, 90)) if is_long else 4}.get(
+                kind, rng.choice((6, 18)) if is_long else 1
+            )
             moment, event, name = (kind, rng.randint(1, most)), self._draw_event(rng), f"{label}.{number}"
             if self._takes(name):
                 found[moment] = functools.partial(events.happen, self.world, event, self._chance(name))

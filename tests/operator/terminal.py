@@ -48,7 +48,7 @@ class Terminal(Process):
     """
 
     has_terminal = True
-    is_unplugged = reaches_only_balancer = False
+    is_unplugged = reaches_only_balancer = is_quiet = False
 
     def __init__(self, desk, words, *, is_interactive=False):
         super().__init__(words[0], desk.ahead_s)
