@@ -129,7 +129,7 @@ def page(found: Sequence[tuple[bytes, bytes, int]], following: bytes | None) -> 
 
 def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: bytes, limit: int) -> Reply:
     """Return a page in msgpack with no more than `content`, one of `PACKED`. Blocks."""
-    pacer = Pacer()
+    pacer, applied = Pacer(), store.last_applied
     body: dict[str, object] = {}
     if content == b"count":
         body["count"] = store.count_with_prefix(prefix, after)
@@ -141,7 +141,8 @@ def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: byte
         rows, body["next"] = store.scan(prefix, after, limit)
         body["rows"] = [(key, b"", revision) for key, _, revision in rows]
     reply = Reply(200, msgspec.msgpack.encode(body), b"application/vnd.msgpack")
-    pacer.pause()
+    if store.last_applied != applied:  # otherwise the demand may be only the list's own reads
+        pacer.pause()
     return reply
 
 
