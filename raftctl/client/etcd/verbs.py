@@ -55,7 +55,8 @@ def check_supported(command: str) -> None:
     """Raises: CtlError: `not_supported`, with what helps instead."""
     if not command or command in SUPPORTED:
         return
-    name = command.partition(".")[2].replace("_", "-")
+    module, _, function = command.replace("_bulk.", ".").partition(".")
+    name = f"{module} {function.partition('_')[0]}" if module in {"kv", "retired"} else function.replace("_", "-")
     raise CtlError("not_supported", f"{name} does not work on etcd", hint=instead_of(command))
 
 
