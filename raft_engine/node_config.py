@@ -50,6 +50,7 @@ TOKENS_EXPOSED = "tokens_exposed"
 CLUSTER_NAME_CHARACTERS_MAX = 64
 STATE_MACHINES = ("disk", "memory")
 """The first one is the default."""
+SCRUB_INTERVAL_S = 24 * 3600
 SNAPSHOTS_TO_KEEP_MAX = 1000
 """A larger number is probably a typing error."""
 NODE_ID_MAX = 2**63 - 1
@@ -75,6 +76,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     alarms: tuple[Alarm, ...]
     tls: TlsSettings | None = None
     tokens_file: Path | None = None
+    scrub_interval_s: int = SCRUB_INTERVAL_S
 
 
 def load_node_config(path: Path) -> NodeConfig:
@@ -137,6 +139,7 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         raft=_raft(document),
         state_machine=_state_machine(document),
         snapshots_to_keep=_snapshots_to_keep(document),
+        scrub_interval_s=_scrub_interval_s(document),
         security=security,
         alarms=(*moved, *alarms),
         tls=tls,
@@ -156,6 +159,7 @@ def settings_by_name(config: NodeConfig) -> dict[str, object]:
         "listen.management": config.listen_management,
         "listen.raft": config.listen_raft,
         "storage.snapshots_to_keep": config.snapshots_to_keep,
+        "storage.scrub_interval_s": config.scrub_interval_s,
         "state_machine.kind": config.state_machine,
         "security.tokens": config.tokens_file,
         "security.allowed_hosts": config.security.hosts,
@@ -243,6 +247,17 @@ def _state_machine(document: Mapping[str, object]) -> str:
     if kind not in STATE_MACHINES:
         raise ConfigError(f"state_machine.kind must be {' or '.join(STATE_MACHINES)}, not {kind!r}")
     return kind
+
+
+def _scrub_interval_s(document: Mapping[str, object]) -> int:
+    interval_s = _optional(_table(document, "storage"), "storage.scrub_interval_s", int)
+    if interval_s is None:
+        return SCRUB_INTERVAL_S
+    if not 0 <= interval_s <= 365 * SCRUB_INTERVAL_S:
+        raise ConfigError(
+            f"storage.scrub_interval_s must be 0 (never) to {365 * SCRUB_INTERVAL_S} (a year), not {interval_s}"
+        )
+    return interval_s
 
 
 def _snapshots_to_keep(document: Mapping[str, object]) -> int:

@@ -28,7 +28,12 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         "URL of first member ID. Read only while data_dir is blank: the members then form the cluster without `raftctl init`."
     ),
     "bootstrap.members.ID.raft": Setting("host:port of first member ID. The same on all first members."),
-    "storage.snapshots_to_keep": Setting("Snapshots on the disk; only the newest is ever used, the others are copies.", "1"),
+    "storage.snapshots_to_keep": Setting(
+        "Snapshots on the disk; only the newest is ever used, the others are copies. Above 1, each is a full copy of the "
+        "data instead of a point.",
+        "1",
+    ),
+    "storage.scrub_interval_s": Setting("Every row of the store on disk is verified within this time; 0: never.", "86400"),
     "state_machine.kind": Setting(
         'Where the key-value store keeps its data: `"disk"` or `"memory"`. Nodes of one cluster may differ.', '"disk"'
     ),

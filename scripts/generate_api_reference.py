@@ -29,7 +29,7 @@ PUBLIC: Final = {
     "LogNotFlushed TermMismatch LeaderMismatch LastLogIdMismatch MembershipLogIdMismatch NotInMembers RolledBack "
     "DirectoryLocked NoSuchDirectory WrongDirectory NewerFormat WouldLose",
     "raft_engine.storage.interface": "ChecksWrites MayTakeLong NeedsThread WorksBeside KnowsSizes SealsLater "
-    "HoldsSnapshots HeldSnapshot",
+    "HoldsSnapshots HeldSnapshot DurableStateMachine",
     "raft_engine.storage.snapshot_format": "new_snapshot_id encode_snapshot read_chunks check_snapshot",
     "raft_engine.storage.files": "Files",
     "raft_engine.transport.interface": "TransportEvents",

@@ -156,8 +156,14 @@ class BackupMaker:
     """Creates the backups of one engine, and closes them when it ends."""
 
     def __init__(
-        self, me: PeerId, snapshots: SnapshotStorage, state_machine: StateMachine, names: Callable[[], ClusterNames]
+        self,
+        me: PeerId,
+        snapshots: SnapshotStorage,
+        state_machine: StateMachine,
+        names: Callable[[], ClusterNames],
+        hold_present: Callable[[], tuple[SnapshotMeta, HeldSnapshot]],
     ) -> None:
+        self._hold_present = hold_present
         self._me = me
         self._snapshots = snapshots
         self._state_machine = state_machine
@@ -266,6 +272,8 @@ class BackupMaker:
             meta = self._snapshots.newest()
             if meta is None:
                 break
+            if meta.is_point:
+                return self._hold_present()
             if not isinstance(self._snapshots, HoldsSnapshots):
                 return meta, _ShippedSnapshot(self._snapshots, meta)
             try:

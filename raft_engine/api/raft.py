@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random as chance
+import secrets
 from collections.abc import Callable, Collection, Iterator, Mapping
 
 import msgspec
@@ -32,6 +33,7 @@ from raft_engine.runtime.loop import EngineLike, EngineLoop
 from raft_engine.runtime.startup_recovery import membership_at, restore_node
 from raft_engine.runtime.tickets import Done
 from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine
+from raft_engine.storage.snapshot_format import new_snapshot_id
 from raft_engine.transport.interface import Transport
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import LogIndex, NodeId, PeerId, Ticket
@@ -87,7 +89,7 @@ class Raft(Writes, EngineView):
         self._flags = loop.watch.latest.runtime_flags
         """The last requested flags, so that two changes in a row do not undo each other."""
         self._closing = asyncio.create_task(self._close_when_over(), name="raft-close")
-        self._backups = BackupMaker(loop.watch.latest.me, snapshots, state_machine, names)
+        self._backups = BackupMaker(loop.watch.latest.me, snapshots, state_machine, names, loop.apply_worker.hold_snapshot)
         self.state_machine = state_machine
         self.trigger = Trigger(self._ask)
         self.progress = Progresses(self._watch)
@@ -347,8 +349,14 @@ class Raft(Writes, EngineView):
 
         The chunks are read and verified during iteration, so iterate in a thread. The iterator
         raises `StorageError` if a newer snapshot replaces this one. To keep a copy, use `backup`.
+
+        If the newest snapshot is a point of a `DurableStateMachine`, the result is a snapshot of the
+        present state, which covers the point. Its `size_bytes` is an estimate.
         """
         meta = self._snapshots.newest()
+        if meta is not None and meta.is_point:
+            applied, membership, chunks = self._loop.apply_worker.view()
+            return SnapshotMeta(applied, membership, new_snapshot_id(applied, secrets.randbits(32)), meta.size_bytes), chunks
         return None if meta is None else (meta, self._snapshots.open(meta))
 
     async def backup(self, *, stale: bool = False, timeout_s: float | None = None, backup_id: str = "") -> Backup:

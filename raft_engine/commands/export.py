@@ -1,7 +1,7 @@
 """The content of a data directory as lines of JSON, which other programs can read and verify.
 
     {"line": "head", "format": 1, …}             identity, hard state, and where the log begins and ends
-    {"line": "snapshot", …}                      the newest snapshot, if there is one, followed by its content:
+    {"line": "snapshot", …}                      the newest snapshot (for a point: the database), with its content:
     {"line": "item", …}                            a key, its value and revision, or
     {"line": "idempotency_key", …}                 a command that must not be repeated, or
     {"line": "chunk", …}                           bytes of another state machine's snapshot
@@ -24,11 +24,17 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from raft_engine import __version__
-from raft_engine.errors import StorageError
-from raft_engine.kv.stream import KeyBlock, RememberedBlock, decode_blocks
+from raft_engine.errors import StorageError, StorageFailed
+from raft_engine.kv.disk_store import newest_file
+from raft_engine.kv.inspection import opened_view
+from raft_engine.kv.stream import KeyBlock, RememberedBlock, decode_blocks, encode_state
+from raft_engine.storage.consistency_check import older_than_point
+from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.log_reading import entries_in, newest_snapshot
+from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, received_path
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.log_id import LogId
+from raft_engine.types.snapshot import SnapshotMeta
 
 FORMAT: Final = 1
 Line = dict[str, Any]
@@ -71,6 +77,8 @@ def _guarded(lines: Iterator[Line], missing: list[str]) -> Iterator[Line]:
         yield from lines
     except StorageError as error:
         missing.append(f"{error.message} ({error.path})")
+    except StorageFailed as error:
+        missing.append(str(error))
     except FileNotFoundError as error:
         missing.append(f"{error.filename} does not exist")
 
@@ -93,12 +101,10 @@ def _snapshot(path: Path) -> Iterator[Line]:
     if found is None:
         return
     meta, chunks = found
-    yield {
-        "line": "snapshot",
-        "snapshot_id": meta.snapshot_id,
-        "last_log_id": _log_id(meta.last_log_id),
-        "membership": str(meta.membership.membership),
-    }
+    if meta.is_point:
+        yield from _database(path, meta)
+        return
+    yield _snapshot_line(meta, meta.last_log_id)
     blocks = decode_blocks(chunks, meta.last_log_id)
     try:
         first = next(blocks, None)
@@ -110,6 +116,29 @@ def _snapshot(path: Path) -> Iterator[Line]:
         return
     if first is not None:
         yield from _items(chain([first], blocks))
+
+
+def _database(path: Path, point: SnapshotMeta) -> Iterator[Line]:
+    """Yield the key-value store in place of a point. It may be newer than that."""
+    received = received_path(path / SNAPSHOT_DIRECTORY, point)
+    file = received if received.exists() else newest_file(path / STATE_MACHINE_DIRECTORY)
+    if file is None:
+        message = "the snapshot is a point, and there is no key-value store; only its own program can read another state"
+        raise StorageError(message, path=str(path / STATE_MACHINE_DIRECTORY))
+    with opened_view(file) as view:
+        if view.last_applied < point.last_log_id:
+            raise older_than_point(view.last_applied, point.last_log_id, path)
+        yield _snapshot_line(point, view.last_applied)
+        yield from _items(decode_blocks(encode_state(view), view.last_applied))
+
+
+def _snapshot_line(meta: SnapshotMeta, last_log_id: LogId) -> Line:
+    return {
+        "line": "snapshot",
+        "snapshot_id": meta.snapshot_id,
+        "last_log_id": _log_id(last_log_id),
+        "membership": str(meta.membership.membership),
+    }
 
 
 def _items(blocks: Iterable[KeyBlock | RememberedBlock]) -> Iterator[Line]:

@@ -122,7 +122,8 @@ def _snapshots(snapshots: list[Report] | None) -> list[str]:
 
 
 def _snapshot(snapshot: Report) -> str:
-    text = f"up to {log_id_text(snapshot['last_log_id'])}, {human_bytes(snapshot['size_bytes'])}"
+    size = "a point: the state machine has the data" if snapshot["is_point"] else human_bytes(snapshot["size_bytes"])
+    text = f"up to {log_id_text(snapshot['last_log_id'])}, {size}"
     return text if snapshot["is_whole"] else text + ", damaged"
 
 

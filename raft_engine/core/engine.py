@@ -64,6 +64,7 @@ from raft_engine.core.events import (
     SnapshotBuilt,
     SnapshotChunkStored,
     SnapshotInstalled,
+    SnapshotOpened,
     SnapshotRequested,
     SnapshotSendFailed,
     StepDownRequested,
@@ -156,6 +157,7 @@ class Engine:
         state, out = self.state, self._out
         configuring.set_peers(state, out)
         participation.end_recovery(state, out)
+        snapshotting.on_start(state, now)
         alone = state.is_voter and len(state.membership.voters()) == 1
         state.ticked_at = now
         state.election_deadline = now if alone else now + state.election_timeout()
@@ -220,6 +222,8 @@ class Engine:
             following.on_snapshot_installed(state, event, out)
             snapshotting.resume(state, now, out)
             committing.serve_reads(state, out)
+        elif isinstance(event, SnapshotOpened):
+            snapshot_sending.on_opened(state, event, now, out)
         elif isinstance(event, SnapshotSendFailed):
             snapshot_sending.on_send_failed(state, event, now, out)
         elif isinstance(event, Excluded):

@@ -121,6 +121,13 @@ class SnapshotInstalled(msgspec.Struct, frozen=True):
     meta: SnapshotMeta
 
 
+class SnapshotOpened(msgspec.Struct, frozen=True):
+    """The applied state is ready to be sent to `target` as `meta`, in place of a point."""
+
+    target: PeerId
+    meta: SnapshotMeta
+
+
 class SnapshotSendFailed(msgspec.Struct, frozen=True):
     """The snapshot for `target` could not be read (it was replaced or removed)."""
 
@@ -302,6 +309,7 @@ LocalEvent = (
     | SnapshotBuilt
     | SnapshotChunkStored
     | SnapshotInstalled
+    | SnapshotOpened
     | SnapshotSendFailed
     | ClientWritesRequested
     | WriteRequested

@@ -6,6 +6,8 @@ Rules:
 2. A leader defers the purge while a request in flight to a target needs the entries. It sends no
    new request that needs them, so the wait ends with the answer or with the connection.
 3. `max_in_snapshot_log_to_keep` and `purge_batch_size` limit the policy, not an operator's request.
+4. After a point, the policy keeps the entries that follow a snapshot in transfer, within the limit
+   in bytes. Otherwise its target would need the next one at once.
 Source: openraft `engine/engine_impl.rs` (`trigger_purge_log`), `engine/handler/log_handler/`,
 `replication_handler/`.
 """
@@ -51,7 +53,12 @@ def by_policy(state: RaftState, out: Outbox) -> None:
     covered = state.snapshot.last_log_id.index
     bytes_max = max(state.config.max_in_snapshot_log_bytes_to_keep, state.snapshot.size_bytes)
     surplus = state.log.sizes.end_of_surplus(covered, bytes_max)
-    end = max(covered - state.config.max_in_snapshot_log_to_keep, surplus)
+    end = covered - state.config.max_in_snapshot_log_to_keep
+    if state.snapshot.is_point and state.leader is not None:
+        for progress in state.leader.progress.values():
+            if progress.snapshot is not None and progress.connected:
+                end = min(end, progress.snapshot.last_log_id.index)
+    end = max(end, surplus)
     if end >= state.purge_upto.index + state.config.purge_batch_size:
         _schedule(state, end)
     resume(state, out)

@@ -6,7 +6,7 @@ Source: Raft paper 7; openraft `replication/snapshot_transmitter.rs`.
 
 from __future__ import annotations
 
-from raft_engine.core.events import SnapshotSendFailed
+from raft_engine.core.events import SnapshotOpened, SnapshotSendFailed
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.progress import Mode
 from raft_engine.core.replication import advance_commit, current_target, note_contact, send, send_chunk, ship_snapshot
@@ -42,6 +42,18 @@ def on_chunk_response(state: RaftState, sender: PeerId, response: SnapshotChunkR
     if progress.accept(upto):
         advance_commit(state, leader, out)
     send(state, leader, progress, now, out)
+
+
+def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox) -> None:
+    """Send the state that was opened for a target, if that still waits for the data of a point."""
+    leader = state.leader
+    progress = leader.progress.get(event.target) if leader is not None else None
+    point = progress.snapshot if progress is not None else None
+    if leader is None or progress is None or point is None:
+        return
+    if point.is_point and point.last_log_id <= event.meta.last_log_id:
+        progress.ship(state.next_session(), event.meta)
+        send_chunk(leader, progress, now, out)
 
 
 def on_send_failed(state: RaftState, event: SnapshotSendFailed, now: Millis, out: Outbox) -> None:

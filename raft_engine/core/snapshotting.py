@@ -11,6 +11,9 @@ Rules:
 5. The log is also bounded in bytes: by the larger of a setting and the size of the last snapshot,
    so that snapshots are written no faster than the log. At twice that bound the next build does not
    wait for the pause.
+6. A point takes almost no time, but the purge after it makes a lagging follower need the whole
+   state. So the pause after it follows its size, and a large state keeps a long log.
+7. A single voter whose snapshot is a point, as after a restore, builds a full one after that pause.
 Source: dissertation 5.1; openraft `engine/handler/snapshot_handler/`, `core/raft_core.rs`
 (`trigger_snapshot_by_policy`).
 """
@@ -23,10 +26,13 @@ from raft_engine.core.outbox import Outbox
 from raft_engine.core.state import RaftState, SnapshotWaiter
 from raft_engine.types.ids import Millis
 from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
+from raft_engine.types.snapshot import SnapshotMeta
 
 PAUSE_PER_BUILD = 19
 """The pause after a build by policy, in multiples of its duration: builds take at most 5 % of the
 time."""
+POINT_BYTES_PER_MS = 10_000
+"""A point counts as a build at this speed, which is about that of a full snapshot beside writes."""
 
 
 def on_snapshot_requested(state: RaftState, event: SnapshotRequested, now: Millis, out: Outbox) -> None:
@@ -59,6 +65,24 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
         _build(state, now, out)
 
 
+def on_start(state: RaftState, now: Millis) -> None:
+    """Begin with the pause that follows a point."""
+    _pause(state, state.snapshot, 0.0, now)
+
+
+def for_single_voter(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Replace the point of a single voter by a full snapshot."""
+    is_due = state.config.snapshot_logs_since_last > 0 and now >= state.snapshot_pause_until
+    if is_due and state.applied.index > state.snapshot_tried and len(state.membership.voters()) == 1:
+        _build(state, now, out)
+
+
+def _pause(state: RaftState, meta: SnapshotMeta | None, took_ms: Millis, now: Millis) -> None:
+    if meta is not None and meta.is_point:
+        took_ms = max(took_ms, meta.size_bytes / POINT_BYTES_PER_MS)
+    state.snapshot_pause_until = now + PAUSE_PER_BUILD * took_ms
+
+
 def _build(state: RaftState, now: Millis, out: Outbox) -> None:
     if not state.building_snapshot and state.installing is None:
         state.building_snapshot = True
@@ -71,7 +95,7 @@ def _build(state: RaftState, now: Millis, out: Outbox) -> None:
 def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: Outbox) -> None:
     """Use a finished snapshot, or report that the state machine deferred it."""
     state.building_snapshot = False
-    state.snapshot_pause_until = now + PAUSE_PER_BUILD * (now - state.snapshot_begun_at)
+    _pause(state, event.meta, now - state.snapshot_begun_at, now)
     if event.meta is None:
         for waiter in state.snapshot_waiters:
             detail = event.failure or "the state machine deferred the snapshot"

@@ -56,6 +56,8 @@ def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
         purging.expire(state, now, out)
         snapshotting.expire(state, now, out)
     snapshotting.by_policy(state, now, out)
+    if state.snapshot.is_point:
+        snapshotting.for_single_voter(state, now, out)
     reading.expire(state, now, out)
     expire_election(state, now, out)
 

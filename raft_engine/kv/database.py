@@ -7,7 +7,8 @@ errors.
 
 Every transaction changes all three, so the data always matches the applied log id. The write-ahead
 log is synced before each checkpoint and not at each commit (`synchronous=NORMAL`). A power failure
-may remove the newest transactions, but only as a whole, and the node's log has their entries.
+may remove the newest transactions, but only as a whole, and the node's log has their entries:
+it is purged only after `sync`.
 SQLite does not detect altered pages, so every row carries a checksum that each read verifies.
 Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; decision 10.
 """
@@ -17,7 +18,9 @@ from __future__ import annotations
 import os
 import sqlite3
 import threading
+import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
 from functools import lru_cache
 from pathlib import Path
 from typing import Final, NoReturn
@@ -25,19 +28,20 @@ from zlib import crc32
 
 import msgspec
 
-from raft_engine.errors import Damaged, NewerFormat, StorageFailed
+from raft_engine.errors import Damaged, NewerFormat, StorageError, StorageFailed
 from raft_engine.kv.blocks import Block, Row, pack_blocks
 from raft_engine.kv.commands import Applied, ConditionFailed
 from raft_engine.kv.extension import read_block, with_extension
 from raft_engine.kv.views import Item, Remembered
-from raft_engine.storage.files import DISK_FAILS_ADVICE, FILE_MODE, NO_SPACE_ADVICE
+from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE, Files, storage_failed
 from raft_engine.storage.spare_descriptors import SPARES
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
 FORMAT: Final = 1
 REBUILD_HINT: Final = (
-    "log and snapshots are not affected: stop the node and move its sm/ directory away; the next start rebuilds it"
+    "rebuild the node from the others: raftctl rejoin-node, after raft-engine serve --stopped if it does not start; "
+    "for a single voter, raft-engine inspect shows the steps"
 )
 Field = bytes | bytearray | int
 """A value bound to a statement: see `bound`."""
@@ -50,6 +54,10 @@ _READER_CACHE_KIB: Final = 2 * 1024
 _VIEW_CACHE_KIB: Final = 4 * 1024
 """Each layer adds its new rows in order, so a scan has one page of every layer in use."""
 _FETCH_ROWS: Final = 256
+_BUSY_S: Final = 10
+_CHECKPOINT_TRIES: Final = 10
+_CHECKPOINT_RETRY_S: Final = 0.003
+"""Enough for the read of a key or of a page of a list to end."""
 _ADVICE: Final = {
     "SQLITE_FULL": NO_SPACE_ADVICE,
     "SQLITE_IOERR_READ": DISK_FAILS_ADVICE,
@@ -106,20 +114,32 @@ class Database:
     with.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, files: Files | None = None) -> None:
         """Open the file, or create it.
 
         May raise Damaged, NewerFormat or StorageFailed.
         """
         self.path = path
         self._reading = threading.Lock()
-        is_new = not path.exists()
+        self._files = files or Files()
+        self._reading_file = threading.Lock()
         try:
-            if is_new:
-                # SQLite gives its other files the mode of this one.
-                os.close(os.open(path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, FILE_MODE))
+            # SQLite gives its other files the mode of this one. Closing any descriptor of the file
+            # would drop SQLite's locks, so this one stays open.
+            self._descriptor = self._files.open(path, create=True)
+        except OSError as error:
+            raise_translated(error, "opening the state machine", path)
+        try:
+            self._connect()
+        except BaseException:
+            self._files.close(self._descriptor)
+            raise
+
+    def _connect(self) -> None:
+        path = self.path
+        try:
             self._writer = connect(path, WRITER_CACHE_KIB)
-        except (OSError, sqlite3.Error) as error:
+        except sqlite3.Error as error:
             raise_translated(error, "opening the state machine", path)
         try:
             self._writer.execute("PRAGMA journal_mode = WAL")
@@ -155,6 +175,10 @@ class Database:
         with self._reading:
             self._reader.close()
         self._writer.close()
+        with self._reading_file:
+            descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:
+            self._files.close(descriptor)
 
     # --- writing ----------------------------------------------------------------------------------
 
@@ -226,11 +250,49 @@ class Database:
         """Move the write-ahead log into the file if it has grown beyond `wal_bytes_max`; readers
         are not blocked.
         """
+        if self.wal_bytes() > wal_bytes_max:
+            self._checkpoint("PASSIVE")
+
+    def shrink(self) -> bool:
+        """Move the write-ahead log into the file and truncate it, as far as readers allow. Return
+        whether the file holds every commit.
+        """
+        return self._checkpoint("TRUNCATE")
+
+    def complete_file(self) -> bool:
+        """Do the same as `shrink`, but wait a moment for readers."""
+        for _ in range(_CHECKPOINT_TRIES):
+            if self.shrink():
+                return True
+            time.sleep(_CHECKPOINT_RETRY_S)
+        return False
+
+    def _checkpoint(self, mode: str) -> bool:
         try:
-            if self.wal_bytes() > wal_bytes_max:
-                self._writer.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+            self._writer.execute("PRAGMA busy_timeout = 0")
+            _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()
+            self._writer.execute(f"PRAGMA busy_timeout = {_BUSY_S * 1000}")
         except sqlite3.Error as error:
             raise_translated(error, "checkpointing the state machine", self.path)
+        return bool(frames == moved >= 0)
+
+    def sync(self) -> int:
+        """Make every commit durable, and return the size of the file. May raise StorageFailed.
+
+        A checkpoint alone is not enough: beside a view it may do nothing.
+        """
+        files, wal = self._files, self.path.with_name(f"{self.path.name}-wal")
+        try:
+            descriptor = files.open(wal)  # SQLite has no locks on this file
+            try:
+                files.fsync(descriptor)
+            finally:
+                files.close(descriptor)
+            files.fsync_dir(self.path.parent)
+            self.shrink()
+            return self.file_size()
+        except OSError as error:
+            raise storage_failed(error, "syncing the state machine", self.path) from error
 
     def wal_bytes(self) -> int:
         try:
@@ -255,6 +317,18 @@ class Database:
             return None
         value, revision, crc = row
         return checked_item(key, value, revision, crc, self.path)
+
+    def file_size(self) -> int:
+        """Return the size of the file without its write-ahead log. May raise OSError."""
+        with self._reading_file:
+            return self._files.size(self._descriptor)
+
+    def read_file(self, offset: int, count: int) -> bytes:
+        """Return bytes of the file. May raise OSError, or StorageError if it is closed."""
+        with self._reading_file:
+            if self._descriptor < 0:
+                raise StorageError("the database is closed", path=str(self.path))
+            return self._files.pread(self._descriptor, count, offset)
 
     def recall(self, key: bytes) -> Numbered | None:
         """Return the stored result for an idempotency key. Fails as `get`."""
@@ -286,6 +360,8 @@ class Pinned:
 
     def __init__(self, path: Path, uri: str | None = None) -> None:
         self._path = path
+        self.read_count = 0
+        """The number of keys that `blocks` has yielded."""
         with SPARES.lent():
             self._connection = connect(path if uri is None else uri, _VIEW_CACHE_KIB)
             try:
@@ -295,11 +371,35 @@ class Pinned:
                 self._connection.close()
                 raise
 
+    @property
+    def last_applied(self) -> LogId:
+        return self.meta.applied
+
+    @property
+    def key_count(self) -> int:
+        return self.meta.key_count
+
+    @property
+    def remembered_count(self) -> int:
+        return self.meta.window_to - self.meta.window_from
+
+    def copy_to(self, path: Path) -> None:
+        """Copy the pages of this view into an empty file, not durably. May raise Damaged or
+        StorageFailed.
+        """
+        try:
+            with closing(connect(path, _VIEW_CACHE_KIB)) as copy:
+                copy.execute("PRAGMA journal_mode = OFF")
+                copy.execute("PRAGMA synchronous = OFF")
+                self._connection.backup(copy)
+        except sqlite3.Error as error:
+            raise_translated(error, "copying the state machine", self._path)
+
     def blocks(self) -> Iterator[Block]:
         """Yield the keys in order. May raise Damaged or StorageFailed."""
         count = 0
         for block in read_blocks(self._connection, self._path):
-            count += block.row_count
+            self.read_count = count = count + block.row_count
             yield block
         if count != self.meta.key_count:
             raise Damaged(f"it has {count} of {self.meta.key_count} keys", path=str(self._path), hint=REBUILD_HINT)
@@ -363,9 +463,10 @@ def connect(path: Path | str, cache_kib: int) -> sqlite3.Connection:
     """Return a connection to the database at `path`; a string is taken as a URI."""
     is_uri = isinstance(path, str)
     connection = with_extension(
-        lambda: sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=10, uri=is_uri)
+        lambda: sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=_BUSY_S, uri=is_uri)
     )
     try:
+        connection.execute("PRAGMA trusted_schema = OFF")  # the file may have come from a peer
         connection.execute(f"PRAGMA cache_size = -{cache_kib}")
     except sqlite3.Error:
         connection.close()

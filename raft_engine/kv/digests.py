@@ -18,6 +18,7 @@ from concurrent.futures import Future
 from threading import Condition, Thread
 from typing import Final
 
+from raft_engine.errors import Damaged, StorageFailed
 from raft_engine.kv.stream import digest_steps
 from raft_engine.kv.views import View
 from raft_engine.types.ids import LogIndex
@@ -81,6 +82,14 @@ class Digest:
             self.value.set_running_or_notify_cancel()  # wakes the waiting callers
 
     @property
+    def damage(self) -> str:
+        """Why the view could not be read, if the stored data are the cause."""
+        found = self._found
+        if isinstance(found, StorageFailed) and (found.error_name or "").startswith("SQLITE_IOERR"):
+            return str(found)
+        return found.message if isinstance(found, Damaged) else ""
+
+    @property
     def is_over(self) -> bool:
         return self.value.done()
 
@@ -101,6 +110,8 @@ class Digests:
         self._thread: Thread | None = None
         """Runs while there is a digest to compute or to drop."""
         self._is_closed = False
+        self.damage = ""
+        """What a digest found to be wrong with the stored data, if anything."""
 
     def close(self) -> None:
         """Cancel unfinished digests, and let the thread end."""
@@ -110,10 +121,13 @@ class Digests:
                 self._give_up(digest)
             self._changed.notify_all()
 
-    def mark(self, view: View) -> None:
-        """Add a mark; if there are too many, drop the oldest."""
+    def mark(self, view: View, value: str = "") -> None:
+        """Add a mark, with its digest if that is known; if there are too many, drop the oldest."""
         with self._changed:
             newest = self._marks[view.last_applied.index] = Digest(view)
+            if value:
+                newest.value.set_result(value)
+                newest.settle()
             while len(self._marks) > MARKS_MAX:
                 self._give_up(self._marks.pop(next(iter(self._marks))))
             if newest.log_id.index in self._awaited:
@@ -134,6 +148,13 @@ class Digests:
             if len(self._awaited) > AWAITED_MAX:
                 del self._awaited[next(iter(self._awaited))]
             return None
+
+    def anew(self, view: View) -> Digest:
+        """Request and return a digest that reads `view`, even if that of its entry is known."""
+        with self._changed:
+            digest = Digest(view)
+            self._ask(digest)
+            return digest
 
     def of_now(self, last_applied: LogId, take_view: Callable[[], View]) -> Digest:
         """Return the digest of the current state, or a requested one that has not started: many
@@ -201,6 +222,7 @@ class Digests:
         """
         with self._changed:
             if self._working is not None:
+                self.damage = self._working.damage or self.damage
                 self._working.settle()
                 self._working = None
             while (digest := self._first()) is None:

@@ -14,7 +14,8 @@ A snapshot or digest ends the current layer; the thread opens a view of the data
 committing that layer, and then continues.
 
 The directory contains one file `state-<n>.db` (SQLite adds `-wal` and `-shm`). A snapshot is
-restored into `state-<n + 1>.db`, which replaces the old file when it is durable.
+restored into `state-<n + 1>.db`, which replaces the old file when it is durable. So does the file of
+a leader. A point syncs the database right after a commit, in the writing thread.
 """
 
 from __future__ import annotations
@@ -27,23 +28,28 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
-from raft_engine.errors import Panicked, RaftError, Stopped
+from raft_engine.errors import Damaged, Panicked, RaftError, Stopped
 from raft_engine.kv.building import build_database
 from raft_engine.kv.commands import Result
-from raft_engine.kv.database import Database, Numbered
+from raft_engine.kv.database import FORMAT, REBUILD_HINT, Database, Numbered
+from raft_engine.kv.digests import Digest
 from raft_engine.kv.disk_view import DiskView, open_view
+from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database
 from raft_engine.kv.listing import Lister, Span, changes_from
 from raft_engine.kv.plain_puts import update_items
 from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent, ReadCache
 from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row
-from raft_engine.kv.stream import encode_state
-from raft_engine.kv.views import Item, Remembered, View
+from raft_engine.kv.stream import STATE_MACHINE, encode_state
+from raft_engine.kv.views import Item, Remembered
 from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.interface import SendsFile
 from raft_engine.types.entry import Entry
 from raft_engine.types.log_id import LogId
 
@@ -68,6 +74,8 @@ CHECKPOINT_BYTES: Final = 16 * 1024 * 1024
 """The size at which the write-ahead log is moved into the file."""
 HELD_BACK_BYTES_MAX: Final = 256 * 1024 * 1024
 """Open views prevent that. From this size on they should be released."""
+SHRINK_EVERY_S: Final = 0.25
+"""How often an idle store tries to shrink a larger write-ahead log, which a view prevents."""
 COUNTED_ITEMS_MAX: Final = 1000
 """The number of keys includes at most this many waiting changes; counting more would take long."""
 SLOW_READ_S: Final = 0.005
@@ -92,7 +100,7 @@ class _Layer:
     changed.
     """
 
-    __slots__ = ("applied", "items", "remembered", "size_bytes", "views", "window")
+    __slots__ = ("applied", "items", "jobs", "remembered", "size_bytes", "views", "window")
 
     def __init__(self) -> None:
         self.items: dict[bytes, Item | None] = {}
@@ -104,6 +112,8 @@ class _Layer:
         self.window = (0, 0)
         self.views: list[weakref.ref[DiskView]] = []
         """Views to open after the commit, if they are still referenced."""
+        self.jobs: list[tuple[Callable[[Database], Any], Future[Any]]] = []
+        """Calls to make after the commit and before that, with their results."""
 
 
 class _Now(msgspec.Struct, frozen=True):
@@ -120,10 +130,11 @@ class _Now(msgspec.Struct, frozen=True):
     read: ReadCache
 
 
-class DiskStore(KeyValueStore):
+class DiskStore(KeyValueStore, SendsFile):
     """A database with layers of newer changes."""
 
     is_on_disk = True
+    file_format = f"{STATE_MACHINE}/{FORMAT}"
 
     def __init__(self, directory: Path, *, files: Files | None = None, write_after_s: float = WRITE_AFTER_S) -> None:
         """Open the store in the directory, or create an empty one.
@@ -135,6 +146,9 @@ class DiskStore(KeyValueStore):
         self._files = files or Files()
         self._write_after_s = write_after_s
         self._views: weakref.WeakSet[DiskView] = weakref.WeakSet()
+        self._held: list[weakref.ref[HeldDatabase]] = []
+        self._checked: tuple[LogId, str] | None = None
+        """The last entry and the digest of the file that was checked last."""
         self._failure: RaftError | None = None
         self._on_failure: Callable[[RaftError], None] | None = None
         self._is_closed = False
@@ -155,7 +169,7 @@ class DiskStore(KeyValueStore):
         except OSError as error:
             raise storage_failed(error, "opening the state machine", directory) from error
         self._number = number
-        database = Database(self._path(number))
+        database = Database(self._path(number), self._files)
         self._now = _Now((_Layer(),), database, Lister(database.path), ReadCache())
         self._continue_from(database)
         self._thread = threading.Thread(target=self._write_layers, name="kv-writer", daemon=True)
@@ -167,10 +181,14 @@ class DiskStore(KeyValueStore):
         """
         if not self._directory.exists():
             self._files.mkdir(self._directory)
-            self._files.fsync_dir(self._directory.parent)
+        # a killed process may have left names that are not durable
+        self._files.fsync_dir(self._directory.parent)
+        self._files.fsync_dir(self._directory)
         numbers = _numbered_files(self._directory)
         newest = max(numbers.values(), default=1)
         for path in [self._directory / _BUILDING_NAME, *(path for path, number in numbers.items() if number < newest)]:
+            self._remove(path)
+        for path in self._directory.glob(f"sending-*{COPY_SUFFIX}"):
             self._remove(path)
         return newest
 
@@ -224,22 +242,31 @@ class DiskStore(KeyValueStore):
         return encode_state(view)
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
-        self.flush()  # also opens the waiting views
-        number = self._number + 1
         building = self._directory / _BUILDING_NAME
         try:
             self._remove(building)
             build_database(building, chunks, last_log_id, self._files)
-            self._files.rename(building, self._path(number))
+        except OSError as error:
+            raise storage_failed(error, "restoring the state machine", self._directory) from error
+        self._replace_by(building)
+
+    def _replace_by(self, path: Path) -> None:
+        """Continue with a complete and durable database."""
+        self._check_sound()
+        number = self._number + 1
+        try:
+            self._files.rename(path, self._path(number))
             self._files.fsync_dir(self._directory)
         except OSError as error:
             raise storage_failed(error, "restoring the state machine", self._directory) from error
-        replacement = Database(self._path(number))
+        replacement = Database(self._path(number), self._files)
         with self._gate:
+            self._flush()  # also opens the waiting views
             replaced, lister = self._now.database, self._now.lister
             self._now = _Now((_Layer(),), replacement, Lister(replacement.path), ReadCache())
             self._number = number
             self._continue_from(replacement)
+            self._digests.damage = ""
         lister.close()
         replaced.close()
         try:
@@ -252,11 +279,14 @@ class DiskStore(KeyValueStore):
         Damaged.
         """
         with self._gate:
-            self._is_urgent = True
-            self._changed.notify_all()
-            while not self._is_written() and self._failure is None:
-                self._changed.wait()
-            self._check_sound()
+            self._flush()
+
+    def _flush(self) -> None:
+        self._is_urgent = True
+        self._changed.notify_all()
+        while not self._is_written() and self._failure is None:
+            self._changed.wait()
+        self._check_sound()
 
     def close(self) -> None:
         with self._gate:
@@ -275,6 +305,57 @@ class DiskStore(KeyValueStore):
     def _check_sound(self) -> None:
         if self._failure is not None:
             raise self._failure
+
+    # --- SendsFile --------------------------------------------------------------------------------
+
+    def make_durable(self) -> int:
+        with self._gate:
+            synced = self._after_commit(Database.sync)
+            self._freeze(self.last_applied)
+            self._changed.notify_all()
+        return synced.result()
+
+    def hold_file(self) -> HeldDatabase:
+        """Return the file. Once it is sent, its digest is computed as that of a mark, to be compared
+        with the receiver's.
+        """
+        if self.damage:
+            raise Damaged(self.damage, path=str(self._directory), hint=REBUILD_HINT)
+        with self._gate:
+            is_in_file = self._after_commit(Database.complete_file)
+            for_digest = self._add_view(self.last_applied)
+            view = self._view(self.last_applied)
+            held = HeldDatabase(self._now.database, view, is_in_file, self._files, partial(self._digests.mark, for_digest))
+            self._held = [*(reference for reference in self._held if reference() is not None), weakref.ref(held)]
+        return held
+
+    def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
+        self._checked = last_log_id, check_database(path, last_log_id, progress)
+
+    def restore_file(self, path: Path, last_log_id: LogId) -> None:
+        self._replace_by(path)
+        if self._checked is not None and self._checked[0] == last_log_id:
+            self._digests.mark(DiskView(last_log_id), self._checked[1])
+
+    def _after_commit(self, job: Callable[[Database], T]) -> Future[T]:
+        """Let the writing thread call `job` when it has committed the newest layer."""
+        self._check_open()
+        self._check_sound()
+        result: Future[T] = Future()
+        self._now.layers[0].jobs.append((job, result))
+        return result
+
+    # --- scrubbing --------------------------------------------------------------------------------
+
+    def scrub(self) -> Digest:
+        """Begin to read and verify every row. What is wrong is in `damage` afterwards."""
+        with self._gate:
+            return self._digests.anew(self._view(self.last_applied))
+
+    @property
+    def damage(self) -> str:
+        """What a scan of all rows has found to be wrong, if anything."""
+        return self._digests.damage
 
     # --- reading ----------------------------------------------------------------------------------
 
@@ -421,14 +502,19 @@ class DiskStore(KeyValueStore):
     def spool_directory(self) -> Path | None:
         return self._directory if self._now.database.wal_bytes() > HELD_BACK_BYTES_MAX else None
 
-    def _view(self, last_applied: LogId) -> View:
+    def _view(self, last_applied: LogId) -> DiskView:
+        view = self._add_view(last_applied)
+        self._freeze(last_applied)
+        self._changed.notify_all()
+        return view
+
+    def _add_view(self, last_applied: LogId) -> DiskView:
+        """Return a view that is opened after the newest layer, which must be frozen next."""
         self._check_open()
         self._check_sound()
         view = DiskView(last_applied)
         self._views.add(view)
         self._now.layers[0].views.append(weakref.ref(view))
-        self._freeze(last_applied)
-        self._changed.notify_all()
         return view
 
     # --- writing ----------------------------------------------------------------------------------
@@ -486,14 +572,22 @@ class DiskStore(KeyValueStore):
                     self._changed.notify_all()
                     if self._is_closed:
                         return None
-                    self._is_idle = True
-                    self._changed.wait()
-                    self._is_idle = False
+                    self._wait_idle()
                 else:
                     self._collect()
                     self._is_urgent = False
                     if len(self._now.layers) == 1:
                         self._freeze(self.last_applied)
+
+    def _wait_idle(self) -> None:
+        """Wait for changes. Meanwhile shrink a write-ahead log that has grown beside a view."""
+        is_large = self._now.database.wal_bytes() > CHECKPOINT_BYTES
+        self._is_idle = True
+        is_woken = self._changed.wait(SHRINK_EVERY_S if is_large else None)
+        self._is_idle = False
+        if not (is_woken or self._is_closed):
+            self._after_commit(Database.shrink)
+            self._freeze(self.last_applied)
 
     def _collect(self) -> None:
         """Wait until enough changes are collected; in a large store for longer, while many come."""
@@ -515,9 +609,14 @@ class DiskStore(KeyValueStore):
         begun = time.monotonic()
         if layer.items or layer.remembered or applied != self._durable:
             database.write(layer.items, list(layer.remembered.values()), applied, layer.window)
+        for job, result in layer.jobs:
+            result.set_result(job(database))
         for reference in layer.views:
             open_view(reference, database)
         database.checkpoint(CHECKPOINT_BYTES)
+        if self._held and database.wal_bytes() > HELD_BACK_BYTES_MAX:
+            for held in filter(None, [reference() for reference in self._held]):
+                held.let_go()
         if layer.size_bytes > LAYER_BYTES // 2:
             self._write_s_per_byte = (time.monotonic() - begun) / layer.size_bytes
         with self._gate:
@@ -534,6 +633,9 @@ class DiskStore(KeyValueStore):
             self._failure, on_failure = error, self._on_failure
             self._changed.notify_all()
             views = [reference() for layer in self._now.layers for reference in layer.views]
+            waiting = [result for layer in self._now.layers for _, result in layer.jobs if not result.done()]
+        for result in waiting:
+            result.set_exception(error)
         for view in views:
             if view is not None:
                 view.fail(error)
@@ -547,6 +649,16 @@ def _growth(key_count: int) -> int:
 
 def _numbered_files(directory: Path) -> dict[Path, int]:
     return {path: int(found[1]) for path in directory.iterdir() if (found := _FILE_PATTERN.fullmatch(path.name))}
+
+
+def build_first(directory: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> int:
+    """Build the store of a snapshot in an empty directory that nothing uses before this returns, and
+    return its size. Fails as `build_database`.
+    """
+    path = directory / "state-1.db"
+    build_database(path, chunks, last_log_id, files)
+    files.fsync_dir(directory)
+    return path.stat().st_size
 
 
 def newest_file(directory: Path) -> Path | None:

@@ -31,12 +31,15 @@ class DiskView:
 
     @property
     def key_count(self) -> int:
-        return self._pinned.result().meta.key_count
+        return self.pinned.key_count
+
+    @property
+    def pinned(self) -> Pinned:
+        return self._pinned.result()
 
     @property
     def remembered_count(self) -> int:
-        meta = self._pinned.result().meta
-        return meta.window_to - meta.window_from
+        return self.pinned.remembered_count
 
     @property
     def is_open(self) -> bool:

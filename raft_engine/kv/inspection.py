@@ -12,7 +12,7 @@ import shutil
 import sqlite3
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
@@ -43,8 +43,8 @@ def describe_state_machine(
         return None, []
     report: Report = {"file": path.name, "size_bytes": path.stat().st_size}
     try:
-        with _readable(path) as uri:
-            report |= _verified(path, uri, progress or (lambda *_: None))
+        with opened_view(path) as view:
+            report |= _verified(view, progress or (lambda *_: None))
     except StorageError as error:
         return report, [{"path": error.path, "offset": error.offset, "message": error.message}]
     except (StorageFailed, OSError) as error:
@@ -79,21 +79,26 @@ def _operation(operation: WireOperation) -> Report:
     return report | {"condition": None if condition is None else named}
 
 
-def _verified(path: Path, uri: str, progress: Callable[[int, int], None]) -> Report:
-    try:
-        view = Pinned(path, uri)
-    except sqlite3.Error as error:
-        raise_translated(error, "reading the state machine", path)
-    try:
-        meta = view.meta
-        done = 0
-        for block in view.blocks():
-            progress(done, meta.key_count)
-            done += block.row_count
-        remembered = sum(1 for _ in view.remembered())
-        progress(meta.key_count, meta.key_count)
-    finally:
-        view.close()
+@contextmanager
+def opened_view(path: Path) -> Iterator[Pinned]:
+    """Yield a view of a database, without changing any file. May raise StorageError, StorageFailed
+    or OSError.
+    """
+    with _readable(path) as uri:
+        try:
+            view = Pinned(path, uri)
+        except sqlite3.Error as error:
+            raise_translated(error, "reading the state machine", path)
+        with closing(view):
+            yield view
+
+
+def _verified(view: Pinned, progress: Callable[[int, int], None]) -> Report:
+    meta = view.meta
+    for _block in view.blocks():
+        progress(view.read_count, meta.key_count)
+    remembered = sum(1 for _ in view.remembered())
+    progress(meta.key_count, meta.key_count)
     applied = meta.applied
     return {
         "applied": None

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Final
 
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.disk_store import DiskStore, build_first
 from raft_engine.kv.stream import STATE_MACHINE, as_of
 from raft_engine.storage.directory.new_cluster import StateKind
 
-KEY_VALUE_STATE: Final = StateKind(STATE_MACHINE, lambda directory: closing(DiskStore(directory)), as_of)
+KEY_VALUE_STATE: Final = StateKind(STATE_MACHINE, lambda directory: closing(DiskStore(directory)), as_of, build_first)

@@ -157,7 +157,7 @@ def begin_with_backup(
         else (),
     )
     retired = begin_cluster(
-        site.directory, new, site.address, base, lambda _scratch: kind.as_of(base, reader.chunks()), _FILES
+        site.directory, new, site.address, base, lambda _scratch: kind.as_of(base, reader.chunks()), _FILES, kind.build
     )
     if retired and is_blank:
         remove_tree(site.directory / retired, _FILES)
@@ -258,7 +258,9 @@ def follow_plan(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Ident
     finish_interrupted(site.directory, _FILES)
     base = LogId(Term(plan.base.term), site.node_id, LogIndex(plan.base.index))
     source = replay(site.directory, last, kind.open, _FILES)
-    return begin_cluster(site.directory, new, site.address, base, lambda scratch: kind.as_of(base, source(scratch)), _FILES)
+    return begin_cluster(
+        site.directory, new, site.address, base, lambda scratch: kind.as_of(base, source(scratch)), _FILES, kind.build
+    )
 
 
 def _last_of(survivor: Survivor) -> LogId:

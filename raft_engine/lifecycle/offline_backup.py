@@ -1,6 +1,7 @@
 """Saves the key-value state in a data directory as a backup, without a running node.
 
-Snapshot and log are replayed into a temporary store beside the new file.
+The log is replayed into a temporary store beside the new file, which begins with the snapshot or
+with a copy of the database.
 """
 
 from __future__ import annotations
@@ -9,7 +10,6 @@ import datetime as dt
 import os
 import secrets
 import tempfile
-from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -17,10 +17,11 @@ from raft_engine import __version__
 from raft_engine.errors import StorageError
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.inspection import describe_state_machine
+from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, BackupDescription, encode_backup
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
-from raft_engine.storage.directory.new_cluster import replay_into
+from raft_engine.storage.directory.new_cluster import replayed
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.storage.identity import Identity, load_identity
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
@@ -51,8 +52,8 @@ def save_offline(directory: Path, target: Path) -> SavedOffline:
     files = Files()
     identity = _identity_of(directory, files)
     with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
-        with closing(DiskStore(Path(scratch) / "state")) as store:
-            term_ends = replay_into(store, directory, files)
+        with replayed(directory, KEY_VALUE_STATE.open, Path(scratch) / "state", files) as (store, term_ends):
+            assert isinstance(store, DiskStore)
             last = term_ends[-1]
             committed = min(_committed(directory, files), last)
             if not store.key_count:

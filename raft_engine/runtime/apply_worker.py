@@ -8,9 +8,10 @@ long.
 - A state machine that may take long (`MayTakeLong`) is called in a thread.
 - Entries that are no longer in memory are first read by a thread.
 
-A thread writes a snapshot from a view of the state, while more entries are applied. A received
-snapshot is also restored by a thread; no entries are applied meanwhile. Both are abandoned when the
-engine ends, as the next start does not need them.
+A thread saves a point, or writes a snapshot from a view of the state, while more entries are
+applied. A received snapshot is also restored by a thread; no entries are applied meanwhile. Both are
+abandoned when the engine ends, as the next start does not need them. A point has no data, so other
+threads take views of the present state between two batches of entries.
 An exception of the state machine ends the engine: its state may differ from that of other nodes.
 Only one during a snapshot does not; that is an alarm until a later snapshot succeeds.
 Source: openraft `core/sm/`; dissertation 5.1.
@@ -19,6 +20,7 @@ Source: openraft `core/sm/`; dissertation 5.1.
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -28,8 +30,9 @@ from typing import Final
 from raft_engine.core.commands import Apply, BuildSnapshot, InstallSnapshot, StoreSnapshotChunk
 from raft_engine.core.events import Applied, Event, SnapshotBuilt, SnapshotChunkStored, SnapshotInstalled
 from raft_engine.errors import Panicked, SnapshotDeferred, Stopped
+from raft_engine.runtime.durable_points import Points
 from raft_engine.runtime.entry_cache import EntryCache
-from raft_engine.runtime.io_threads import IoThreads
+from raft_engine.runtime.io_threads import IoThreads, off_the_loop
 from raft_engine.runtime.state_machine_errors import (
     SnapshotFailed,
     raise_state_machine_error,
@@ -37,7 +40,16 @@ from raft_engine.runtime.state_machine_errors import (
     state_machine_errors,
     with_snapshot_errors,
 )
-from raft_engine.storage.interface import LogStorage, MayTakeLong, NeedsThread, SnapshotStorage, StateMachine
+from raft_engine.storage.interface import (
+    HeldSnapshot,
+    LogStorage,
+    MayTakeLong,
+    NeedsThread,
+    SendsFile,
+    SnapshotStorage,
+    StateMachine,
+)
+from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.types.counters import Counters
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.ids import LogIndex
@@ -83,6 +95,7 @@ class ApplyWorker:
         self._is_watched = not isinstance(state_machine, MayTakeLong)
         """Whether to warn if the state machine occupies the event loop for long."""
         self._snapshots = snapshots
+        self.points = Points(state_machine, snapshots)
         self._log = log
         self._cache = cache
         self._threads = threads
@@ -90,6 +103,8 @@ class ApplyWorker:
         self._applied = applied
         self._membership = membership
         """The configuration at `applied`, which a snapshot includes."""
+        self._gate = threading.Lock()
+        """Held while the state machine and these two change, and while a view is taken."""
         self._queue: deque[StateMachineCommand] = deque()
         self._found: list[Entry] = []
         """The next entries to apply, if they had to be read from the log."""
@@ -138,9 +153,12 @@ class ApplyWorker:
             Stopped: The snapshot was abandoned.
         """
         for chunk in chunks:
-            if self._is_abandoned:
-                raise Stopped("the engine has ended; the snapshot was abandoned")
+            self._check_running()
             yield chunk
+
+    def _check_running(self) -> None:
+        if self._is_abandoned:
+            raise Stopped("the engine has ended; the snapshot was abandoned")
 
     # -- applying ----------------------------------------------------------------------------------
 
@@ -162,7 +180,7 @@ class ApplyWorker:
             on_disk = LogIndex(self._cache.upto_on_disk(upto))
             self._threads.run(partial(self._log.read, LogIndex(after), on_disk, READ_BYTES), self._apply_found)
             return
-        if self._may_take_long():
+        if self._may_take_long() or self._gate.locked():
             self._apply_in_thread(piece)
             return
         try:
@@ -204,8 +222,12 @@ class ApplyWorker:
 
     def _apply(self, entries: list[Entry]) -> Sequence[object]:
         """Return the state machine's results. Runs on the event loop or in a thread."""
+        last = entries[-1]
         try:
-            results = self._state_machine.apply(entries)
+            with self._gate:
+                results = self._state_machine.apply(entries)
+                self._note_membership(entries)
+                self._applied = LogId(last.term, last.node_id, last.index)
         except Exception as error:
             raise_state_machine_error(error, partial(_applying, entries))
             raise
@@ -216,9 +238,6 @@ class ApplyWorker:
         return results
 
     def _note_applied(self, entries: list[Entry], results: Sequence[object]) -> None:
-        self._note_membership(entries)
-        last = entries[-1]
-        self._applied = LogId(last.term, last.node_id, last.index)
         command = self._queue[0]
         assert isinstance(command, Apply), command
         if self._applied.index >= command.upto.index:
@@ -238,10 +257,13 @@ class ApplyWorker:
         self._queue.popleft()
         self._building = True
         applied, membership = self._applied, self._membership
+        if self.points.is_enough_for(membership):
+            self._threads.run(partial(self._save_point, applied, membership), self._built)
+            return
 
         def take_view() -> Iterator[bytes] | SnapshotDeferred:
             try:
-                with snapshot_errors(applied):
+                with self._gate, snapshot_errors(applied):
                     return self._state_machine.snapshot()
             except SnapshotDeferred as error:
                 return error
@@ -273,6 +295,13 @@ class ApplyWorker:
         except SnapshotDeferred as error:
             return error
 
+    def _save_point(self, applied: LogId, membership: StoredMembership) -> SnapshotMeta | SnapshotDeferred:
+        try:
+            with snapshot_errors(applied):
+                return self.points.save(applied, membership)
+        except SnapshotDeferred as error:
+            return error
+
     def _built(self, outcome: SnapshotMeta | SnapshotDeferred) -> None:
         self._building = False
         if isinstance(outcome, SnapshotFailed):
@@ -290,12 +319,19 @@ class ApplyWorker:
         self._busy = True
         chunk = command.chunk
 
+        def checked(share: float) -> None:
+            self._check_running()
+            self.restoring = RestoringMetrics(
+                chunk.meta.last_log_id, int(share * chunk.meta.size_bytes), chunk.meta.size_bytes
+            )
+
         def then(stored: tuple[int, bool]) -> None:
+            self.restoring = None
             self._queue.popleft()
             self._post(SnapshotChunkStored(command.sender, chunk.session, chunk.round, chunk.meta, *stored))
             self._go_on()
 
-        self._threads.run(lambda: self._snapshots.receive(chunk.meta, chunk.offset, chunk.data, done=chunk.done), then)
+        self._threads.run(partial(self.points.receive, chunk, checked), then)
 
     def _install(self, meta: SnapshotMeta) -> None:
         self._busy = True
@@ -303,13 +339,13 @@ class ApplyWorker:
 
         def install() -> None:
             self._snapshots.adopt(meta)
-            with state_machine_errors(lambda: f"restoring the snapshot at {meta.last_log_id}"):
-                self._state_machine.restore(self._read(meta), meta.last_log_id)
+            with self._gate, state_machine_errors(lambda: f"restoring the snapshot at {meta.last_log_id}"):
+                self.points.restore(meta, self._read(meta))
+                self._applied = meta.last_log_id
+                self._membership = meta.membership
 
         def then(_: None) -> None:
             self.restoring = None
-            self._applied = meta.last_log_id
-            self._membership = meta.membership
             self._queue.popleft()
             self._post(SnapshotInstalled(meta))
             self._go_on()
@@ -323,6 +359,28 @@ class ApplyWorker:
             yield chunk
             done += len(chunk)
             self.restoring = RestoringMetrics(meta.last_log_id, done, meta.size_bytes)
+
+    # -- the present state, for any thread ---------------------------------------------------------
+
+    def view(self) -> tuple[LogId, StoredMembership, Iterator[bytes]]:
+        """Return the last applied entry, with its membership and state. May raise SnapshotDeferred."""
+        with self._gate, snapshot_errors(self._applied):
+            chunks = off_the_loop(self._state_machine.snapshot)
+            return self._applied, self._membership, self._until_abandoned(with_snapshot_errors(chunks, self._applied))
+
+    def hold_snapshot(self) -> tuple[SnapshotMeta, HeldSnapshot]:
+        """Return a full snapshot of the present state, which exists until it is closed. Blocks."""
+        assert isinstance(self._snapshots, SnapshotFiles), "only these have points"
+        applied, membership, chunks = self.view()
+        return self._snapshots.build_held(applied, membership, chunks)
+
+    def hold_file(self) -> tuple[SnapshotMeta, HeldSnapshot]:
+        """Return the state machine's file with the present state, described as a point. Blocks."""
+        assert isinstance(self._snapshots, SnapshotFiles), "only these have points"
+        assert isinstance(self._state_machine, SendsFile), "it has a file format"
+        with self._gate:
+            applied, membership, held = self._applied, self._membership, self._state_machine.hold_file()
+        return self._snapshots.new_point(applied, membership, held.size()), held
 
 
 def _never() -> bool:

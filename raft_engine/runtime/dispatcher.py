@@ -10,6 +10,8 @@ import logging
 from collections.abc import Callable
 from typing import assert_never
 
+import msgspec
+
 from raft_engine.config import Config
 from raft_engine.core.commands import (
     AppendEntries,
@@ -37,11 +39,9 @@ from raft_engine.core.events import (
     MessageReceived,
     PeerConnected,
     PeerLost,
-    SnapshotSendFailed,
     Ticked,
     TransferLeaderRequested,
 )
-from raft_engine.errors import StorageError
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.direct_log_worker import DirectLogWorker
 from raft_engine.runtime.entry_cache import EntryCache
@@ -49,7 +49,7 @@ from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.log_worker import LogCommand, LogWorker
 from raft_engine.runtime.peer_sender import PeerSender
 from raft_engine.runtime.replication_linger import LingeringSender
-from raft_engine.runtime.snapshot_pacing import Pace
+from raft_engine.runtime.shipments import Shipments
 from raft_engine.runtime.ticker import now_ms
 from raft_engine.runtime.tickets import Tickets
 from raft_engine.storage.interface import LogStorage, SnapshotStorage
@@ -61,7 +61,7 @@ from raft_engine.types.messages import (
     AppendResponse,
     Message,
     ReadIndexResponse,
-    SnapshotChunk,
+    SnapshotChunkResponse,
     TransferRequest,
 )
 
@@ -108,7 +108,6 @@ class Dispatcher:
         self._counters = counters or Counters()
         self._config = config
         self._log = log
-        self._snapshots = snapshots
         self._transport = transport
         self._tickets = tickets
         self._cache = cache
@@ -124,7 +123,16 @@ class Dispatcher:
         self._to_log: list[LogCommand] = []
         self._notices: dict[PeerId, AppendRequest] = {}
         """Delayed messages: see `send_notices`."""
-        self._paces: dict[PeerId, Pace] = {}
+        self.shipments = Shipments(
+            config=config,
+            snapshots=snapshots,
+            apply_worker=apply_worker,
+            transport=transport,
+            threads=threads,
+            post=post,
+            counters=self._counters,
+            clock=clock,
+        )
 
     def dispatch(self, commands: list[Command]) -> None:
         for command in commands:
@@ -170,11 +178,11 @@ class Dispatcher:
                 self._cache.reset(command.upto)
                 self._to_log.append(command)
             case SendSnapshotChunk():
-                self._send_snapshot_chunk(command)
+                self.shipments.send(command)
             case SetPeers():
                 self._release_entries()
                 self._senders = {peer: sender for peer, sender in self._senders.items() if peer in command.peers}
-                self._paces = {peer: pace for peer, pace in self._paces.items() if peer in command.peers}
+                self.shipments.keep_only(command.peers)
                 self._notices = {peer: notice for peer, notice in self._notices.items() if peer in command.peers}
                 self._transport.set_peers(command.peers)
             case Report():
@@ -205,6 +213,8 @@ class Dispatcher:
             message = event.message
             if type(message) is AppendResponse and message.accepted and event.sender in self._senders:
                 self._senders[event.sender].acknowledged(message.session, message.matching.index)
+            elif type(message) is SnapshotChunkResponse:
+                self.shipments.answered(event.sender, message)
         elif type(event) is LogIoFlushed:
             self._cache.flushed(event.io_id)
         elif type(event) is PeerLost:
@@ -213,6 +223,7 @@ class Dispatcher:
                 self._senders[event.peer].restart()
         elif type(event) is Ticked:
             self.send_notices()
+            self.shipments.expire()
         elif type(event) is TransferLeaderRequested:
             self._release_entries()
 
@@ -229,6 +240,8 @@ class Dispatcher:
         elif type(message) in (ReadIndexResponse, TransferRequest):
             # the target applies up to this index before it serves reads or takes over
             self._announce_commit(target)
+        elif type(message) is SnapshotChunkResponse:
+            message = msgspec.structs.replace(message, takes=self._apply_worker.points.file_format)
         self._transport.send(target, message)
         self._counters.messages[type(message)] += 1
 
@@ -293,29 +306,6 @@ class Dispatcher:
         engine_log.warning("replication to %s starts over: %s", target, reason)
         self._post(PeerLost(target, reason))
         self._post(PeerConnected(target))
-
-    def _send_snapshot_chunk(self, command: SendSnapshotChunk) -> None:
-        meta, offset = command.meta, command.offset
-        pace = self._paces.setdefault(command.target, Pace(self._config))
-        bytes_max = pace.next_chunk_bytes()
-
-        def read() -> bytes | StorageError:
-            try:
-                return self._snapshots.read_chunk(meta, offset, bytes_max)
-            except StorageError as error:
-                return error
-
-        def then(data: bytes | StorageError) -> None:
-            if isinstance(data, StorageError):
-                self._post(SnapshotSendFailed(command.target, command.session, str(data)))
-                return
-            done = offset + len(data) >= meta.size_bytes
-            self._counters.messages[SnapshotChunk] += 1
-            self._counters.snapshot_bytes_sent += len(data)
-            chunk = SnapshotChunk(command.vote, command.session, command.round, meta, offset, data, done)
-            pace.in_time(len(data), lambda: self._transport.send(command.target, chunk))
-
-        self._threads.run(read, then)
 
 
 def _report(report: Report) -> None:

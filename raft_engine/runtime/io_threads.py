@@ -14,6 +14,8 @@ from queue import Empty, SimpleQueue
 from threading import Lock, Semaphore, Thread
 from typing import Any, ParamSpec, TypeVar
 
+from raft_engine.storage.interface import NeedsThread
+
 T = TypeVar("T")
 P = ParamSpec("P")
 
@@ -127,6 +129,15 @@ class IoThreads:
             then()
         except Exception as error:  # noqa: BLE001 (reported as the engine's end)
             self._failed(error)
+
+
+def off_the_loop(call: Callable[[], T]) -> T:
+    """Return the result of a call of the state machine, in a thread if it demands one. Blocks."""
+    try:
+        return call()
+    except NeedsThread:
+        with Workers(1, "raft-view") as workers:
+            return workers.submit(call).result()
 
 
 def in_daemon_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:

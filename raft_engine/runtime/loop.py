@@ -141,7 +141,7 @@ class EngineLoop:
         self._threads = IoThreads(self.fail)
         self._log_worker = self._worker_for(log)
         cache = EntryCache(last_index)
-        self._apply_worker = ApplyWorker(
+        self.apply_worker = ApplyWorker(
             state_machine=state_machine,
             snapshots=snapshots,
             log=log,
@@ -161,7 +161,7 @@ class EngineLoop:
             tickets=self.tickets,
             cache=cache,
             log_worker=self._log_worker,
-            apply_worker=self._apply_worker,
+            apply_worker=self.apply_worker,
             threads=self._threads,
             post=self.post,
             counters=self.counters,
@@ -462,6 +462,7 @@ class EngineLoop:
         """Wait until the threads have ended. Blocks."""
         self._log_worker.stop()
         self._threads.stop()
+        self._dispatcher.shipments.close()
 
     def _end(self, reason: str) -> None:
         self._final = self._final_metrics()
@@ -469,7 +470,7 @@ class EngineLoop:
         self._threads.abandon()
         if isinstance(self._log_worker, DirectLogWorker):
             self._log_worker.detach()
-        self._apply_worker.abandon()
+        self.apply_worker.abandon()
         if self._ticker is not None:
             self._ticker.stop()
         self._busy_polling.stop()
@@ -491,11 +492,11 @@ class EngineLoop:
         if self._final is not None:
             return self._final
         metrics = self._engine.metrics(now_ms())
-        failure = self._apply_worker.snapshot_failure
+        failure = self.apply_worker.snapshot_failure
         if failure:
             hint = "the log is kept and grows; correct the state machine or its state, then raftctl trigger snapshot"
             metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, Alarm("snapshot_failed", failure, hint)))
-        restoring = self._apply_worker.restoring
+        restoring = self.apply_worker.restoring
         return metrics if restoring is None else msgspec.structs.replace(metrics, restoring=restoring)
 
     def _final_metrics(self) -> RaftMetrics:

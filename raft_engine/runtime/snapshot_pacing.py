@@ -2,7 +2,8 @@
 
 Without a limit, chunks are as small as the connection allows, as the event loop is occupied while
 it sends one (about 2 ms for 1 MiB). They are small if answers come quickly, and grow on a slow
-connection that small ones would leave idle.
+connection that small ones would leave idle. While no client is served and answers come quickly, a
+shipment has several of the largest chunks in flight, so that both nodes work at once.
 
 With a limit, an average in bytes per second, a chunk is sent when the time for the previous ones
 has passed. Chunks are smaller at lower rates, so that each is sent well before the leader would
@@ -17,12 +18,16 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from raft_engine.common.pacer import DEMAND
 from raft_engine.config import Config
 
 CHUNK_BYTES_MIN: Final = 128 * 1024
 SOON_S: Final = 0.005
 LATE_S: Final = 0.010
 """An answer within the first time halves the next chunk, one after the second doubles it."""
+CHUNKS_AHEAD: Final = 3
+AHEAD_S: Final = 0.02
+"""So many are in flight only while answers follow within this time: heartbeats wait behind them."""
 CHUNKS_PER_TIMEOUT = 8
 """The number of chunks sent within `install_snapshot_timeout_ms` at a limited rate, so that an
 answer is due long before it."""
@@ -51,6 +56,13 @@ class Pace:
             elif waited < SOON_S:
                 self._chunk_bytes = max(self._chunk_bytes // 2, self._bytes_min)
         return self._chunk_bytes
+
+    def next_window(self) -> tuple[int, int]:
+        """Return as `next_chunk_bytes`, and the number of chunks that may be in flight."""
+        is_quick = self._sent_at is not None and time.monotonic() - self._sent_at < AHEAD_S
+        if is_quick and not (self._bytes_per_s or DEMAND.factor) and self._bytes_max > CHUNK_BYTES_MIN:
+            return self._bytes_max, CHUNKS_AHEAD
+        return self.next_chunk_bytes(), 1
 
     def in_time(self, size: int, send: Callable[[], None]) -> None:
         """Call `send` as soon as the time for the previous chunks has passed."""

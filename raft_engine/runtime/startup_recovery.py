@@ -1,7 +1,9 @@
 """Loads the state of a node at its start, and makes log, snapshot and state machine consistent
 after a crash.
 
-    state machine behind the snapshot      it is restored from the snapshot
+    state machine behind the snapshot      it is restored from the snapshot; from a point only if a leader's
+                                             file waits for it (`durable_points`)
+    a point where full snapshots are kept  a full one replaces it
     log not reaching the snapshot's end,   a crash between installing a leader's snapshot and resetting the
       or another entry there                 log: the log is reset to the snapshot
     any other inconsistency                damage (`storage/consistency_check`)
@@ -11,24 +13,34 @@ Source: openraft `storage/helper.rs`; dissertation 5.
 
 from __future__ import annotations
 
+import msgspec
+
 from raft_engine.core.state import Restored
+from raft_engine.runtime.durable_points import Points
+from raft_engine.runtime.io_threads import off_the_loop
 from raft_engine.storage.consistency_check import check_agreement, continues
 from raft_engine.storage.interface import KnowsSizes, LogState, LogStorage, SnapshotStorage, StateMachine
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.snapshot import NO_SNAPSHOT
 
 
-def restore_node(log: LogStorage, snapshots: SnapshotStorage, state_machine: StateMachine) -> Restored:
+def restore_node(
+    log: LogStorage, snapshots: SnapshotStorage, state_machine: StateMachine, *, full: bool = False
+) -> Restored:
     """Return the state that the engine starts with. State machine and log are updated to match the
     newest snapshot.
+
+    Args:
+        full: Leave a full snapshot, even if the state machine supports points.
 
     Raises:
         Damaged: Entries are missing.
     """
     snapshot = snapshots.newest() or NO_SNAPSHOT
+    points = Points(state_machine, snapshots)
     applied = state_machine.applied()
     if applied.index < snapshot.last_log_id.index:
-        state_machine.restore(snapshots.open(snapshot), snapshot.last_log_id)
+        points.restore(snapshot, snapshots.open(snapshot))
         applied = snapshot.last_log_id
     found = log.state()
     if not continues(found, snapshot.last_log_id):
@@ -36,7 +48,7 @@ def restore_node(log: LogStorage, snapshots: SnapshotStorage, state_machine: Sta
         log.sync()
         found = LogState(purged=snapshot.last_log_id, last=snapshot.last_log_id)
     check_agreement(found, applied, "log")
-    return Restored(
+    restored = Restored(
         hard_state=log.hard_state(),
         purged=found.purged,
         last=found.last,
@@ -46,6 +58,10 @@ def restore_node(log: LogStorage, snapshots: SnapshotStorage, state_machine: Sta
         applied=applied,
         stretches=log.sizes() if isinstance(log, KnowsSizes) else (),
     )
+    if snapshot.is_point and (full or not points.are_kept):
+        built = snapshots.build(applied, membership_at(restored), off_the_loop(state_machine.snapshot))
+        return msgspec.structs.replace(restored, snapshot=built)
+    return restored
 
 
 def membership_at(restored: Restored) -> StoredMembership:

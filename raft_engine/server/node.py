@@ -10,19 +10,23 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import closing
 from typing import Self
 
 import msgspec
 
 from raft_engine import is_compiled
+from raft_engine.api.raft import Raft
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.management.http.server import ManagementServer
 from raft_engine.node_config import NodeConfig, why_not_reached
+from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import load_in_thread
 from raft_engine.server.file_watch import keep_checking
 from raft_engine.server.operated_node import OperatedNode
+from raft_engine.server.scrub import damage_alarms, keep_scrubbing
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.interface import StateMachine
@@ -50,6 +54,7 @@ class Node(OperatedNode):
         self._file = file
         self._server = ManagementServer(self)
         self._reading: asyncio.Future[None] | None = None
+        self._scrubbing: set[asyncio.Task[None]] = set()
         self.has_failed = False
         """Whether the node ends because its engine failed."""
 
@@ -169,13 +174,37 @@ class Node(OperatedNode):
             logger.warning("%s: %s (hint: %s)", alarm.code, alarm.detail, alarm.hint)
 
     def _open_state_machine(self) -> StateMachine:
-        in_memory = self._config.state_machine == "memory"
-        self.store = MemoryStore() if in_memory else DiskStore(self._data_dir.state_machine_path)
+        data_dir = self._data_dir
+        if self._config.state_machine != "memory":
+            self.store = DiskStore(data_dir.state_machine_path)
+            return self.store
+        newest = data_dir.snapshots.newest()
+        if newest is not None and newest.is_point:  # the store was on disk until now
+            with closing(DiskStore(data_dir.state_machine_path)) as on_disk:
+                restore_node(data_dir.log, data_dir.snapshots, on_disk, full=True)
+        self.store = MemoryStore()
         return self.store
+
+    def _engine_started(self, raft: Raft) -> None:
+        if isinstance(self.store, DiskStore) and self._config.scrub_interval_s:
+            task = asyncio.create_task(self._scrub_beside(raft, self.store), name="raft-scrub")
+            self._scrubbing.add(task)
+            task.add_done_callback(self._scrubbing.discard)
+
+    async def _scrub_beside(self, raft: Raft, store: DiskStore) -> None:
+        scrubbing = keep_scrubbing(store, self._data_dir.state_machine_path, self._config.scrub_interval_s)
+        task = asyncio.create_task(scrubbing)
+        try:
+            await raft.wait_over()
+        finally:
+            task.cancel()
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        return (*super().alarms, *(self._file.alarms if self._file is not None else ()))
+        damage = (
+            damage_alarms(self.store, self.node_id) if isinstance(self.store, DiskStore) and self.raft is not None else ()
+        )
+        return (*super().alarms, *damage, *(self._file.alarms if self._file is not None else ()))
 
     async def start_raft(self) -> None:
         """Reload node.toml and start the engine."""

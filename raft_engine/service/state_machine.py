@@ -22,7 +22,7 @@ from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.operator_keys import MARK, OperatorKeys, is_marked
 from raft_engine.service.local_results import LocalResults
 from raft_engine.storage.files import Files
-from raft_engine.storage.interface import NeedsThread, StateMachine
+from raft_engine.storage.interface import DurableStateMachine, NeedsThread, StateMachine
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.reply import Reply
@@ -192,9 +192,12 @@ class ServiceMachine:
         entry is applied.
         """
         result = self.keys.apply_marked(entry)
-        if self.inner.applied() != BEFORE_LOG:
-            Files().replace(self._keys_file, self.keys.to_bytes())
+        self._save_keys()
         return result
+
+    def _save_keys(self) -> None:
+        if isinstance(self.inner, DurableStateMachine) or self.inner.applied() != BEFORE_LOG:
+            Files().replace(self._keys_file, self.keys.to_bytes())
 
     def _mark_digest(self, log_id: LogId) -> None:
         try:
@@ -233,11 +236,20 @@ class ServiceMachine:
             first = next(rest, None)
         else:
             self.keys.forget(last_log_id)
+        self._save_keys()
         with self._gate:
             self.inner.restore(_joined(first, rest), last_log_id)
             self._inner_applied = last_log_id
         if self._results is not None:
             self._results.skip(last_log_id)
+
+
+class DurableServiceMachine(ServiceMachine, DurableStateMachine):
+    """The same for an application that supports points. raftctl's keys are saved with each change."""
+
+    def make_durable(self) -> int:
+        assert isinstance(self.inner, DurableStateMachine)
+        return self.inner.make_durable()
 
 
 def _joined(first: bytes | None, rest: Iterator[bytes]) -> Iterator[bytes]:
@@ -304,10 +316,11 @@ class MachineMaker:
     def _wrapped(self, inner: StateMachine) -> ServiceMachine:
         self._directory.mkdir(mode=0o700, exist_ok=True)
         keys_file = self._directory / KEYS_FILE
+        wrapper = DurableServiceMachine if isinstance(inner, DurableStateMachine) else ServiceMachine
         if self._results is None:
-            return ServiceMachine(inner, keys_file)
+            return wrapper(inner, keys_file)
         in_thread = not self._is_made or getattr(inner, "snapshot_in_thread", False)
-        return ServiceMachine(inner, keys_file, self._results, has_own_loop=not self._is_made, views_in_thread=in_thread)
+        return wrapper(inner, keys_file, self._results, has_own_loop=not self._is_made, views_in_thread=in_thread)
 
     def _arguments(self) -> tuple[Path, ...]:
         try:

@@ -10,6 +10,8 @@ Source: openraft `storage/helper.rs`; dissertation 5.
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from raft_engine.errors import Damaged
 from raft_engine.storage.interface import LogState
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
@@ -53,6 +55,15 @@ def check_agreement(found: LogState, applied: LogId, path: str) -> None:
             path=path,
             hint=REBUILD_NODE_HINT,
         )
+
+
+def older_than_point(applied: LogId, point: LogId, directory: Path) -> Damaged:
+    """Return the error for a state machine that lacks what it had made durable."""
+    return Damaged(
+        f"the state machine ends at {applied}, but it had made {point} durable, and no snapshot has a copy of its data",
+        path=str(directory),
+        hint=REBUILD_NODE_HINT,
+    )
 
 
 def _id_at(found: LogState, where: LogId) -> LogId:

@@ -12,8 +12,10 @@ Source: openraft `storage/v2/`; dissertation 11.7.3.
 from __future__ import annotations
 
 import inspect
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Protocol, runtime_checkable
+from pathlib import Path
+from typing import ClassVar, Protocol, runtime_checkable
 
 import msgspec
 
@@ -185,6 +187,61 @@ class HoldsSnapshots(Protocol):
         Raises:
             StorageError: The snapshot no longer exists.
         """
+
+
+class DurableStateMachine(ABC):
+    """An optional base class for a state machine on disk, whose own files serve as its snapshot.
+
+    A snapshot is then a point: a call of `make_durable`, and a small file. `snapshot` is called only
+    for a node that needs the state, for a backup, and on a single voter. It may be called in any
+    thread, but never during `apply`; `apply` may then be called in another thread too.
+
+    The log is purged up to a point, so a node whose `applied` is older at its start refuses to run,
+    and must be rejoined. The state machine has to detect damage to its files itself.
+    """
+
+    @abstractmethod
+    def make_durable(self) -> int:
+        """Make the effect of all entries applied so far survive a power failure, so that `applied`
+        returns at least the last of them at every later start.
+
+        It is called in a thread, while `apply` continues.
+
+        Returns:
+            The approximate size of the state in bytes. The log is kept in proportion to it.
+
+        Raises:
+            OSError: The disk failed. The engine stops.
+            Exception: As in `StateMachine.snapshot`: the point is postponed.
+        """
+
+
+class HeldState(HeldSnapshot, Protocol):
+    """The file of a state machine as of one entry, while the state machine continues."""
+
+    def size(self) -> int:
+        """Return the size of the file, when it is ready to be read. May raise StorageError."""
+
+
+class SendsFile(DurableStateMachine):
+    """A durable state machine in one file, which a leader sends in place of a full snapshot."""
+
+    file_format: ClassVar[str]
+    """A file is sent only between state machines that have the same name here."""
+
+    @abstractmethod
+    def hold_file(self) -> HeldState:
+        """Return the file with the present state. It is called like `snapshot`."""
+
+    @abstractmethod
+    def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
+        """Verify all data in a received file, without changing it, and often call `progress` with
+        the share that is done. May raise StorageError.
+        """
+
+    @abstractmethod
+    def restore_file(self, path: Path, last_log_id: LogId) -> None:
+        """Replace the whole state by a checked and durable file: rename it, durably."""
 
 
 class LogStorage(Protocol):

@@ -4,6 +4,9 @@ Only the newest one is used. Older ones are removed when a newer one is durable,
 configured number of copies (by default none). A file that is being sent stays open, so the transfer
 can end even if the snapshot was removed. Incomplete files are removed at the next start after a
 crash, and at once after an error, as the disk may be full.
+
+A point is a snapshot without data (`runtime/durable_points.py`). The file that a leader sends for
+one waits here under the point's id, until the state machine takes it.
 Source: Raft paper 7; dissertation 5.1; openraft `storage/v2/raft_state_machine.rs`.
 """
 
@@ -28,7 +31,9 @@ from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
 from raft_engine.storage.snapshot_format import (
     ReadAt,
     check_snapshot,
+    encode_point,
     encode_snapshot,
+    new_point,
     new_snapshot_id,
     read_chunks,
     read_meta,
@@ -39,6 +44,7 @@ from raft_engine.types.snapshot import SnapshotMeta
 
 SNAPSHOT_DIRECTORY: Final = "snapshots"
 SNAPSHOT_SUFFIX: Final = ".snap"
+RECEIVED_SUFFIX: Final = ".state"
 OPEN_SNAPSHOTS_MAX: Final = 4
 """The number of snapshots kept open for sending: the newest, and a few replaced ones with transfers
 in progress."""
@@ -51,6 +57,7 @@ _RECEIVING_NAME: Final = "receiving.tmp"
 _logger = logging.getLogger("raft_engine.storage")
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
+CheckFile = Callable[[Path, LogId], None]
 
 
 class _Receiving:
@@ -113,7 +120,8 @@ class SnapshotFiles:
         """Find the newest snapshot and remove the remains of a crash.
 
         Args:
-            keep: how many snapshots stay on disk, at least 1.
+            keep: how many snapshots stay on disk, at least 1. More than one are wanted as copies of
+                the data, so none of them is a point.
 
         Raises:
             Damaged: A header or end is damaged.
@@ -122,6 +130,7 @@ class SnapshotFiles:
         """
         assert keep >= 1, "the newest snapshot always stays"
         self._keep = keep
+        self.keeps_points = keep == 1
         self.directory = directory / SNAPSHOT_DIRECTORY
         self._files = files or Files()
         self._building = threading.Lock()  # one build at a time
@@ -149,19 +158,51 @@ class SnapshotFiles:
     @_writing
     def build(self, last_log_id: LogId, membership: StoredMembership, chunks: Iterable[bytes]) -> SnapshotMeta:
         meta = SnapshotMeta(last_log_id, membership, new_snapshot_id(last_log_id, self._files.random_bits(32)))
+        return self._save(meta, encode_snapshot(meta, chunks))
+
+    @_writing
+    def save_point(self, last_log_id: LogId, membership: StoredMembership, size_bytes: int) -> SnapshotMeta:
+        """Write a point durably and remove the older snapshots. The state machine must have made
+        `last_log_id` durable.
+        """
+        meta = self.new_point(last_log_id, membership, size_bytes)
+        return self._save(meta, encode_point(meta))
+
+    def new_point(self, last_log_id: LogId, membership: StoredMembership, size_bytes: int) -> SnapshotMeta:
+        """Return the description of a point with a new id. Nothing is written."""
+        return new_point(last_log_id, membership, size_bytes, self._files.random_bits(32))
+
+    @_writing
+    def build_held(
+        self, last_log_id: LogId, membership: StoredMembership, chunks: Iterable[bytes]
+    ) -> tuple[SnapshotMeta, HeldFile]:
+        """Write a full snapshot into a file without a name, which exists until it is closed."""
+        meta = SnapshotMeta(last_log_id, membership, new_snapshot_id(last_log_id, self._files.random_bits(32)))
+        path = self.directory / f"{meta.snapshot_id}.tmp"
+        descriptor = self._files.open(path, create=True)
+        try:
+            self._files.unlink(path)
+            meta = msgspec.structs.replace(meta, size_bytes=self._write_all(descriptor, encode_snapshot(meta, chunks)))
+        except BaseException:
+            self._files.close(descriptor)
+            raise
+        return meta, HeldFile(self._files, descriptor, path, partial(self._release, meta))
+
+    def _save(self, meta: SnapshotMeta, pieces: Iterable[bytes]) -> SnapshotMeta:
         path = self.directory / _BUILDING_NAME
         with self._building:
             descriptor = self._files.open(path, create=True)
             try:
                 self._files.cut(descriptor, 0)
-                size = self._write_all(descriptor, encode_snapshot(meta, chunks))
+                size = self._write_all(descriptor, pieces)
                 self._files.fsync(descriptor)
             except BaseException:
                 self._discard(path)
                 raise
             finally:
                 self._files.close(descriptor)
-            meta = msgspec.structs.replace(meta, size_bytes=size)
+            if not meta.is_point:
+                meta = msgspec.structs.replace(meta, size_bytes=size)
             self._publish(path, meta)
         return meta
 
@@ -215,7 +256,10 @@ class SnapshotFiles:
                 ) from error
 
     @_writing
-    def receive(self, meta: SnapshotMeta, offset: int, data: bytes, *, done: bool) -> tuple[int, bool]:
+    def receive(
+        self, meta: SnapshotMeta, offset: int, data: bytes, *, done: bool, check_file: CheckFile | None = None
+    ) -> tuple[int, bool]:
+        """As in `SnapshotStorage`. For a point, the bytes are a file that `check_file` verifies."""
         with self._receiving_lock:
             if meta == self.newest():
                 return meta.size_bytes, True
@@ -228,7 +272,7 @@ class SnapshotFiles:
                     self._files.write_behind(receiving.descriptor)
                     receiving.synced = receiving.have
             if done and receiving.have == meta.size_bytes and not receiving.is_verified:
-                self._verify(receiving)
+                self._verify(receiving, check_file)
             return receiving.have, receiving.is_verified
 
     @_writing
@@ -241,7 +285,17 @@ class SnapshotFiles:
                 raise StorageError(f"snapshot {meta.snapshot_id} was not received completely", path=str(self.directory))
             self._files.fsync(receiving.descriptor)
             self._forget_receiving()
-            self._publish(self.directory / _RECEIVING_NAME, meta)
+            if meta.is_point:
+                self._files.rename(self.directory / _RECEIVING_NAME, received_path(self.directory, meta))
+                self._files.fsync_dir(self.directory)  # the point must not exist without its file
+                self._save(meta, encode_point(meta))
+            else:
+                self._publish(self.directory / _RECEIVING_NAME, meta)
+
+    def received_file(self, point: SnapshotMeta) -> Path | None:
+        """Return the file of an adopted point, unless the state machine has taken it."""
+        path = received_path(self.directory, point)
+        return path if self._files.exists(path) else None
 
     def close(self) -> None:
         with self._receiving_lock:
@@ -295,14 +349,13 @@ class SnapshotFiles:
         descriptors returned for `free`.
         """
         unnamed = []
-        while len(self._kept) > self._keep:
-            old = self._kept[0]
+        for old in [meta for meta in self._kept[:-1] if meta.is_point or meta not in self._kept[-self._keep :]]:
             path = self._path(old.snapshot_id)
-            if old.size_bytes > STEP_BYTES and not self._is_read(old.snapshot_id):
+            if old.size_bytes > STEP_BYTES and not (old.is_point or self._is_read(old.snapshot_id)):
                 unnamed.append(unname(self._files, path))
             else:
                 self._files.unlink(path)
-            del self._kept[0]
+            self._kept.remove(old)
         return unnamed
 
     def _is_read(self, snapshot_id: str) -> bool:
@@ -321,10 +374,14 @@ class SnapshotFiles:
             self._files.cut(descriptor, 0)
         return self._receiving
 
-    def _verify(self, receiving: _Receiving) -> None:
+    def _verify(self, receiving: _Receiving, check_file: CheckFile | None) -> None:
         """Verify the received snapshot. If it is damaged, the transfer starts over."""
+        path = self.directory / _RECEIVING_NAME
         try:
-            check_snapshot(self._reader(receiving.descriptor), receiving.meta, str(self.directory / _RECEIVING_NAME))
+            if check_file is not None:
+                check_file(path, receiving.meta.last_log_id)
+            else:
+                check_snapshot(self._reader(receiving.descriptor), receiving.meta, str(path))
         except StorageError as error:
             _logger.warning(
                 "the received snapshot %s is damaged, it is fetched again: %s", receiving.meta.snapshot_id, error
@@ -376,6 +433,15 @@ class SnapshotFiles:
         self._files.fsync_dir(self.directory)
         for descriptor in self._remove_old():
             self._files.close(descriptor)  # at once, as no requests are served yet
+        wanted = [received_path(self.directory, meta).name for meta in self._kept[-1:]]
+        for name in self._files.names(self.directory):
+            if name.endswith(RECEIVED_SUFFIX) and name not in wanted:
+                self._files.unlink(self.directory / name)
+
+
+def received_path(directory: Path, point: SnapshotMeta) -> Path:
+    """Return where in the directory of snapshots a leader's file waits for its installation."""
+    return directory / (point.snapshot_id + RECEIVED_SUFFIX)
 
 
 def read_snapshot_metas(directory: Path, files: Files) -> list[SnapshotMeta]:

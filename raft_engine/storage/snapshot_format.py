@@ -5,7 +5,8 @@
     trailer   a length no chunk can have, number of chunks, size of the whole, CRC-32 of everything before
 
 The metadata in the header has `size_bytes` 0, as it is written before the size is known; the
-trailer has the size.
+trailer has the size. Version 2 is a point: it has no chunks, and `size_bytes` is that of the state
+machine's files. Every other snapshot has version 1.
 The double checksum follows LevelDB's blocks and etcd's snapshot hash.
 """
 
@@ -21,10 +22,12 @@ import msgspec
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.storage.crc import continued_crc
 from raft_engine.types.log_id import LogId
-from raft_engine.types.snapshot import SnapshotMeta
+from raft_engine.types.membership import StoredMembership
+from raft_engine.types.snapshot import POINT_SUFFIX, SnapshotMeta
 from raft_engine.types.unreadable import UNREADABLE
 
-VERSION: Final = 1
+VERSION: Final = 2
+_FULL_VERSION: Final = 1
 CHUNK_BYTES_MAX: Final = 64 * 1024 * 1024
 """The largest chunk that a reader accepts, which is also the limit of an entry's data."""
 SPLIT_BYTES: Final = 4 * 1024 * 1024
@@ -54,6 +57,16 @@ def new_snapshot_id(last_log_id: LogId, random: int) -> str:
     return f"T{last_log_id.term}-N{last_log_id.node_id}.{last_log_id.index}-{random:08x}"
 
 
+def new_point(last_log_id: LogId, membership: StoredMembership, size_bytes: int, random: int) -> SnapshotMeta:
+    """Return the description of a new point. `random` is as in `new_snapshot_id`."""
+    return SnapshotMeta(last_log_id, membership, new_snapshot_id(last_log_id, random) + POINT_SUFFIX, size_bytes)
+
+
+def encode_point(meta: SnapshotMeta) -> Iterator[bytes]:
+    """Yield the encoded point in pieces."""
+    return _encode(VERSION, meta, ())
+
+
 def encode_snapshot(meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the encoded snapshot in pieces.
 
@@ -61,8 +74,12 @@ def encode_snapshot(meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[byt
         meta: Its description; `size_bytes` is ignored.
         chunks: The state machine's data. A reader gets a long chunk in several parts.
     """
-    encoded_meta = _meta_encoder.encode(msgspec.structs.replace(meta, size_bytes=0))
-    covered = _HEADER.pack(_MAGIC, VERSION, 0, len(encoded_meta), 0)[:-4]
+    return _encode(_FULL_VERSION, msgspec.structs.replace(meta, size_bytes=0), chunks)
+
+
+def _encode(version: int, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    encoded_meta = _meta_encoder.encode(meta)
+    covered = _HEADER.pack(_MAGIC, version, 0, len(encoded_meta), 0)[:-4]
     header = covered + zlib.crc32(encoded_meta, zlib.crc32(covered)).to_bytes(4, "little") + encoded_meta
     yield header
     size, running, count = len(header), zlib.crc32(header), 0
@@ -88,11 +105,13 @@ def _split(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 def read_meta(read_at: ReadAt, size: int, path: str) -> SnapshotMeta:
     """Return the metadata of a snapshot of `size` bytes, after checking its header and that it ends
-    with its trailer.
+    with its trailer. A point is verified completely.
 
     May raise Damaged or NewerFormat.
     """
-    meta, _header = _read_header(read_at, size, path)
+    meta, header = _read_header(read_at, size, path)
+    if meta.is_point and list(_chunks(read_at, header, size, path)):
+        raise Damaged("a point has data", path=path, offset=len(header))
     trailer = read_at(size - _TRAILER.size, _TRAILER.size)
     if len(trailer) != _TRAILER.size:
         raise Damaged("the snapshot is cut short", path=path, offset=size - _TRAILER.size)
@@ -114,7 +133,7 @@ def read_chunks(read_at: ReadAt, size: int, path: str) -> Iterator[bytes]:
         Damaged: The snapshot is corrupt. Earlier chunks may have been yielded already.
         StorageError: A later version wrote the snapshot.
     """
-    _meta, header = _read_header(read_at, size, path)
+    _meta, header = _read_full_header(read_at, size, path)
     yield from _chunks(read_at, header, size, path)
 
 
@@ -126,7 +145,7 @@ def read_embedded(read_at: ReadAt, path: str) -> tuple[SnapshotMeta, Iterator[by
 
     May raise Damaged or NewerFormat. the iterator too.
     """
-    meta, header = _read_header(read_at, _SIZE_UNKNOWN, path)
+    meta, header = _read_full_header(read_at, _SIZE_UNKNOWN, path)
     return msgspec.structs.replace(meta, size_bytes=0), _chunks(read_at, header, None, path)
 
 
@@ -178,6 +197,14 @@ def check_snapshot(read_at: ReadAt, meta: SnapshotMeta, path: str) -> None:
         pass
 
 
+def _read_full_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, bytes]:
+    """Return as `_read_header`, but refuse a point: it must never pass for an empty state."""
+    meta, header = _read_header(read_at, size, path)
+    if meta.is_point:
+        raise Damaged("the snapshot is a point, and has no data", path=path, offset=0)
+    return meta, header
+
+
 def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, bytes]:
     """Return the metadata and the header's bytes."""
     if size < _HEADER.size + _TRAILER.size:
@@ -199,4 +226,6 @@ def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, b
         meta = _meta_decoder.decode(encoded_meta)
     except UNREADABLE as error:
         raise Damaged(f"the snapshot's meta cannot be read: {error}", path=path, offset=_HEADER.size) from error
-    return msgspec.structs.replace(meta, size_bytes=size), fixed + encoded_meta
+    if meta.is_point != (version == VERSION):
+        raise Damaged(f"snapshot {meta.snapshot_id} cannot have format {version}", path=path, offset=0)
+    return meta if meta.is_point else msgspec.structs.replace(meta, size_bytes=size), fixed + encoded_meta

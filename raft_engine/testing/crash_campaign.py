@@ -28,6 +28,7 @@ from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.crash_points import QUICK, THOROUGH, CrashPointFailure, Effort, Report, Script, Subject, explore
 from raft_engine.testing.log_scripts import LOG_SCRIPTS, SEGMENT_BYTES, log_subject, mixed_script
 from raft_engine.testing.node_scripts import NODE_SCRIPTS, NODE_SUBJECT
+from raft_engine.testing.point_scripts import POINT_SCRIPTS, POINT_SUBJECT
 from raft_engine.testing.replacement_scripts import REPLACEMENT_SCRIPTS
 from raft_engine.testing.snapshot_scripts import SNAPSHOT_SCRIPTS, snapshot_subject
 
@@ -40,6 +41,7 @@ SCRIPTS: Final[dict[str, tuple[Subject[Any, Any], Script[Any, Any]]]] = {
     **{f"log: {script.name}": (LOG_SUBJECT, script) for script in LOG_SCRIPTS},
     **{f"snapshots: {script.name}": (SNAPSHOT_SUBJECT, script) for script in SNAPSHOT_SCRIPTS},
     **{f"snapshots, two kept: {script.name}": (KEEPING_SUBJECT, script) for script in SNAPSHOT_SCRIPTS},
+    **{f"points: {script.name}": (POINT_SUBJECT, script) for script in POINT_SCRIPTS},
     **{f"node: {script.name}": (NODE_SUBJECT, script) for script in (*NODE_SCRIPTS, *REPLACEMENT_SCRIPTS)},
 }
 """Every script, with the bundled store that it tests."""

@@ -191,15 +191,35 @@ def copies_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     return FaultProfile(profile.nodes, spares, replace(profile.faults, **rates), config)
 
 
-def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
-    """Return any fault profile, and for some seeds one with many rejoins or copies, which are rare
-    otherwise.
+def points_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return a fault profile in which all or most nodes have their state on disk, save points often,
+    and send their files, while the power fails.
     """
-    chosen = {0: rejoin_profile_of, 5: copies_profile_of}.get(seed % 10, profile_of)
+    profile = (rejoin_profile_of if seed % 3 == 0 else profile_of)(seed, nodes)
+    chance = random.Random(f"points weather {seed}")  # noqa: S311 (a simulation must be repeatable)
+    rates = {kind: chance.choice(_KINDS[kind]) for kind in ("power_losses_per_s", "disk_crashes_per_s")}
+    faults = replace(profile.faults, durable_share=chance.choice([1.0, 1.0, 0.6]), **rates)
+    config = msgspec.structs.replace(profile.config, snapshot_logs_since_last=chance.choice([10, 20, 60]))
+    return replace(profile, faults=faults, config=config)
+
+
+def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return any fault profile, and for some seeds one with many rejoins, copies or points, which
+    are rare otherwise.
+    """
+    chosen = {0: rejoin_profile_of, 5: copies_profile_of, 7: points_profile_of, 8: points_profile_of}.get(
+        seed % 10, profile_of
+    )
     return chosen(seed, nodes)
 
 
-FAULT_PROFILES = {"any": profile_of, "rejoins": rejoin_profile_of, "copies": copies_profile_of, "mixed": mixed_profile_of}
+FAULT_PROFILES = {
+    "any": profile_of,
+    "rejoins": rejoin_profile_of,
+    "copies": copies_profile_of,
+    "points": points_profile_of,
+    "mixed": mixed_profile_of,
+}
 """The values of `--profile`."""
 
 

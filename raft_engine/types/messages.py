@@ -94,7 +94,8 @@ class AppendResponse(msgspec.Struct, frozen=True):
 class SnapshotChunk(msgspec.Struct, frozen=True):
     """A part of a snapshot of `meta.size_bytes` bytes, from `offset`.
 
-    The answer reports how much the receiver has, so that an interrupted transfer resumes there.
+    The answer reports how much the receiver has, so that an interrupted transfer resumes there. The
+    bytes of a point are those of the state machine's file (`runtime/shipments.py`).
     """
 
     vote: Vote
@@ -112,6 +113,7 @@ class SnapshotChunkResponse(msgspec.Struct, frozen=True):
     Attributes:
         next_offset: How many bytes of this snapshot the receiver has stored.
         installed: Whether the snapshot has replaced its state machine.
+        takes: The format of the files that its state machine takes in place of a full snapshot.
     """
 
     vote: Vote
@@ -121,6 +123,7 @@ class SnapshotChunkResponse(msgspec.Struct, frozen=True):
     next_offset: int
     installed: bool
     last_log_id: LogId
+    takes: str = ""
 
 
 class TransferRequest(msgspec.Struct, frozen=True):

@@ -5,10 +5,15 @@ Source: Raft paper 7; dissertation 5.1; openraft `storage/snapshot_meta.rs`.
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
+
+POINT_SUFFIX: Final = ".point"
+"""The end of the id of a point."""
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):
@@ -19,13 +24,18 @@ class SnapshotMeta(msgspec.Struct, frozen=True):
         membership: The last membership at or before that entry.
         snapshot_id: The id of this build. Two snapshots of the same entry may differ in their
             bytes.
-        size_bytes: The size of the encoded snapshot.
+        size_bytes: The size of the encoded snapshot; for a point, that of the state on disk.
     """
 
     last_log_id: LogId = BEFORE_LOG
     membership: StoredMembership = StoredMembership()
     snapshot_id: str = ""
     size_bytes: int = 0
+
+    @property
+    def is_point(self) -> bool:
+        """Whether the snapshot has no data of its own, as a `DurableStateMachine` holds them."""
+        return self.snapshot_id.endswith(POINT_SUFFIX)
 
 
 NO_SNAPSHOT = SnapshotMeta()

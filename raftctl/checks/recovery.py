@@ -81,6 +81,7 @@ class _Log(msgspec.Struct, frozen=True, kw_only=True):
 class _Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     last_log_id: LogId
     is_whole: bool
+    is_point: bool = False
     membership: Configuration
 
 
@@ -125,6 +126,11 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         return max(whole, key=lambda snapshot: snapshot.last_log_id, default=None)
 
     @property
+    def has_state(self) -> bool:
+        """Whether the effect of its purged entries can be read."""
+        return self.snapshot is not None or self.log is None or self.log.purged is None
+
+    @property
     def keeps_promises(self) -> bool:
         """Whether it holds everything that it acknowledged."""
         has_lost = any(problem.kind in {"lost_vote", "lost_entries"} for problem in self.problems)
@@ -135,7 +141,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def last(self) -> LogId:
         """The last entry whose effect can be had from this directory."""
-        covered = self.snapshot.last_log_id if self.snapshot is not None else BEFORE_LOG
+        snapshot = self.snapshot
+        covered = BEFORE_LOG if snapshot is None else self.committed if snapshot.is_point else snapshot.last_log_id
         return max((self.log.last if self.log is not None else None) or BEFORE_LOG, covered)
 
     @property
@@ -209,8 +216,9 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     _check_together(reports, lost)
     configuration = _newest_configuration(reports)
     committed = max(report.committed for report in reports)
-    holding = [report for report in reports if report.last >= committed and report.last.index >= committed.index]
-    chosen = max(holding or reports, key=lambda report: (report.last.term, report.last.index, -report.node_id))
+    usable = [report for report in reports if report.has_state] or reports
+    holding = [report for report in usable if report.last >= committed and report.last.index >= committed.index]
+    chosen = max(holding or usable, key=lambda report: (report.last.term, report.last.index, -report.node_id))
     contacts = [report.contact.at for report in reports if report.contact is not None and report.contact.last <= chosen.last]
     sound = _sound(reports)
     return Choice(
@@ -343,7 +351,13 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
             hint="stop it, and make its report again",
         ),
         _not_recovered(choice, signs),
+        *([] if choice.chosen.has_state else [_no_state()]),
     ]
+
+
+def _no_state() -> Finding:
+    measured = "the snapshot or the database of each survivor is damaged, and their logs are purged"
+    return finding("has-state", False, measured, "a survivor with readable data", hint="raftctl backup restore FILE")
 
 
 def _lost_silent(answering: Sequence[int], signs: SignsOfLife) -> Finding:

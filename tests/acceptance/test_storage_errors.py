@@ -224,10 +224,6 @@ def later_slots(page: bytearray) -> None:
 
 
 def later_header(page: bytearray) -> None:
-    page[8] = 2
-
-
-def later_segment(page: bytearray) -> None:
     page[8] = 3
 
 
@@ -247,7 +243,7 @@ def test_a_file_of_a_later_version_is_left_alone_and_reported(make_cluster):
         "identity.json": later_identity,
         "hard_state": later_slots,
         "log/marks": later_slots,
-        "log/*.seg": later_segment,
+        "log/*.seg": later_header,
         "snapshots/*.snap": later_header,
     }
     for pattern, change in cases.items():
@@ -257,7 +253,7 @@ def test_a_file_of_a_later_version_is_left_alone_and_reported(make_cluster):
         message = refused(node)
         numbers = re.search(r"format (\d)(?: of this file)? is newer than this program knows \((\d)\)", message)
         assert numbers is not None, pattern
-        assert numbers.groups() == (("3", "2") if change in {later_segment, later_identity} else ("2", "1")), pattern
+        assert numbers.groups() == (("3", "2") if change in {later_header, later_identity} else ("2", "1")), pattern
         assert str(file) in message
         assert "run the version that wrote it, or a later one" in message
         assert file.read_bytes() != sound
@@ -273,7 +269,7 @@ def test_a_state_machine_that_was_altered_names_the_file_and_the_way_to_make_it_
     database.close()
     message = refused(node)
     assert str(file) in message
-    assert "stop the node and move its sm/ directory away; the next start rebuilds it" in message
+    assert "for a single voter, raft-engine inspect shows the steps" in message
     (node.data / "sm").rename(node.directory / "sm.bad")
     node.start()
     wait_until(lambda: node.status()["state"] == "leader", "it leads again")

@@ -17,7 +17,7 @@ from tests.acceptance.cluster import ROOT, Cluster, Load, missing
 from tests.acceptance.contents import assert_equal_contents
 from tests.acceptance.tls_files import Files
 
-RELEASED = {"0.1.0": "7e81ad7"}
+RELEASED = {"0.1.0": "7e81ad7", "0.2.0": "ef15685"}
 PROGRAM = """
 import asyncio, sys
 from raft_engine import BEFORE_LOG, EntryKind, open_raft

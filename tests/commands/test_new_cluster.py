@@ -8,6 +8,7 @@ import errno
 import io
 import secrets
 import sys
+from contextlib import closing
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -18,6 +19,7 @@ from raft_engine.__main__ import main
 from raft_engine.commands import new_cluster
 from raft_engine.common.recovery_plan import EntryId, Lost, RecoveryPlan, Start, Survivor, encode_plan
 from raft_engine.errors import TransportError
+from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.lifecycle import joining
@@ -70,7 +72,8 @@ def found_store(directory: Path) -> tuple[MemoryStore, DataDir]:
     """Start on a directory, as a node does."""
     data_dir = DataDir(directory, "demo", NodeId(1), prepare_ahead=False)
     store = MemoryStore()
-    restore_node(data_dir.log, data_dir.snapshots, store)
+    with closing(DiskStore(data_dir.state_machine_path)) as on_disk:
+        store.restore(on_disk.snapshot(), restore_node(data_dir.log, data_dir.snapshots, on_disk).applied)
     return store, data_dir
 
 

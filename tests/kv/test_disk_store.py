@@ -288,7 +288,7 @@ def test_a_restore_that_fails_anywhere_leaves_the_old_state_or_the_new_one(open_
     for fail_at in range(1, 7):
         directory = tmp_path / f"sm{fail_at}"
         filled(open_store(directory), 40).close()
-        store = open_store(directory, files=FailingFiles(fail_at))
+        store = open_store(directory, files=FailingFiles(2 + fail_at))  # opening syncs twice
         with contextlib.suppress(StorageFailed):
             store.restore(iter(chunks), nth(90).log_id)
         store.close()
@@ -377,7 +377,7 @@ def test_an_altered_value_is_noticed_when_it_is_read(open_store, tmp_path):
     store = open_store()
     [key] = [b"key17"]
     for read in (lambda: store.get(key), lambda: store.scan(b"", b"", 100), lambda: list(store.snapshot())):
-        with pytest.raises(Damaged, match=r"key b'key17' is altered \(.*state-1.db\).*move its sm/ directory away"):
+        with pytest.raises(Damaged, match=r"key b'key17' is altered \(.*state-1.db\).*raftctl rejoin-node"):
             read()
     assert store.get(b"key16") == contents(state_after(40))[b"key16"]
 
@@ -385,7 +385,7 @@ def test_an_altered_value_is_noticed_when_it_is_read(open_store, tmp_path):
 def test_a_file_that_is_no_database_is_damaged(open_store, tmp_path):
     (tmp_path / "sm").mkdir()
     (tmp_path / "sm" / "state-1.db").write_bytes(b"not a database" * 1000)
-    with pytest.raises(Damaged, match=r"file is not a database.*move its sm/ directory away") as refused:
+    with pytest.raises(Damaged, match=r"file is not a database.*raftctl rejoin-node") as refused:
         open_store()
     held = [each.resolve() for each in Path("/proc/self/fd").iterdir()]
     assert not [each for each in held if each.is_relative_to(tmp_path)], f"left open by {refused.value!r}"

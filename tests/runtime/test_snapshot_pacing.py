@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -43,6 +44,18 @@ async def test_without_a_limit_everything_is_sent_at_once():
     for number in range(3):
         pace.in_time(10**9, lambda number=number: sent.append(number))
     assert [0, 1, 2] == sent
+
+
+def test_several_large_chunks_are_in_flight_only_on_a_quick_and_idle_node(clock, monkeypatch):
+    def window(after_s: float, factor: float = 0.0, **settings) -> int:
+        monkeypatch.setattr(pace_module, "DEMAND", SimpleNamespace(factor=factor))
+        pace = Pace(Config(**settings))
+        pace.in_time(1, lambda: None)
+        clock.now += after_s
+        return pace.next_window()[1]
+
+    assert window(SOON_S) == pace_module.CHUNKS_AHEAD
+    assert window(1.0) == window(SOON_S, factor=1.0) == window(SOON_S, snapshot_send_bytes_per_s=10**9) == 1
 
 
 def test_chunks_are_small_while_answers_come_soon(clock):

@@ -5,6 +5,7 @@ A change must fit exactly once. `by` says what is expected to find it:
 
     seeds N               the simulator, within so many seeds from 1 on, each with its own fault profile
     copies N              the same, with the fault profile in which directories are copied and machines cloned
+    points N              the same, with the fault profile in which snapshots are points
     trace NAME            a story of tests/core/rejoin_traces.py
     scenario TOPIC/NAME   a file of tests/core/scenarios
     test PATH::NAME       a test, where chance would take too long
@@ -803,4 +804,123 @@ ANSWERS = (
     ),
 )
 
-KNOWN_BUGS = (*VOTES, *REPLICATION, *READS, *MEMBERSHIP, *TRANSFER, *SNAPSHOTS, *STORAGE, *ANSWERS)
+_CRASH_POINTS = "test tests/storage/test_points.py::test_a_node_with_points_survives_every_crash"
+POINTS = (
+    bug(
+        "point_without_a_durable_state",
+        "points 30",
+        "runtime.durable_points",
+        "size_bytes = self._state_machine.make_durable()",
+        "size_bytes = 1",
+        "the log is purged beyond what survives a crash",
+    ),
+    bug(
+        "point_before_the_state_is_durable",
+        _CRASH_POINTS,
+        "runtime.durable_points",
+        "        size_bytes = self._state_machine.make_durable()\n"
+        "        return self._snapshots.save_point(applied, membership, max(0, int(size_bytes)))\n",
+        "        meta = self._snapshots.save_point(applied, membership, 1)\n"
+        "        self._state_machine.make_durable()\n"
+        "        return meta\n",
+        "a crash in between leaves a node that cannot start",
+    ),
+    bug(
+        "purges_before_the_point_is_durable",
+        _CRASH_POINTS,
+        "storage.snapshot_files",
+        "            self._files.fsync_dir(self.directory)\n            self._kept.append(meta)\n",
+        "            self._kept.append(meta)\n",
+        "after a power failure no snapshot covers the purged entries",
+    ),
+    bug(
+        "received_file_is_not_synced",
+        _CRASH_POINTS,
+        "storage.snapshot_files",
+        "            self._files.fsync(receiving.descriptor)\n",
+        "",
+        "a power failure leaves a torn database in place of the old one",
+    ),
+    bug(
+        "point_before_the_name_of_its_file",
+        _CRASH_POINTS,
+        "storage.snapshot_files",
+        "                self._files.fsync_dir(self.directory)  # the point must not exist without its file\n",
+        "",
+        "a power failure leaves a point whose file is gone",
+    ),
+    bug(
+        "file_is_installed_without_a_point",
+        _CRASH_POINTS,
+        "storage.snapshot_files",
+        "                self._save(meta, encode_point(meta))\n",
+        "",
+        "a crash between the rename and the reset of the log leaves a state beyond the log",
+    ),
+    bug(
+        "start_does_not_finish_an_installation",
+        _CRASH_POINTS,
+        "storage.snapshot_files",
+        "if name.endswith(RECEIVED_SUFFIX) and name not in wanted:",
+        "if name.endswith(RECEIVED_SUFFIX):",
+        "a crash between the point and the rename leaves a node that cannot start",
+    ),
+    bug(
+        "start_does_not_reset_the_log_to_a_point",
+        _CRASH_POINTS,
+        "runtime.startup_recovery",
+        "if not continues(found, snapshot.last_log_id):",
+        "if not (snapshot.is_point or continues(found, snapshot.last_log_id)):",
+        "a crash between the rename and the reset of the log leaves a node that cannot start",
+    ),
+    bug(
+        "start_accepts_a_state_older_than_its_point",
+        "test tests/storage/test_points.py::test_a_start_refuses_a_state_older_than_its_point",
+        "runtime.durable_points",
+        "            raise older_than_point(machine.applied(), meta.last_log_id, self._snapshots.directory.parent)\n",
+        "            return\n",
+        "acknowledged writes are missing from the state without notice",
+    ),
+    bug(
+        "received_file_is_not_checked",
+        "test tests/storage/test_points.py::test_a_damaged_file_replaces_nothing",
+        "storage.snapshot_files",
+        "                check_file(path, receiving.meta.last_log_id)\n",
+        "                pass\n",
+        "the damage of one node spreads to the next",
+    ),
+    bug(
+        "newer_state_is_sent_as_the_point",
+        "points 30",
+        "runtime.apply_worker",
+        "self._snapshots.new_point(applied, membership, held.size())",
+        "self._snapshots.new_point(self._snapshots.newest().last_log_id, membership, held.size())",
+        "a follower never gets a file that fits its description",
+    ),
+    bug(
+        "database_is_not_synced_for_a_point",
+        "test tests/kv/test_file_transfer.py::test_a_point_survives_a_power_failure_beside_a_view",
+        "kv.database",
+        "                files.fsync(descriptor)\n",
+        "                pass\n",
+        "a power failure undoes commits whose entries are purged",
+    ),
+    bug(
+        "file_is_sent_without_its_newest_commits",
+        "test tests/kv/test_file_transfer.py::test_a_held_file_keeps_its_state_while_the_store_goes_on",
+        "kv.database",
+        "return bool(frames == moved >= 0)",
+        "return True",
+        "beside an older view, the file lacks what is still in the write-ahead log",
+    ),
+    bug(
+        "log_is_reset_before_the_new_name_is_durable",
+        "test tests/kv/test_file_transfer.py::test_the_name_of_an_installed_file_is_durable_before_the_old_one_goes",
+        "kv.disk_store",
+        "            self._files.rename(path, self._path(number))\n            self._files.fsync_dir(self._directory)\n",
+        "            self._files.rename(path, self._path(number))\n",
+        "a power failure leaves neither database",
+    ),
+)
+
+KNOWN_BUGS = (*VOTES, *REPLICATION, *READS, *MEMBERSHIP, *TRANSFER, *SNAPSHOTS, *POINTS, *STORAGE, *ANSWERS)

@@ -49,7 +49,7 @@ was seen.
 """
 
 
-SIMULATED = {"seeds": "any", "copies": "copies"}
+SIMULATED = {"seeds": "any", "copies": "copies", "points": "points"}
 """What names the simulator as the finder of a bug, and the fault profile in which it runs."""
 
 

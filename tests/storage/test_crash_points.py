@@ -72,7 +72,12 @@ def starts():
 
 
 @pytest.mark.parametrize(
-    "name", [name if name in SHORT_SCRIPTS else pytest.param(name, marks=pytest.mark.exhaustive) for name in SCRIPTS]
+    "name",
+    [
+        name if name in SHORT_SCRIPTS else pytest.param(name, marks=pytest.mark.exhaustive)
+        for name in SCRIPTS
+        if not name.startswith("points:")
+    ],
 )
 def test_nothing_promised_is_lost_at_any_crash_point(name, starts):
     subject, script = SCRIPTS[name]

@@ -10,8 +10,9 @@ Described in docs/disaster.md.
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -19,22 +20,25 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raft_engine.errors import Damaged, ExpectationFailed
+from raft_engine.storage.consistency_check import older_than_point
+from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.replacement import begin_incoming, remove_tree, replace_data
 from raft_engine.storage.files import Files
 from raft_engine.storage.generations import new_generation, write_generation
 from raft_engine.storage.hard_state import Generations, HardStateFile
 from raft_engine.storage.identity import Identity, save_identity
-from raft_engine.storage.interface import StateMachine
+from raft_engine.storage.interface import SendsFile, StateMachine
 from raft_engine.storage.log.checks import MARKS_NAME
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY, SegmentLog
-from raft_engine.storage.log_reading import entries_in, newest_snapshot, read_marks
-from raft_engine.storage.snapshot_files import SnapshotFiles
+from raft_engine.storage.log_reading import entries_in, last_readable, newest_snapshot, read_marks
+from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, SnapshotFiles, received_path
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.entry import Entry
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import NodeAddress, StoredMembership, uniform
+from raft_engine.types.snapshot import NO_SNAPSHOT
 from raft_engine.types.vote import Vote
 
 _APPLIED_AT_ONCE: Final = 1000
@@ -43,19 +47,32 @@ _SCRATCH_NAME: Final = "replay"
 Source = Callable[[Path], Iterable[bytes]]
 """Returns the chunks of the first state. It may keep files in the given directory until they are
 consumed."""
+OpenMachine = Callable[[Path], AbstractContextManager[StateMachine]]
+"""Yields a state machine with the files in the given directory, or an empty one."""
+Build = Callable[[Path, Iterable[bytes], LogId, Files], int]
+"""Writes a state durably into an empty directory, as its state machine keeps it. Returns its size."""
 
 
 class StateKind(NamedTuple):
-    """A kind of state machine. `name`: its name in backups. `open` yields an empty one, which may
-    store files in a directory. `as_of` returns its state with another last entry.
+    """A kind of state machine. `name`: its name in backups. `as_of` returns its state with another
+    last entry. With `build`, a new cluster begins with a point instead of a full snapshot.
     """
 
     name: str
-    open: Callable[[Path], AbstractContextManager[StateMachine]]
+    open: OpenMachine
     as_of: Callable[[LogId, Iterable[bytes]], Iterable[bytes]] = lambda _last, chunks: chunks
+    build: Build | None = None
 
 
-def begin_cluster(path: Path, identity: Identity, address: NodeAddress, base: LogId, source: Source, files: Files) -> str:
+def begin_cluster(
+    path: Path,
+    identity: Identity,
+    address: NodeAddress,
+    base: LogId,
+    source: Source,
+    files: Files,
+    build: Build | None = None,
+) -> str:
     """Make a locked data directory that of the first and only voter of a new cluster. Return the
     directory with its old data, "" if it had none.
 
@@ -76,7 +93,7 @@ def begin_cluster(path: Path, identity: Identity, address: NodeAddress, base: Lo
             log.sync()
         finally:
             log.close()
-        _build_snapshot(incoming, base, StoredMembership(base, membership), source, files)
+        _build_snapshot(incoming, base, StoredMembership(base, membership), source, files, build)
         begun = msgspec.structs.replace(
             identity, bootstrap_state=BootstrapState.STARTED, membership=membership, log_created=True
         )
@@ -114,14 +131,21 @@ def _save_hard_state(incoming: Path, value: HardState, files: Files) -> None:
     write_generation(incoming, generation, files)
 
 
-def _build_snapshot(incoming: Path, base: LogId, membership: StoredMembership, source: Source, files: Files) -> None:
+def _build_snapshot(
+    incoming: Path, base: LogId, membership: StoredMembership, source: Source, files: Files, build: Build | None
+) -> None:
     scratch = incoming / _SCRATCH_NAME
     files.mkdir(scratch)
     snapshots = SnapshotFiles(incoming, files=files)
     try:
-        meta = snapshots.build(base, membership, source(scratch))
-        for _chunk in snapshots.open(meta):  # verifies the written snapshot
-            pass
+        if build is not None:
+            files.mkdir(incoming / STATE_MACHINE_DIRECTORY)
+            size_bytes = build(incoming / STATE_MACHINE_DIRECTORY, source(scratch), base, files)
+            snapshots.save_point(base, membership, size_bytes)
+        else:
+            meta = snapshots.build(base, membership, source(scratch))
+            for _chunk in snapshots.open(meta):  # verifies the written snapshot
+                pass
     finally:
         snapshots.close()
     remove_tree(scratch, files)
@@ -130,43 +154,58 @@ def _build_snapshot(incoming: Path, base: LogId, membership: StoredMembership, s
 # --- the state of a surviving node ----------------------------------------------------------------
 
 
-def replay(
-    path: Path, last: LogId, open_state_machine: Callable[[Path], AbstractContextManager[StateMachine]], files: Files
-) -> Source:
+def replay(path: Path, last: LogId, open_state_machine: OpenMachine, files: Files) -> Source:
     """Return a source with the state after the last readable entry in a data directory, whether
     that was committed or not.
 
     Args:
         last: the expected last entry.
-        open_state_machine: returns an empty one, which may keep files in the directory.
 
     The source raises: ExpectationFailed: the log ends with another entry; Damaged: neither snapshot
     nor log contain the beginning.
     """
 
     def chunks(scratch: Path) -> Iterator[bytes]:
-        with open_state_machine(scratch) as machine:
-            reached = replay_into(machine, path, files)[-1]
-            if reached != last:
+        with replayed(path, open_state_machine, scratch, files) as (machine, term_ends):
+            reached = term_ends[-1]
+            # a state machine on disk may be beyond a damaged entry, at which the log counts as ended
+            if reached < last or (reached > last and reached == last_readable(path, files)):
                 raise ExpectationFailed(f"the log ends with {reached}, not with {last}; nothing was changed", path=str(path))
             yield from machine.snapshot()
 
     return chunks
 
 
-def replay_into(machine: StateMachine, path: Path, files: Files) -> list[LogId]:
-    """Apply the newest snapshot and all readable entries of a data directory to an empty state
-    machine. Return the last entry of each term, from the end of the snapshot on.
+@contextmanager
+def replayed(
+    path: Path, open_state_machine: OpenMachine, scratch: Path, files: Files
+) -> Iterator[tuple[StateMachine, list[LogId]]]:
+    """Yield a state machine in `scratch` with everything readable in a data directory, and the last
+    entry of each term that it has applied. It begins with the newest snapshot or, if that is a
+    point, with a copy of the state machine's files.
 
     Raises:
-        Damaged: Neither snapshot nor log contain the beginning.
+        Damaged: Neither these nor the log contain the beginning.
     """
-    found = newest_snapshot(path, files)
-    reached = BEFORE_LOG
-    if found is not None:
-        meta, kept = found
-        machine.restore(kept, meta.last_log_id)
+    meta, chunks = newest_snapshot(path, files) or (NO_SNAPSHOT, iter(()))
+    received = received_path(path / SNAPSHOT_DIRECTORY, meta)
+    is_waiting = meta.is_point and files.exists(received)
+    if meta.is_point and not is_waiting and files.exists(path / STATE_MACHINE_DIRECTORY):
+        shutil.copytree(path / STATE_MACHINE_DIRECTORY, scratch, copy_function=shutil.copyfile, dirs_exist_ok=True)
+    with open_state_machine(scratch) as machine:
         reached = meta.last_log_id
+        if is_waiting and isinstance(machine, SendsFile):
+            machine.restore_file(Path(shutil.copyfile(received, scratch / received.name)), reached)
+        elif meta.is_point:
+            reached = machine.applied()
+            if reached < meta.last_log_id and read_marks(path, files).purged > reached:
+                raise older_than_point(reached, meta.last_log_id, path)
+        elif meta is not NO_SNAPSHOT:
+            machine.restore(chunks, reached)
+        yield machine, _apply_log(machine, path, reached, files)
+
+
+def _apply_log(machine: StateMachine, path: Path, reached: LogId, files: Files) -> list[LogId]:
     entries = _entries_behind(path, reached, files)
     term_ends = {reached.term: reached}
     while batch := list(islice(entries, _APPLIED_AT_ONCE)):

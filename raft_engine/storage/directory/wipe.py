@@ -53,9 +53,10 @@ from raft_engine.storage.hard_state import (
 from raft_engine.storage.log.checks import MARKS_NAME
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY, SegmentLog
 from raft_engine.storage.log_reading import last_log_id, read_marks
-from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, read_snapshot_metas
+from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, read_snapshot_metas, received_path
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.snapshot import NO_SNAPSHOT
 
 
 def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | None:
@@ -317,10 +318,12 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
             hint="restore that one, or let the node catch up" if last else "let the node catch up",
         )
     purged = read_marks(path / name, files).purged
-    covered = max(
-        (meta.last_log_id for meta in read_snapshot_metas(path / name / SNAPSHOT_DIRECTORY, files)), default=BEFORE_LOG
-    )
-    if purged.index > covered.index:
+    snapshots = path / name / SNAPSHOT_DIRECTORY
+    newest = max(read_snapshot_metas(snapshots, files), key=lambda meta: meta.last_log_id, default=NO_SNAPSHOT)
+    if newest.is_point and not (files.names(path / name / "sm") or files.exists(received_path(snapshots, newest))):
+        message = f"its snapshot is a point at {newest.last_log_id}, and the state machine with the data is missing"
+        raise StorageError(message, path=str(path / name), hint="restore the directory sm/ that was in it")
+    if purged.index > newest.last_log_id.index:
         raise StorageError(
             f"its log begins after entry {purged.index}, and the snapshot that covers those before is missing",
             path=str(path / name),

@@ -101,16 +101,18 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None) 
             "start the node with an empty directory: raft-engine serve --config node.toml",
             f"raftctl rejoin-node {node} --blank",
         ]
+    parts = {problem["part"] for problem in problems}
     if Kind.LOST_ENTRIES in kinds:
+        alone = "without other nodes, restore a backup: raft-engine new-cluster --config node.toml --from FILE"
         return [
             "the vote is kept: the node gets the rest from the other nodes:",
             "start the process with its engine stopped: raft-engine serve --stopped --config node.toml",
             f"raftctl rejoin-node {node}",
+            *([alone] if Part.STATE_MACHINE.value in parts else []),
         ]
-    parts = {problem["part"] for problem in problems}
     if parts == {Part.STATE_MACHINE.value}:
         return [
             f"stop the node, then: mv {place}/sm {place}/sm.bad",
-            "start it: the state machine is rebuilt from snapshot and log",
+            "start it: the state machine is rebuilt from the full snapshot and the log",
         ]
     return [f"with the node running: raftctl rejoin-node {node}"]

@@ -20,8 +20,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 from zlib import crc32
 
 from raft_engine.errors import Damaged, StorageError
-from raft_engine.storage.consistency_check import check_agreement, continues
+from raft_engine.storage.consistency_check import check_agreement, continues, older_than_point
 from raft_engine.storage.directory.audit_file import is_audit_file
+from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.last_contact import FILE_NAME as CONTACT_NAME
 from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.directory.replacement import (
@@ -57,7 +58,7 @@ from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.log.spare_segment import NAME as SPARE_NAME
 from raft_engine.storage.log_reading import read_marks, salvaged
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT, REBUILD_NODE_HINT
-from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX
+from raft_engine.storage.snapshot_files import RECEIVED_SUFFIX, SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX, received_path
 from raft_engine.storage.snapshot_format import check_snapshot, read_meta
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -126,7 +127,9 @@ def describe(
     report["log"] = inspection.stable(Part.LOG, path / LOG_DIRECTORY, inspection.log)
     report["snapshots"] = inspection.stable(Part.SNAPSHOT, path / SNAPSHOT_DIRECTORY, inspection.snapshots)
     report["state_machine"], problems = state_machine
-    inspection.state_machine(report["state_machine"], problems)
+    if not inspection.state_machine(report["state_machine"], problems):
+        for snapshot in report["snapshots"] or ():
+            snapshot["is_whole"] &= not snapshot["is_point"]
     report["retired"] = inspection.retired()
     report["contact"] = inspection.contact()
     identity = inspection.found_identity
@@ -309,7 +312,7 @@ class _Inspection:
 
     def snapshots(self) -> list[Report]:
         directory = self._path / SNAPSHOT_DIRECTORY
-        self._note_strays(directory, lambda name: name.endswith(SNAPSHOT_SUFFIX))
+        self._note_strays(directory, lambda name: name.endswith((SNAPSHOT_SUFFIX, RECEIVED_SUFFIX)))
         self._newest = None
         reports = [
             report
@@ -323,11 +326,35 @@ class _Inspection:
             self._problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.SNAPSHOT)
         return reports
 
-    def state_machine(self, report: Report | None, problems: list[Report]) -> None:
-        """Add the report on the state machine, and check that it matches log and snapshots."""
+    def state_machine(self, report: Report | None, problems: list[Report]) -> bool:
+        """Add the report on the state machine, and check that it matches log and snapshots. Return
+        False if it lacks the data of a point, which exist nowhere else.
+        """
+        own = (report or {}).get("applied") or {"term": 0, "node_id": 0, "index": 0}
+        applied = LogId(own["term"], own["node_id"], own["index"])
+        point = self._point()
         for problem in problems:
             error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
-            self._problem(error, Part.STATE_MACHINE)
+            self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
+        has_data = point is None or not problems
+        # the files of an application cannot be read, and a running node may be beyond the report
+        is_known = report is not None or not self._files.names(self._path / STATE_MACHINE_DIRECTORY)
+        if point is not None and has_data and is_known and applied < point and holder_of(self._path) is None:
+            self._problem(older_than_point(applied, point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
+            has_data = False
+        self._check_continued(applied)
+        return has_data
+
+    def _point(self) -> LogId | None:
+        """Return the entry that the state machine must have, if the newest snapshot is a point."""
+        if self._newest is None or not self._newest.is_point:
+            return None
+        if received_path(self._path / SNAPSHOT_DIRECTORY, self._newest).exists():
+            self.notes.append("the installation of a leader's database was interrupted; the next start finishes it")
+            return None
+        return self._newest.last_log_id
+
+    def _check_continued(self, own: LogId) -> None:
         if self._log is None or self._is_retired:
             return
         snapshot_end = self._newest.last_log_id if self._newest is not None else BEFORE_LOG
@@ -337,8 +364,7 @@ class _Inspection:
                 f"the log does not reach the end of the newest snapshot ({snapshot_end}); the next start resets it"
             )
             found = LogState(purged=snapshot_end, last=snapshot_end)
-        own = (report or {}).get("applied") or {"term": 0, "node_id": 0, "index": 0}
-        applied = max(LogId(own["term"], own["node_id"], own["index"]), snapshot_end)
+        applied = max(own, snapshot_end)
         self._inspect(Part.LOG, self._path, lambda: check_agreement(found, applied, str(self._path)))
 
     def retired(self) -> list[Report]:
@@ -398,7 +424,8 @@ class _Inspection:
                 self._newest = meta
             whole = True
             try:
-                check_snapshot(read_at, meta, str(path))
+                if not meta.is_point:
+                    check_snapshot(read_at, meta, str(path))
             except StorageError as error:
                 self._problem(error, Part.SNAPSHOT, Kind.REBUILDABLE)
                 whole = False
@@ -409,6 +436,7 @@ class _Inspection:
             "last_log_id": _log_id(meta.last_log_id),
             "size_bytes": meta.size_bytes,
             "is_whole": whole,
+            "is_point": meta.is_point,
             "membership": _membership(meta.membership.membership),
         }
 

@@ -148,6 +148,8 @@ class Faults:
     """Writes by clients."""
     reads_per_s: float = 30.0
     """Reads by clients."""
+    durable_share: float = 0.0
+    """The share of nodes whose key-value store is on disk, so that its snapshots are points."""
 
     @property
     def exchanges_starts(self) -> bool:

@@ -37,13 +37,14 @@ from raft_engine.runtime.log_worker import LogCommand, LogWorker, perform
 from raft_engine.runtime.startup_recovery import membership_at, restore_node
 from raft_engine.runtime.tickets import Tickets
 from raft_engine.storage.directory.data_dir import DataDir
-from raft_engine.storage.interface import StateMachine
+from raft_engine.storage.interface import HeldState, SendsFile, StateMachine
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.testing.scenarios.disk import DiskImage
 from raft_engine.testing.sim.copy_confirmation import Confirming, Surroundings
 from raft_engine.testing.sim.descriptors import Descriptors
 from raft_engine.testing.sim.disk import ROOT, SECTOR_BYTES, Change, SimDisk, SimFiles, Write
 from raft_engine.testing.sim.faults import Chaos
+from raft_engine.testing.sim.file_store import FileStore
 from raft_engine.testing.sim.handshake import Handshakes
 from raft_engine.transport.interface import Transport, TransportEvents
 from raft_engine.types.bootstrap import BootstrapState
@@ -136,6 +137,7 @@ class NodeChecks(Protocol):
 class World(Surroundings, Protocol):
     """What a node needs of the simulated cluster (`sim/cluster.py`)."""
 
+    seed: int
     config: Config
     chaos: Chaos
     workload: Machines | None
@@ -400,6 +402,8 @@ class SimNode:
             self.simulation.crash(self, power=self._die_of_power, how="crash_at_disk_call")
         except (RaftError, OSError) as error:
             self.broken = f"{type(error).__name__}: {error}"
+            if self.simulation.faults.durable_share and not self.is_rotten and "the state machine" in self.broken:
+                self.simulation.violated(f"durability: {self.me} does not start: {error}")
             self.disk.kill()
         return None
 
@@ -408,7 +412,7 @@ class SimNode:
         self.me = PeerId(self.node_id, data_dir.identity.incarnation)
         data_dir.open_stores()
         data_dir.ensure_first_entry()
-        self.machine = CheckedMachine(self)
+        self.machine = self._new_machine()
         restored = restore_node(data_dir.log, data_dir.snapshots, self.machine)
         self._look_at_log(data_dir, restored)
         simulation = self.simulation
@@ -448,6 +452,14 @@ class SimNode:
         )
         self.engine = Engine(config, self.me, restored, self.dice.random, self.clock())
         return restored
+
+    def _new_machine(self) -> CheckedMachine:
+        """Return the state machine. Whether it is on disk is fixed for each node."""
+        simulation = self.simulation
+        share = simulation.faults.durable_share
+        if share and simulation.workload is None and random.Random(f"{simulation.seed} {self.node_id}").random() < share:  # noqa: S311 (repeatable)
+            return CheckedFileStore(self, FileStore(DATA, self.files))
+        return CheckedMachine(self)
 
     def begin(self, restored: Restored) -> None:
         """Carry out the first commands of the started engine."""
@@ -689,9 +701,9 @@ class _Transport(Transport):
 class CheckedMachine:
     """A state machine whose results are compared with those of other nodes at the same index."""
 
-    def __init__(self, node: SimNode) -> None:
+    def __init__(self, node: SimNode, inner: StateMachine | None = None) -> None:
         workload = node.simulation.workload
-        self.inner: StateMachine = MemoryStore() if workload is None else workload.new_machine()
+        self.inner: StateMachine = inner or (MemoryStore() if workload is None else workload.new_machine())
         self.last_applied = self.inner.applied()
         self._node = node
 
@@ -721,6 +733,31 @@ class CheckedMachine:
             return workload.content(inner)
         assert isinstance(inner, MemoryStore)
         return tuple((key, *item) for key, item in sorted(inner._items.items()) if item is not None)  # noqa: SLF001 (all of them)
+
+
+class CheckedFileStore(CheckedMachine, SendsFile):
+    """The same for a store on disk, whose snapshots are points."""
+
+    file_format = FileStore.file_format
+
+    def __init__(self, node: SimNode, store: FileStore) -> None:
+        super().__init__(node, store)
+        self._store = store
+
+    def make_durable(self) -> int:
+        self._node.simulation.note("point", f"{self._node.me}")
+        return self._store.make_durable()
+
+    def hold_file(self) -> HeldState:
+        return self._store.hold_file()
+
+    def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
+        self._store.check_file(path, last_log_id, progress)
+
+    def restore_file(self, path: Path, last_log_id: LogId) -> None:
+        self._node.simulation.note("file_installed", f"{self._node.me} {last_log_id}")
+        self._store.restore_file(path, last_log_id)
+        self.last_applied = last_log_id
 
 
 def _sectors(write: Write) -> Iterator[Write]:

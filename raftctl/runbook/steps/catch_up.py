@@ -27,7 +27,7 @@ LAG_SMALL: Final = 500
 """Entries that a node may lag behind and still count as caught up: under load some are always in
 flight.
 """
-_POLL_EVERY_S: Final = 0.2
+_POLL_EVERY_S: Final = 0.05
 
 
 class CatchUp(msgspec.Struct, frozen=True):

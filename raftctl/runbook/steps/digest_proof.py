@@ -1,6 +1,9 @@
 """Proves that the data of a node is complete, by comparing its digest with that of the leader at
 one log entry.
 
+If the node has installed the leader's database, both have its digest already: the node read every
+row before it installed the file, and the leader read its own meanwhile. Otherwise a new entry marks
+the state to compare.
 Source: docs/rejoin.md.
 """
 
@@ -47,14 +50,32 @@ def prove_equal(run: Run, target: int) -> Facts:
     Raises: CtlError: `digest_mismatch`; `needs_attention`, there was no digest.
     """
     again = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
-    for attempt in range(1, MARKS_MAX + 1):
-        proof = _compare(run, target)
+    for attempt in range(MARKS_MAX + 1):
+        proof = _compare(run, target) if attempt else _compare_installed(run, target)
         if proof is not None:
             summary = f"equal at entry {proof.index}: {proof.algorithm} {proof.digest[:16]}…"
             return {"proof": msgspec.to_builtins(proof), "marks": attempt, "summary": summary}
-        again()
+        if attempt:
+            again()
     message = f"node {target} has caught up, but returned no digest at any of {MARKS_MAX} marks, so nothing is proved"
     raise CtlError("needs_attention", message)
+
+
+def _compare_installed(run: Run, target: int) -> Proof | None:
+    """Return the proof at the entry of an installed database, None if there is none."""
+    observed = run.client.observe()
+    status, leader = observed.status(target), observed.leader
+    if status is None or status.snapshot is None or status.snapshot != status.purged:
+        return None
+    if leader is None or leader.node_id == target:
+        return None
+    try:
+        found = _digests_at(run, [leader.node_id, target], status.snapshot.index)
+    except CtlError as error:
+        if error.code == "lock_lost":
+            raise
+        return None
+    return _proof(found, target, leader.node_id, leader.node_id)
 
 
 def _compare(run: Run, target: int) -> Proof | None:
@@ -70,15 +91,20 @@ def _compare(run: Run, target: int) -> Proof | None:
             raise
         run.note(f"no proof after {time.monotonic() - begun:.1f} s: {error.message}")
         return None
+    return _proof(found, target, other, leader)
+
+
+def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) -> Proof:
+    """Return the proof of two digests at one entry. Raises: CtlError: `digest_mismatch`."""
     ours, theirs = found[other], found[target]
     if ours.digest != theirs.digest:
         message = (
-            f"at entry {mark.log_id.index} node {target} has the digest {theirs.digest[:16]}…, "
+            f"at entry {ours.index} node {target} has the digest {theirs.digest[:16]}…, "
             f"but node {other} has {ours.digest[:16]}…"
         )
         hint = f"keep clients away from node {target}, and keep its old data; see: raftctl status"
         raise CtlError("digest_mismatch", message, hint=hint, measured={"leader": ours.digest, "target": theirs.digest})
-    return Proof(mark.log_id.index, ours.digest, ours.algorithm, leader, other)
+    return Proof(ours.index, ours.digest, ours.algorithm, leader, other)
 
 
 def _furthest_voter(observed: Observation, target: int) -> int:

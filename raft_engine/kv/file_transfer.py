@@ -1,0 +1,177 @@
+"""The database's file as a leader sends it, and as a follower checks it.
+
+After a complete checkpoint the file holds the whole state, and a read transaction that begins then
+keeps it unchanged: later commits stay in the write-ahead log. If an older view prevents that
+checkpoint, or the write-ahead log grows too large meanwhile, a copy of the file is sent.
+Source: sqlite.org/wal.html (2.2, concurrency), security.html (untrusted database files).
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sqlite3
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from raft_engine.common.durable import WRITE_BEHIND_BYTES
+from raft_engine.common.pacer import paced
+from raft_engine.errors import Damaged, RaftError, StorageError
+from raft_engine.kv.database import TABLES, Database, Pinned, connect, raise_translated
+from raft_engine.kv.disk_view import DiskView
+from raft_engine.kv.stream import digest_steps
+from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.gradual_delete import free
+from raft_engine.types.log_id import LogId
+
+COPY_SUFFIX: Final = ".tmp"
+_SCHEMA: Final = "SELECT type, name, tbl_name, coalesce(sql, '') FROM sqlite_master ORDER BY name"
+
+logger = logging.getLogger("raft_engine.kv")
+
+
+class HeldDatabase:
+    """A `HeldState`: the file as of `view`. May be used by several threads.
+
+    Args:
+        is_in_file: Whether the checkpoint before `view` was complete, once that is known.
+        on_read: Called once, when the transfer no longer needs the view.
+    """
+
+    def __init__(
+        self, database: Database, view: DiskView, is_in_file: Future[bool], files: Files, on_read: Callable[[], None]
+    ) -> None:
+        self._database = database
+        self._view = view
+        self._is_in_file = is_in_file
+        self._files = files
+        self._on_read: Callable[[], None] | None = on_read
+        self._lock = threading.Lock()
+        self._size = 0
+        self._copy: int | None = None
+        self._copying: threading.Thread | None = None
+
+    def size(self) -> int:
+        try:
+            pinned = self._view.pinned
+            if self._is_in_file.result():
+                self._size = self._database.file_size()
+            else:
+                self._use_copy(lambda path, _descriptor: pinned.copy_to(path))
+        except BaseException:
+            self.close()
+            raise
+        return self._size
+
+    def read(self, offset: int, count: int) -> bytes:
+        with self._lock:
+            try:
+                if self._copy is not None:
+                    return self._files.pread(self._copy, count, offset)
+                if not self._view.is_open:
+                    raise StorageError("the database is not held any more", path=str(self._database.path))
+                data = self._database.read_file(offset, count)
+            except OSError as error:
+                raise StorageError(
+                    f"the database cannot be read: {error.strerror}", path=str(self._database.path)
+                ) from error
+            if offset + count >= self._size:
+                self._report_read()
+            return data
+
+    def let_go(self) -> None:
+        """Begin to copy the file, and release the view afterwards. Called by the writing thread."""
+        with self._lock:
+            if self._copying is None and self._size and self._view.is_open:
+                self._copying = threading.Thread(target=self._copy_aside, name="kv-copy", daemon=True)
+                self._copying.start()
+
+    def close(self) -> None:
+        with self._lock:
+            self._view.close()
+            copy, self._copy, self._on_read = self._copy, None, None
+        if copy is not None:
+            with suppress(OSError):  # it has no name, so nothing is left behind
+                free(self._files, copy)
+
+    def _copy_aside(self) -> None:
+        try:
+            self._use_copy(self._copy_bytes)
+        except RaftError as error:
+            if self._view.is_open:
+                logger.warning("a slow transfer of the database is abandoned: %s", error)
+            self.close()
+
+    def _copy_bytes(self, _path: Path, descriptor: int) -> None:
+        for offset in paced(range(0, self._size, WRITE_BEHIND_BYTES)):
+            if not self._view.is_open:
+                return
+            self._files.pwrite(descriptor, self._database.read_file(offset, WRITE_BEHIND_BYTES), offset)
+            self._files.write_behind(descriptor)
+
+    def _use_copy(self, fill: Callable[[Path, int], None]) -> None:
+        """Continue with a file without a name that `fill` has written, unless closed meanwhile."""
+        files = self._files
+        path = self._database.path.with_name(f"sending-{files.random_bits(32):08x}{COPY_SUFFIX}")
+        try:
+            descriptor = files.open(path, create=True)
+            try:
+                fill(path, descriptor)
+                with self._lock:
+                    if self._view.is_open:
+                        self._copy, self._size = descriptor, files.size(descriptor)
+                        descriptor = -1
+                        self._view.close()
+                        self._report_read()
+            finally:
+                if descriptor >= 0:
+                    files.close(descriptor)
+                files.unlink(path)
+        except OSError as error:
+            raise storage_failed(error, "copying the state machine", path) from error
+
+    def _report_read(self) -> None:
+        on_read, self._on_read = self._on_read, None
+        if on_read is not None:
+            on_read()
+
+
+def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> str:
+    """Verify the tables and every row of a file that nothing else has open, and return its digest.
+
+    May raise Damaged, NewerFormat or StorageFailed.
+    """
+    uri = f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1"
+    try:
+        with closing(connect(uri, 64)) as connection:
+            if _schema(connection) != _expected_schema():
+                raise Damaged("it has other tables than a key-value store", path=str(path))
+        pinned = Pinned(path, uri)
+    except sqlite3.Error as error:
+        raise_translated(error, "checking a received database", path)
+    with closing(pinned):
+        if pinned.last_applied != last_log_id:
+            raise Damaged(f"it holds the state after {pinned.last_applied}, not after {last_log_id}", path=str(path))
+        steps = digest_steps(pinned)
+        try:
+            while True:
+                next(steps)
+                progress(pinned.read_count / max(1, pinned.key_count))
+        except StopIteration as end:
+            return str(end.value)
+
+
+def _schema(connection: sqlite3.Connection) -> list[str]:
+    return ["".join(str(row).replace("\\n", "").split()) for row in connection.execute(_SCHEMA)]
+
+
+def _expected_schema() -> list[str]:
+    with closing(sqlite3.connect(":memory:")) as connection:
+        for table in TABLES:
+            connection.execute(table)
+        return _schema(connection)

@@ -1,0 +1,83 @@
+"""Saves and installs snapshots that are points: the state machine's own files hold the state.
+
+    saving       the entries are durable in the log, as only those are applied; the state machine
+                 makes them durable; the point is written. Only then may the core purge.
+    installing   the leader's file is checked and made durable beside the snapshots; the point is
+                 written; the state machine takes the file. Only then may the core reset the log.
+
+So the state machine is never older than the newest point, except during an installation, which the
+next start completes.
+Source: Dragonboat `IOnDiskStateMachine.Sync`; etcd `snap.SaveDBFrom`; decision 21.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from raft_engine.storage.consistency_check import older_than_point
+from raft_engine.storage.interface import DurableStateMachine, SendsFile, SnapshotStorage, StateMachine
+from raft_engine.storage.snapshot_files import SnapshotFiles
+from raft_engine.types.log_id import LogId
+from raft_engine.types.membership import StoredMembership
+from raft_engine.types.messages import SnapshotChunk
+from raft_engine.types.snapshot import SnapshotMeta
+
+
+class Points:
+    """The points of a state machine and a snapshot store. Its methods block.
+
+    Attributes:
+        are_kept: Whether both support points. Otherwise every snapshot is a full one.
+        file_format: The format of the files that the state machine takes from a leader, or "".
+    """
+
+    def __init__(self, state_machine: StateMachine, snapshots: SnapshotStorage) -> None:
+        self._state_machine = state_machine
+        self._snapshots = snapshots
+        has_place = isinstance(snapshots, SnapshotFiles) and snapshots.keeps_points
+        self.are_kept = has_place and isinstance(state_machine, DurableStateMachine)
+        self.file_format = state_machine.file_format if has_place and isinstance(state_machine, SendsFile) else ""
+
+    def is_enough_for(self, membership: StoredMembership) -> bool:
+        """Return whether a snapshot may be a point. A single voter has no other node to be rebuilt
+        from, so it keeps a second copy.
+        """
+        return self.are_kept and len(membership.membership.voters()) > 1
+
+    def save(self, applied: LogId, membership: StoredMembership) -> SnapshotMeta:
+        """Save a point at an entry that is applied. May raise StorageFailed."""
+        assert isinstance(self._state_machine, DurableStateMachine)
+        assert isinstance(self._snapshots, SnapshotFiles)
+        size_bytes = self._state_machine.make_durable()
+        return self._snapshots.save_point(applied, membership, max(0, int(size_bytes)))
+
+    def receive(self, chunk: SnapshotChunk, progress: Callable[[float], None]) -> tuple[int, bool]:
+        """Store a part of a snapshot of either kind, and return as `SnapshotStorage.receive`.
+        `progress` follows the check of a complete file.
+        """
+        meta, machine = chunk.meta, self._state_machine
+        if not meta.is_point:
+            return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done)
+        if not (chunk.data and self.file_format):
+            return 0, False  # the leader asks what this node takes, or must be told
+        assert isinstance(machine, SendsFile)
+        assert isinstance(self._snapshots, SnapshotFiles)
+        check_file = partial(machine.check_file, progress=progress)
+        return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done, check_file=check_file)
+
+    def restore(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> None:
+        """Replace the state by that of the newest snapshot. Only a full one has `chunks` to read.
+
+        Raises:
+            Damaged: It is a point, and no received file belongs to it.
+        """
+        machine = self._state_machine
+        if not meta.is_point:
+            machine.restore(chunks, meta.last_log_id)
+            return
+        assert isinstance(self._snapshots, SnapshotFiles)
+        path = self._snapshots.received_file(meta)
+        if path is None or not isinstance(machine, SendsFile):
+            raise older_than_point(machine.applied(), meta.last_log_id, self._snapshots.directory.parent)
+        machine.restore_file(path, meta.last_log_id)

@@ -1,0 +1,199 @@
+"""Sends snapshots. A point has no data, so in its place goes a shipment: the leader's present state.
+
+    leader                                       target
+    a chunk of the point, without data    ──►
+                                          ◄──    the format of the files that it takes, if any
+    `SnapshotOpened`, to the core
+    chunks of the state machine's file,   ──►
+      or of a full snapshot built for it
+
+An earlier version answers the empty chunk without a format, and so gets a full snapshot. The core
+sends the empty chunk again after each timeout, until there is a shipment.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Container
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from raft_engine.config import Config
+from raft_engine.core.commands import SendSnapshotChunk
+from raft_engine.core.events import Event, SnapshotOpened, SnapshotSendFailed
+from raft_engine.errors import SnapshotDeferred, StorageError, StorageFailed
+from raft_engine.runtime.apply_worker import ApplyWorker
+from raft_engine.runtime.io_threads import IoThreads
+from raft_engine.runtime.snapshot_pacing import Pace
+from raft_engine.storage.interface import HeldSnapshot, SnapshotStorage
+from raft_engine.transport.interface import Transport
+from raft_engine.types.counters import Counters
+from raft_engine.types.ids import Millis, PeerId
+from raft_engine.types.messages import SnapshotChunk, SnapshotChunkResponse
+from raft_engine.types.snapshot import SnapshotMeta
+
+UNUSED_TIMEOUTS: Final = 15
+"""A shipment is released after this many `install_snapshot_timeout_ms` without a chunk. Until then
+a target that connects again resumes its transfer."""
+
+logger = logging.getLogger("raft_engine.engine")
+
+
+@dataclass(slots=True)
+class _Shipment:
+    meta: SnapshotMeta
+    held: HeldSnapshot
+    used_at: Millis = 0.0
+    command: SendSnapshotChunk | None = None
+    """The latest one. The target has acknowledged the bytes before its offset."""
+    sent_upto: int = 0
+    is_reading: bool = False
+
+
+class Shipments:
+    """Executes `SendSnapshotChunk`, with at most one shipment for each target. Used on the event
+    loop.
+    """
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        snapshots: SnapshotStorage,
+        apply_worker: ApplyWorker,
+        transport: Transport,
+        threads: IoThreads,
+        post: Callable[[Event], None],
+        counters: Counters,
+        clock: Callable[[], Millis],
+    ) -> None:
+        self._config = config
+        self._snapshots = snapshots
+        self._apply_worker = apply_worker
+        self._transport = transport
+        self._threads = threads
+        self._post = post
+        self._counters = counters
+        self._clock = clock
+        self._paces: dict[PeerId, Pace] = {}
+        self._open: dict[PeerId, _Shipment] = {}
+        self._opening: set[PeerId] = set()
+        self._asked: dict[PeerId, int] = {}
+        """The session in which a target was asked what it takes."""
+        self._held: set[HeldSnapshot] = set()
+        """Also those on their way from or to a thread."""
+
+    def keep_only(self, peers: Container[PeerId]) -> None:
+        """Forget the targets that are not among `peers`."""
+        self._paces = {peer: pace for peer, pace in self._paces.items() if peer in peers}
+
+    def send(self, command: SendSnapshotChunk) -> None:
+        target, meta = command.target, command.meta
+        self._asked.pop(target, None)
+        shipment = self._open.get(target)
+        pace = self._paces.setdefault(target, Pace(self._config))
+        if shipment is not None and shipment.meta == meta:
+            if shipment.command is None or shipment.command.session != command.session:
+                shipment.sent_upto = 0
+            shipment.sent_upto = max(shipment.sent_upto, command.offset)
+            shipment.command, shipment.used_at = command, self._clock()
+            self._send_ahead(shipment, pace, *pace.next_window())
+        elif meta.is_point:
+            self._asked[target] = command.session
+            self._send(command, pace, 0, b"")
+        else:
+            read = partial(self._snapshots.read_chunk, meta, command.offset, pace.next_chunk_bytes())
+            self._read(command, read, partial(self._send, command, pace, command.offset))
+
+    def _send_ahead(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, chunks: int) -> None:
+        """Send chunks in order, until about so many are not acknowledged."""
+        command, offset = shipment.command, shipment.sent_upto
+        assert command is not None
+        if shipment.is_reading or offset >= shipment.meta.size_bytes or offset > command.offset + (chunks - 1) * chunk_bytes:
+            return
+
+        def then(data: bytes) -> None:
+            shipment.is_reading = False
+            if shipment.command is not None and shipment.sent_upto == offset:
+                shipment.sent_upto += len(data)
+                self._send(shipment.command, pace, offset, data)
+            self._send_ahead(shipment, pace, chunk_bytes, chunks)
+
+        shipment.is_reading = True
+        self._read(command, partial(shipment.held.read, offset, chunk_bytes), then)
+
+    def _read(self, command: SendSnapshotChunk, read: Callable[[], bytes], then: Callable[[bytes], None]) -> None:
+        def work() -> bytes | StorageError:
+            try:
+                return read()
+            except StorageError as error:
+                return error
+
+        def done(data: bytes | StorageError) -> None:
+            if not isinstance(data, StorageError):
+                then(data)
+                return
+            shipment = self._open.get(command.target)
+            if shipment is not None and shipment.meta == command.meta:
+                self._release(command.target)
+            self._post(SnapshotSendFailed(command.target, command.session, str(data)))
+
+        self._threads.run(work, done)
+
+    def _send(self, command: SendSnapshotChunk, pace: Pace, offset: int, data: bytes) -> None:
+        done = offset + len(data) >= command.meta.size_bytes
+        self._counters.messages[SnapshotChunk] += 1
+        self._counters.snapshot_bytes_sent += len(data)
+        chunk = SnapshotChunk(command.vote, command.session, command.round, command.meta, offset, data, done)
+        pace.in_time(len(data), lambda: self._transport.send(command.target, chunk))
+
+    def answered(self, target: PeerId, response: SnapshotChunkResponse) -> None:
+        """Open a shipment for a target that was asked, or release one that is of no more use."""
+        shipment = self._open.get(target)
+        if response.installed:
+            self._release(target)
+        elif self._asked.get(target) == response.session and target not in self._opening:
+            del self._asked[target]
+            self._release(target)
+            self._opening.add(target)
+            self._threads.run(partial(self._hold, target, response.takes), partial(self._opened, target))
+        elif shipment is not None and response.snapshot_id == shipment.meta.snapshot_id and response.next_offset == 0:
+            self._release(target)  # it was found damaged, or the target was restarted, perhaps as another version
+
+    def expire(self) -> None:
+        """Release the shipments that the core no longer sends."""
+        if self._open:
+            since = self._clock() - UNUSED_TIMEOUTS * self._config.install_snapshot_timeout_ms
+            for target in [target for target, shipment in self._open.items() if shipment.used_at < since]:
+                self._release(target)
+
+    def close(self) -> None:
+        """Release everything, after the threads have ended. Blocks."""
+        while self._held:
+            self._held.pop().close()
+
+    def _hold(self, target: PeerId, takes: str) -> _Shipment | None:
+        """Return the present state in a form that the target takes, in a thread."""
+        worker = self._apply_worker
+        try:
+            meta, held = worker.hold_file() if takes and takes == worker.points.file_format else worker.hold_snapshot()
+        except (StorageError, StorageFailed, SnapshotDeferred) as error:
+            # the node's own data are not affected, for example by a lack of space for the copy
+            logger.warning("there is no snapshot for %s yet: %s", target, error)
+            return None
+        self._held.add(held)
+        return _Shipment(meta, held)
+
+    def _opened(self, target: PeerId, shipment: _Shipment | None) -> None:
+        self._opening.discard(target)
+        if shipment is not None:
+            shipment.used_at = self._clock()
+            self._open[target] = shipment
+            self._post(SnapshotOpened(target, shipment.meta))
+
+    def _release(self, target: PeerId) -> None:
+        shipment = self._open.pop(target, None)
+        if shipment is not None:
+            held = shipment.held
+            self._threads.run(held.close, lambda _: self._held.discard(held))

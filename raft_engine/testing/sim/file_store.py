@@ -1,0 +1,123 @@
+"""The key-value store in a file of a simulated disk, with the guarantees of the one in SQLite.
+
+SQLite cannot use a simulated disk. Here the state is in memory, and is written as a whole from time
+to time. As with a commit of SQLite, a power failure may undo such writes, but never a part of one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+from raft_engine.errors import Damaged
+from raft_engine.kv.commands import Result
+from raft_engine.kv.memory_store import MemoryStore
+from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
+from raft_engine.storage.files import Files, storage_failed
+from raft_engine.storage.interface import SendsFile
+from raft_engine.storage.memory import HeldBytes
+from raft_engine.storage.snapshot_format import encode_snapshot, read_chunks, read_meta
+from raft_engine.types.entry import Entry
+from raft_engine.types.log_id import LogId
+from raft_engine.types.snapshot import SnapshotMeta
+
+WRITE_EVERY: Final = 23
+"""The state is written after each batch that has an entry with a multiple of this index."""
+
+
+class _HeldState(HeldBytes):
+    def size(self) -> int:
+        return len(self._data)
+
+
+class FileStore(MemoryStore, SendsFile):
+    """A `SendsFile` state machine in the data directory `data`."""
+
+    file_format = "simulated"
+
+    def __init__(self, data: Path, files: Files) -> None:
+        super().__init__()
+        self._files = files
+        self._path = data / STATE_MACHINE_DIRECTORY / "state"
+        try:
+            if not files.exists(self._path.parent):
+                files.mkdir(self._path.parent)
+            files.fsync_dir(data)
+            files.fsync_dir(self._path.parent)
+            if files.exists(self._path):
+                self._load()
+        except OSError as error:
+            raise storage_failed(error, "opening the state machine", self._path) from error
+        self._written = self.last_applied
+
+    def applied(self) -> LogId:
+        return self._written
+
+    def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
+        results = super().apply(entries)
+        if any(entry.index % WRITE_EVERY == 0 for entry in entries):
+            self._commit()
+        return results
+
+    def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
+        super().restore(chunks, last_log_id)
+        self.make_durable()
+
+    def make_durable(self) -> int:
+        try:
+            size = self._commit()
+            self._files.fsync_dir(self._path.parent)
+        except OSError as error:
+            raise storage_failed(error, "syncing the state machine", self._path) from error
+        return size
+
+    def hold_file(self) -> _HeldState:
+        return _HeldState(encode_file(self))
+
+    def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
+        if decode_file(self._files.read_whole(path), path)[1] != last_log_id:
+            raise Damaged("it is the state after another entry", path=str(path))
+        progress(1.0)
+
+    def restore_file(self, path: Path, last_log_id: LogId) -> None:
+        try:
+            self._files.rename(path, self._path)
+            self._files.fsync_dir(self._path.parent)
+            self._load()
+        except OSError as error:
+            raise storage_failed(error, "restoring the state machine", self._path) from error
+        self._written = last_log_id
+
+    def _load(self) -> None:
+        super().restore(*decode_file(self._files.read_whole(self._path), self._path))
+
+    def _commit(self) -> int:
+        """Replace the file atomically, but not durably, and return its size."""
+        files, data = self._files, encode_file(self)
+        writing = self._path.with_name("writing")
+        if files.exists(writing):
+            files.unlink(writing)
+        descriptor = files.open(writing, create=True)
+        try:
+            files.pwrite(descriptor, data, 0)
+            files.fsync(descriptor)
+        finally:
+            files.close(descriptor)
+        files.rename(writing, self._path)
+        self._written = self.last_applied
+        return len(data)
+
+
+def encode_file(store: MemoryStore) -> bytes:
+    """Return the file of a `FileStore` with the state of `store`."""
+    return b"".join(encode_snapshot(SnapshotMeta(store.last_applied), store.snapshot()))
+
+
+def decode_file(data: bytes, path: Path) -> tuple[list[bytes], LogId]:
+    """Return the chunks of a state, and its last entry. May raise Damaged."""
+
+    def read_at(offset: int, count: int) -> bytes:
+        return data[offset : offset + count]
+
+    return list(read_chunks(read_at, len(data), str(path))), read_meta(read_at, len(data), str(path)).last_log_id

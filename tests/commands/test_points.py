@@ -1,0 +1,125 @@
+"""A start and the offline commands on directories whose snapshot is a point, as first written."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from raft_engine.__main__ import main
+from raft_engine.errors import Damaged, StorageError
+from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.offline_store import KEY_VALUE_STATE
+from raft_engine.kv.stream import decode_state
+from raft_engine.lifecycle.new_cluster import Site, begin_with_backup
+from raft_engine.lifecycle.offline_backup import save_offline
+from raft_engine.runtime.startup_recovery import restore_node
+from raft_engine.storage.directory.new_cluster import replay
+from raft_engine.storage.files import Files
+from raft_engine.testing.storage_cases.given import log_id
+from raft_engine.types.membership import NodeAddress
+from raftctl.checks.recovery import choose, read_report
+from tests.storage.golden.make_points import CLUSTER, opened
+
+GOLDEN = Path(__file__).parents[1] / "storage" / "golden" / "points"
+ENDS = [("saved", 6, 8), ("installing", 20, 20)]
+"""Each directory, with the last entry of its state and the last that it can reach."""
+
+
+@pytest.fixture
+def copy_of(tmp_path):
+    def copy(name: str, to: str = "node") -> Path:
+        path = Path(shutil.copytree(GOLDEN / name, tmp_path / to))
+        path.chmod(0o700)
+        return path
+
+    return copy
+
+
+@pytest.fixture
+def inspected(capsys):
+    def inspect(path: Path, code: int) -> dict:
+        assert main(["inspect", str(path), "-o", "json"]) == code
+        return json.loads(capsys.readouterr().out)
+
+    return inspect
+
+
+def started(path: Path) -> tuple[int, int, int]:
+    with closing(opened(path)) as node, closing(DiskStore(node.state_machine_path)) as store:
+        restored = restore_node(node.log, node.snapshots, store)
+        assert restored.snapshot.is_point
+        return store.key_count, restored.applied.index, restored.last.index
+
+
+def alter(path: Path) -> None:
+    with closing(sqlite3.connect(path / "sm" / "state-1.db")) as connection, connection:
+        connection.execute("UPDATE items SET value = x'00' WHERE rowid = 2")
+
+
+@pytest.mark.parametrize(("name", "applied", "last"), ENDS)
+def test_a_node_starts_from_its_point(copy_of, inspected, name, applied, last):
+    path = copy_of(name)
+    report = inspected(path, 0)
+    assert [(each["is_point"], each["is_whole"]) for each in report["snapshots"]] == [(True, True)]
+    assert any("installation" in note for note in report["notes"]) == (name == "installing")
+    assert started(path) == started(path) == (applied, applied, last)
+
+
+@pytest.mark.parametrize(("name", "applied", "last"), ENDS)
+def test_export_backup_and_recovery_read_the_database(copy_of, tmp_path, name, applied, last):
+    path = copy_of(name)
+    before = {file: file.read_bytes() for file in path.rglob("*") if file.is_file()}
+    assert main(["inspect", str(path), "--export", str(tmp_path / "export")]) == 0
+    assert json.loads((tmp_path / "export").read_text().splitlines()[-1])["counts"]["item"] == applied
+    assert save_offline(path, tmp_path / "backup") == (last, log_id(1, last), log_id(1, applied))
+    source = replay(path, log_id(1, last), KEY_VALUE_STATE.open, Files())
+    assert len(decode_state(source(tmp_path / "scratch"), log_id(1, last)).keys) == last
+    assert before == {file: file.read_bytes() for file in path.rglob("*") if file.is_file()}
+
+
+def test_a_restore_builds_the_database_and_no_copy(copy_of, tmp_path):
+    save_offline(copy_of("saved"), tmp_path / "backup")
+    site = Site(tmp_path / "new", CLUSTER, 1, NodeAddress("n1:1", "http://n1"))
+    site.directory.mkdir(0o700)
+    with (tmp_path / "backup").open("rb") as file:
+        begin_with_backup(site, KEY_VALUE_STATE, file.read, "backup", None)
+    assert [file.name for file in (site.directory / "sm").iterdir()] == ["state-1.db"]
+    assert started(site.directory)[0] == 8
+
+
+@pytest.mark.parametrize("spoil", [alter, lambda path: shutil.rmtree(path / "sm")])
+def test_without_its_database_a_node_must_be_rejoined(copy_of, inspected, tmp_path, spoil):
+    path = copy_of("saved")
+    spoil(path)
+    report = inspected(path, 14)
+    assert [(problem["part"], problem["kind"]) for problem in report["problems"]] == [("state_machine", "lost_entries")]
+    assert "raftctl rejoin-node 1" in report["next"]
+    assert not any("sm.bad" in step for step in report["next"])
+    with pytest.raises(Damaged, match="rejoin-node"):
+        save_offline(path, tmp_path / "backup")
+
+
+def test_a_recovery_does_not_choose_a_survivor_without_its_database(copy_of, inspected):
+    spoiled = copy_of("saved", "spoiled")
+    alter(spoiled)
+    reports = [inspected(spoiled, 14), inspected(copy_of("saved"), 0)]
+    reports[1]["identity"]["node_id"] = 2
+    assert choose([read_report(json.dumps(report).encode(), "") for report in reports], {}).chosen.node_id == 2
+
+
+def test_a_wipe_is_not_undone_without_the_database(copy_of):
+    path = copy_of("saved")
+    with closing(opened(path)) as node:
+        node.close_stores()
+        retired = node.wipe(log_id(1, 9), "a test")
+        (path / retired / "sm").rename(path / "elsewhere")
+        with pytest.raises(StorageError, match="the state machine with the data is missing"):
+            node.restore_retired(retired)
+        (path / "elsewhere").rename(path / retired / "sm")
+        node.restore_retired(retired)
+    assert started(path) == (6, 6, 8)

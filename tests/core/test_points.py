@@ -1,0 +1,82 @@
+"""What the core does differently when its snapshot is a point."""
+
+from __future__ import annotations
+
+import msgspec
+
+from raft_engine.core.commands import BuildSnapshot, SendSnapshotChunk
+from raft_engine.core.events import PeerConnected, PeerLost, SnapshotBuilt, SnapshotOpened
+from raft_engine.core.snapshotting import PAUSE_PER_BUILD, POINT_BYTES_PER_MS
+from raft_engine.types.snapshot import SnapshotMeta
+from tests.core.builder import Node, leader, peer
+
+EAGER = {"max_in_snapshot_log_to_keep": 0, "purge_batch_size": 1}
+
+
+def point(node: Node, index: int, size_bytes: int = 100) -> SnapshotMeta:
+    return SnapshotMeta(node.state.log.at(index), node.state.effective, f"s{index}.point", size_bytes)
+
+
+def write(node: Node) -> int:
+    """Commit and apply one more entry without node 3, and return its index."""
+    node.write(b"a")
+    node.flush()
+    last = node.state.log.last
+    if len(node.state.membership.voters()) > 1:
+        node.accept(2, last.index)
+    node.applied(last, 1)
+    return last.index
+
+
+def asking() -> Node:
+    """A leader that has sent node 3 its point."""
+    node = leader(config=EAGER)
+    node.do(PeerLost(peer(3), "reset"))
+    node.do(SnapshotBuilt(point(node, write(node))))
+    node.do(PeerConnected(peer(3)))
+    assert node.target(3).snapshot.is_point
+    return node
+
+
+def sent(commands) -> list[SnapshotMeta]:
+    return [command.meta for command in commands if isinstance(command, SendSnapshotChunk)]
+
+
+def test_the_opened_state_is_sent_in_place_of_the_point():
+    node = asking()
+    opened = point(node, write(node))
+    assert sent(node.do(SnapshotOpened(peer(3), opened))) == [opened]
+    assert node.target(3).next == opened.last_log_id.index + 1
+
+
+def test_a_state_that_is_older_or_not_awaited_is_not_sent():
+    node = asking()
+    older = msgspec.structs.replace(node.state.snapshot, last_log_id=node.state.effective.log_id)
+    assert sent(node.do(SnapshotOpened(peer(3), older))) == []
+    assert sent(node.do(SnapshotOpened(peer(2), node.state.snapshot))) == []
+
+
+def test_the_entries_after_a_transfer_are_kept_while_its_target_is_connected():
+    node = asking()
+    in_transfer = node.state.snapshot.last_log_id
+    node.do(SnapshotBuilt(point(node, write(node))))
+    assert node.state.purge_upto == in_transfer
+    node.do(PeerLost(peer(3), "reset"))
+    node.do(SnapshotBuilt(point(node, write(node))))
+    assert node.state.purge_upto == node.state.applied
+
+
+def test_the_pause_after_a_point_follows_the_size_of_the_state():
+    node = leader()
+    node.state.snapshot_begun_at = node.now
+    node.do(SnapshotBuilt(point(node, write(node), 1000 * POINT_BYTES_PER_MS)))
+    assert node.state.snapshot_pause_until == node.now + 1000 * PAUSE_PER_BUILD
+
+
+def test_only_a_single_voter_replaces_its_point_without_many_writes():
+    for voters, expected in ((1, True), (3, False)):
+        node = leader(voters, config={"snapshot_logs_since_last": 5000})
+        node.state.snapshot_begun_at = node.now
+        node.do(SnapshotBuilt(point(node, write(node))))
+        write(node)
+        assert (BuildSnapshot() in node.tick(10)) == expected

@@ -1,0 +1,257 @@
+"""The database as a snapshot: made durable, sent as a file, checked, installed and scrubbed."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sqlite3
+import time
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from raft_engine.errors import Damaged, StorageError, StorageFailed
+from raft_engine.kv import disk_store
+from raft_engine.kv.commands import BadCommand, Put
+from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.file_transfer import check_database
+from raft_engine.kv.inspection import opened_view
+from raft_engine.server.scrub import STAMP_NAME, damage_alarms, keep_scrubbing
+from raft_engine.storage.files import Files
+from raft_engine.types.log_id import LogId
+from tests.kv.entries import Log, digest
+
+GOLDEN = Path(__file__).parents[1] / "storage" / "golden"
+
+
+@pytest.fixture(autouse=True)
+def kind() -> None:
+    """Only the disk here."""
+
+
+class Recorded(Files):
+    """Records the calls that order changes, and the content of each file when it was synced."""
+
+    def __init__(self) -> None:
+        self.calls: list[str] = []
+        self.synced: dict[str, bytes] = {}
+
+    def fsync(self, descriptor):
+        super().fsync(descriptor)
+        self.synced[Path(f"/proc/self/fd/{descriptor}").readlink().name] = self.pread(descriptor, self.size(descriptor), 0)
+
+    def fsync_dir(self, path):
+        self.calls.append(f"sync {path.name}")
+        super().fsync_dir(path)
+
+    def rename(self, source, target):
+        self.calls.append(f"rename to {target.name}")
+        super().rename(source, target)
+
+    def unlink(self, path):
+        self.calls.append(f"unlink {path.name}")
+        super().unlink(path)
+
+
+@pytest.fixture
+def stores(tmp_path):
+    made = []
+
+    def make(name, files=None):
+        made.append(DiskStore(tmp_path / name, files=files, write_after_s=0.001))
+        return Log(made[-1])
+
+    yield make
+    for store in made:
+        store.close()
+
+
+def fill(log: Log, value: bytes) -> None:
+    log.operate(*[Put(b"key%04d" % number, value * 100) for number in range(500)], idempotency_key=b"fill" + value)
+    log.store.flush()
+
+
+def older_view(log: Log):
+    """Return a snapshot that is being read, and so prevents checkpoints."""
+    chunks = log.store.snapshot()
+    next(chunks)
+    return chunks
+
+
+def saved(held, size: int, path: Path) -> Path:
+    path.write_bytes(b"".join(held.read(offset, 30_000) for offset in range(0, size, 30_000)))
+    return path
+
+
+def until(is_done) -> None:
+    deadline = time.monotonic() + 60
+    while not is_done():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def alter_a_value(path: Path) -> None:
+    with closing(sqlite3.connect(path)) as connection, connection:
+        connection.execute("UPDATE items SET value = x'00' WHERE key = ?", (b"key0321",))
+
+
+def test_a_point_survives_a_power_failure_beside_a_view(stores, tmp_path):
+    log = stores("sm", files := Recorded())
+    fill(log, b"a")
+    log.store.make_durable()
+    files.synced.clear()
+    view = older_view(log)
+    log.put(b"newest")
+    assert log.store.make_durable() > 50_000
+    (tmp_path / "crashed").mkdir()
+    shutil.copy(tmp_path / "sm" / "state-1.db", tmp_path / "crashed")
+    (tmp_path / "crashed" / "state-1.db-wal").write_bytes(files.synced.get("state-1.db-wal", b""))
+    assert stores("crashed").store.applied() == log.store.last_applied
+    view.close()
+
+
+def test_a_failed_sync_fails_the_point_and_the_store(stores):
+    class Failing(Files):
+        def fsync(self, descriptor):
+            raise OSError(5, "Input/output error")
+
+    log = stores("sm", Failing())
+    log.put(b"key")
+    for call in (log.store.make_durable, log.store.make_durable, lambda: log.put(b"key")):
+        with pytest.raises(StorageFailed, match="EIO"):
+            call()
+
+
+@pytest.mark.parametrize("beside_a_view", [False, True])
+def test_a_held_file_keeps_its_state_while_the_store_goes_on(stores, tmp_path, beside_a_view):
+    log = stores("sm")
+    fill(log, b"a")
+    view = older_view(log) if beside_a_view else None
+    fill(log, b"b")
+    last, expected = log.store.last_applied, digest(log.store)
+    held = log.store.hold_file()
+    size = held.size()
+    del view
+    for value in (b"cc", b"ddd"):
+        fill(log, value)
+        log.store.make_durable()
+    assert check_database(saved(held, size, tmp_path / "sent"), last, print) == expected
+    assert log.store.digest_at(last.index).value.result() == expected
+    held.close()
+    with pytest.raises(StorageError, match="not held"):
+        held.read(0, 1)
+    until(lambda: log.store.view_count == 0)
+    assert not list((tmp_path / "sm").glob("*.tmp"))
+
+
+def test_a_slow_transfer_continues_from_a_copy(stores, tmp_path, monkeypatch):
+    monkeypatch.setattr(disk_store, "HELD_BACK_BYTES_MAX", 10_000)
+    log = stores("sm")
+    fill(log, b"a")
+    last, expected = log.store.last_applied, digest(log.store)
+    held = log.store.hold_file()
+    size, first = held.size(), held.read(0, 30_000)
+    fill(log, b"b")
+    until(lambda: log.store.view_count == 0)
+    log.store.make_durable()
+    assert (tmp_path / "sm" / "state-1.db-wal").stat().st_size == 0
+    assert held.read(0, 30_000) == first
+    assert check_database(saved(held, size, tmp_path / "sent"), last, print) == expected
+    held.close()
+
+
+def test_the_write_ahead_log_shrinks_when_the_last_view_closes(stores, tmp_path, monkeypatch):
+    monkeypatch.setattr(disk_store, "CHECKPOINT_BYTES", 10_000)
+    log, wal = stores("sm"), tmp_path / "sm" / "state-1.db-wal"
+    view = older_view(log)
+    fill(log, b"a")
+    assert wal.stat().st_size > 50_000
+    view.close()
+    until(lambda: wal.stat().st_size == 0)
+
+
+@pytest.fixture
+def sent(stores, tmp_path):
+    """The file of a leader, its last entry and its digest."""
+    log = stores("leader")
+    fill(log, b"a")
+    with closing(log.store.hold_file()) as held:
+        return saved(held, held.size(), tmp_path / "sent"), log.store.last_applied, digest(log.store)
+
+
+def test_an_installed_file_is_the_state_and_its_digest_is_known(stores, sent):
+    path, last, expected = sent
+    log = stores("sm")
+    log.store.check_file(path, last, print)
+    log.store.restore_file(path, last)
+    assert log.store.digest_at(last.index).value.result(timeout=0) == expected
+    assert (log.store.applied(), digest(log.store)) == (last, expected)
+    assert isinstance(log.put(b"key", idempotency_key=b"filla"), BadCommand)
+
+
+def test_the_name_of_an_installed_file_is_durable_before_the_old_one_goes(stores, sent):
+    log = stores("sm", files := Recorded())
+    assert files.calls[-1] == "sync sm"
+    files.calls.clear()
+    log.store.restore_file(*sent[:2])
+    assert files.calls == ["rename to state-2.db", "sync sm", "unlink state-1.db"]
+
+
+@pytest.mark.parametrize(
+    ("statement", "message"),
+    [
+        ("UPDATE items SET value = x'00' WHERE rowid = 7", "is altered"),
+        ("DELETE FROM items WHERE rowid = 7", "499 of 500 keys"),
+        ("DELETE FROM remembered", "idempotency key 0 is missing"),
+        ("CREATE TRIGGER gone AFTER INSERT ON items BEGIN DELETE FROM items; END", "other tables"),
+        ("UPDATE meta SET log_index = 9", "applied log id is altered"),
+    ],
+)
+def test_a_changed_file_is_refused(sent, statement, message):
+    with closing(sqlite3.connect(sent[0])) as connection, connection:
+        connection.execute(statement)
+    with pytest.raises(Damaged, match=message):
+        check_database(sent[0], sent[1], print)
+
+
+def test_a_file_that_is_cut_short_or_of_another_entry_is_refused(sent):
+    path, last, _ = sent
+    with pytest.raises(Damaged, match="holds the state after"):
+        check_database(path, LogId(3, 1, 9), print)
+    for size in (path.stat().st_size - 4096, 50):
+        os.truncate(path, size)
+        with pytest.raises(Damaged):
+            check_database(path, last, print)
+
+
+@pytest.mark.parametrize("path", sorted(GOLDEN.glob("**/state-*.db")), ids=lambda path: path.parts[-3])
+def test_the_database_of_every_release_may_be_sent(path):
+    with opened_view(path) as view:
+        assert check_database(path, view.last_applied, print)
+
+
+async def test_the_scrub_finds_damage_that_nobody_reads(stores, tmp_path):
+    log = stores("sm")
+    fill(log, b"a")
+    digest(log.store)
+    alter_a_value(tmp_path / "sm" / "state-1.db")
+    scrubbing = asyncio.create_task(keep_scrubbing(log.store, tmp_path / "sm", 0.02))
+    await asyncio.to_thread(until, lambda: log.store.damage)
+    scrubbing.cancel()
+    [alarm] = damage_alarms(log.store, 2)
+    assert (alarm.code, "key0321" in alarm.detail, "raftctl rejoin-node 2" in alarm.hint) == ("state_damaged", True, True)
+    with pytest.raises(Damaged, match="rejoin-node"):
+        log.store.hold_file()
+
+
+async def test_a_restart_does_not_postpone_the_scrub(stores, tmp_path, monkeypatch):
+    monkeypatch.setattr("raft_engine.server.scrub.AFTER_START_S", 0.0)
+    log, stamp = stores("sm"), tmp_path / "sm" / STAMP_NAME
+    stamp.touch()
+    os.utime(stamp, (0, 0))
+    scrubbing = asyncio.create_task(keep_scrubbing(log.store, tmp_path / "sm", 86400))
+    await asyncio.to_thread(until, lambda: stamp.stat().st_mtime > 0)
+    scrubbing.cancel()
+    assert damage_alarms(log.store, 2) == ()

@@ -1,0 +1,74 @@
+"""An application whose state machine is on disk, and whose snapshots are points."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+from raft_engine import LogId
+from raft_engine.storage.backup_format import BackupReader
+from raft_engine.storage.files import Files
+from raft_engine.storage.interface import DurableStateMachine
+from tests.management.wire import until
+from tests.service.services import Counter, Services
+
+
+class SavedCounter(Counter, DurableStateMachine):
+    """Saves its value only when it is told to."""
+
+    def __init__(self, directory) -> None:
+        super().__init__()
+        self._file = directory / "counter"
+        self._state = json.loads(self._file.read_text()) if self._file.exists() else [0, 0, 0, 0]
+        self.value, self._saved = self._state[0], LogId(*self._state[1:])
+
+    def applied(self):
+        return self._saved
+
+    def apply(self, entries):
+        results = super().apply(entries)
+        self._state = [self.value, entries[-1].term, entries[-1].node_id, entries[-1].index]
+        return results
+
+    def restore(self, chunks, last_log_id):
+        super().restore(chunks, last_log_id)
+        self._state = [self.value, last_log_id.term, last_log_id.node_id, last_log_id.index]
+
+    def make_durable(self):
+        Files().replace(self._file, json.dumps(self._state).encode())
+        return 100
+
+
+async def add(leader, *numbers):
+    return [(await leader.client_write(b"%d" % number)).log_id for number in numbers][-1]
+
+
+async def test_points_serve_for_restarts_lagging_nodes_and_backups(tmp_path):
+    services = Services(tmp_path, 3, SavedCounter)
+    try:
+        await services.start()
+        leader = await services.leader()
+        behind = next(node_id for node_id, raft in services.rafts.items() if raft is not leader)
+        await services.stop(behind)
+        last = await add(leader, 1, 2)
+        await leader.trigger.snapshot(wait_s=30)
+        await leader.trigger.purge_log(last.index, wait_s=30)
+        [point] = tmp_path.glob("*/snapshots/*")
+        assert point.name.endswith(".point.snap")
+
+        last = await add(leader, 4)
+        meta, chunks = leader.get_snapshot()
+        assert (meta.last_log_id, list(chunks), len(meta.membership.membership.voters())) == (last, [b"7"], 3)
+        with await leader.backup() as backup:
+            (tmp_path / "backup").write_bytes(await asyncio.to_thread(b"".join, backup))
+        with (tmp_path / "backup").open("rb") as file:
+            assert list(BackupReader(file.read, "backup").chunks()) == [b"7"]
+
+        await services.start(behind)
+        await until(lambda: services.rafts[behind].state_machine.value == 7)
+        assert services.rafts[behind].metrics().snapshot.index >= last.index
+        await services.stop()
+        await services.start()
+        await until(lambda: all(raft.state_machine.value == 7 for raft in services.rafts.values()))
+    finally:
+        await services.stop()
