@@ -93,17 +93,20 @@ class Search:
         self.tries = 0
         self._http = http
         self._url = url
-        self._tries_max = _TRIES_PER_NODE * nodes
+        self._nodes = nodes
+        self._met: set[str] = set()
         self._time = Deadline(max(http.full_timeout_s, 0.001))
 
     def next(self, first: str) -> Reply | CtlError | None:
         """Return another reply; None: give up. `first`: the node that answered before the search."""
-        if self._time.is_over or self.tries >= (self._tries_max if self.is_balancer else _SAME_NODE_MAX):
+        tries_max = _TRIES_PER_NODE * max(self._nodes, len(self._met)) if self.is_balancer else 0
+        if self._time.is_over or self.tries >= max(tries_max, _SAME_NODE_MAX):
             return None
         self.tries += 1
         try:
             reply = self._http.send("GET", self._url, headers={"connection": "close"}, within_s=self._http.poll_timeout_s)
         except CtlError as error:
             return error
-        self.is_balancer |= reply.headers.get("x-raft-node", first) != first
+        self._met |= {first, reply.headers.get("x-raft-node", first)}
+        self.is_balancer |= len(self._met) > 1
         return reply

@@ -102,6 +102,7 @@ class Discovery:
         """Look behind the endpoints for members, if none answers at its own URL. Put their answers
         under those URLs, and return the endpoint that stands for each.
         """
+        self._ask_for_informed_node(answers)
         homes = _ids_by_url(_members(answers.values()))
         statuses = _statuses(answers)
         found = _found(answers.values())
@@ -126,6 +127,32 @@ class Discovery:
                     why = f"{cast('CtlError', answers[home][0]).message}; {endpoint} led to other nodes {search.tries} times"
                     answers[home] = CtlError("unreachable", why, hint=IS_IT_THERE), None
         return via
+
+    def _ask_for_informed_node(self, answers: dict[str, Answer]) -> None:
+        """If no node that answered knows a leader, look behind the endpoints for one that does: a
+        balancer may also lead to blank and removed nodes, which do not know the members.
+        """
+        statuses = _statuses(answers)
+        if any(one.leader is not None and not one.stopped for one in statuses.values()):
+            return
+        for endpoint, best in statuses.items():
+            own = {host_and_port(address.management) for address in (best.advertised, *best.membership.nodes.values())}
+            if host_and_port(endpoint) in own or endpoint not in self.endpoints:
+                continue
+            search = Search(self._http, endpoint + _STATUS, 1, is_balancer=endpoint in self.balancers)
+            first = str(best.node_id)
+            while (best.leader is None or best.stopped) and (reply := search.next(first)) is not None:
+                status, _raw = answer = self._answer(reply, endpoint)
+                if isinstance(status, CtlError) or status.cluster != best.cluster:
+                    continue
+                if status.membership.order >= best.membership.order:
+                    best, answers[endpoint] = status, answer  # noqa: PLW2901 (the best so far)
+            unasked = [
+                url
+                for url, node in _ids_by_url(best.membership.nodes).items()
+                if url not in answers and node != best.node_id
+            ]
+            answers |= self._ask_all(unasked if search.tries else [], self._http.poll_timeout_s)
 
     def may_hide_nodes(self) -> bool:
         """Poll again, if an endpoint may be a balancer; return whether one leads to nodes that it is

@@ -38,7 +38,7 @@ is undone.
 A failure or Ctrl-C undoes the started steps in reverse order. A lost lock or an unwritable journal
 stops the run where it is. Unwritable output is not a failure, as the journal has the record.
 A process that dies undoes nothing: its journal shows which steps started, and the lock expires.
-The lock has the progress, too, so facts hold no secrets unless their name begins with `LOCAL_FACT`.
+The lock has the progress, too, so facts hold no secrets unless their name begins with `process_`.
 Source: docs/decisions/0013-a-run-is-its-journal.md; sagas (Garcia-Molina and Salem 1987).
 """
 
@@ -72,7 +72,7 @@ _STOPS: Final = frozenset({"lock_lost", AWAITS_OPERATOR})
 """Failures after which nothing is undone, because another run or a person may be changing the cluster."""
 _REFUSALS: Final = frozenset({ExitCode.USAGE, ExitCode.REFUSED, ExitCode.AUTH, ExitCode.NOT_FOUND})
 """These exit codes say that nothing was changed."""
-LOCAL_FACT: Final = "process_"
+_LOCAL_FACT: Final = "process_"
 """Begins the names of facts that stay on this machine: they hold commands, and perhaps secrets."""
 _MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where"})
 """Parameters that say how a run is done, not what it is for."""
@@ -241,7 +241,6 @@ class Run:
         runbook, progress = self._runbook, self.progress
         steps = runbook.steps(self)
         current = next((step for step in reversed(steps) if step.name in progress.begun), steps[0])
-        shared = {name: value for name, value in progress.facts.items() if not name.startswith(LOCAL_FACT)}
         stage = Stage(
             cluster_id=self._cluster_id,
             what=runbook.title,
@@ -249,9 +248,7 @@ class Run:
             goal=runbook.goal,
             titles={step.name: step.title for step in steps},
             nodes=[*current.nodes, *([] if runbook.node is None else [runbook.node])],
-            progress=RunProgress(
-                msgspec.json.decode(msgspec.json.encode(shared)), [*progress.begun], [*progress.done], progress.undoing
-            ),
+            progress=shared(progress),
         )
         self._lock.show(stage)
 
@@ -406,6 +403,12 @@ class Run:
     def ended(self, error: CtlError) -> CtlError:
         self.write("run_ended", outcome=error.code, exit_code=int(error.exit_code), message=error.message)
         return error
+
+
+def shared(progress: RunProgress) -> RunProgress:
+    """Return a copy without the facts that stay on this machine."""
+    facts = {name: value for name, value in progress.facts.items() if not name.startswith(_LOCAL_FACT)}
+    return msgspec.json.decode(msgspec.json.encode(msgspec.structs.replace(progress, facts=facts)), type=RunProgress)
 
 
 def point_of_no_return(reason: str) -> CtlError:

@@ -22,7 +22,7 @@ from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.framework import Plan, Runbook
+from raftctl.runbook.framework import Plan, Runbook, shared
 from raftctl.runbook.journal import has_journal
 from raftctl.runbook.lock import HeldLock, is_over, read_lock
 from raftctl.session import Session
@@ -36,7 +36,7 @@ _NEED_A_QUORUM: Final = frozenset({"one-leader", "config-settled", "others-healt
 def current_run(session: Session, observed: Observation) -> RunSummary | None:
     """Return the run that is at work or has stopped; None if there is none, or nobody can say."""
     if observed.is_etcd:
-        held = _read(session, observed) if observed.quorum.reached else None
+        held = _read(session, observed)
         run = held.holder.summary(observed.cluster_id, dt.datetime.now(dt.UTC)) if held is not None else None
     else:
         informed = [node.status for node in observed.nodes if node.status is not None and "run" in (node.raw or {})]
@@ -46,6 +46,8 @@ def current_run(session: Session, observed: Observation) -> RunSummary | None:
 
 
 def _read(session: Session, observed: Observation) -> HeldLock | None:
+    if observed.is_etcd and not observed.quorum.reached:
+        return None
     try:
         return read_lock(session.client, stale=not observed.quorum.reached)
     except CtlError:
@@ -92,7 +94,7 @@ def _earlier(session: Session, runbook: Runbook, observed: Observation, held: He
         return None
     if has_journal(held.holder.run):
         return None
-    progress = runbook.inherit(session, observed, stage.progress)
+    progress = runbook.inherit(session, observed, shared(stage.progress))  # a command in it would be forged
     return None if progress is None else Takeover(held, progress)
 
 

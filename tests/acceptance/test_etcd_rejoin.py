@@ -84,7 +84,7 @@ def test_a_member_without_its_directory_is_rebuilt_under_a_writer(cluster: EtcdC
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.parametrize("step", ["remove", "start"])  # test_lost_runners.py goes on after each one
 def test_a_run_that_was_killed_is_resumed(cluster: EtcdCluster, step: str):
     node = STEPS.index(step) % 3 + 1
     cluster.wait_for_health()
@@ -94,6 +94,21 @@ def test_a_run_that_was_killed_is_resumed(cluster: EtcdCluster, step: str):
     cluster.done("runs", "resume", journal.stem)
     assert cluster.data("verify", "digest")["equal"] is True
     assert cluster.data("status")["failure_tolerance"] == 1
+
+
+@pytest.mark.exhaustive
+def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(cluster: EtcdCluster):
+    cluster.wait_for_health()
+    process, journal = begun(cluster, "wipe", "rejoin-node", "2")
+    process.kill()
+    process.wait()
+    away = journal.rename(cluster.folder / journal.name)
+    cluster.done("rejoin-node", "2", "--yes", "--confirm", "cp", "--override", "no-lock")
+    away.rename(journal)
+    assert cluster.raftctl("runs", "resume", journal.stem).returncode == 9
+    assert cluster.data("verify", "digest")["equal"] is True
+    journal.unlink()
+    cluster.etcdctl("del", "raftctl/lock", everywhere=True)
 
 
 @pytest.mark.exhaustive

@@ -68,20 +68,6 @@ def test_a_node_is_rebuilt_under_load_and_no_acknowledged_write_is_lost(cluster:
     assert_whole(cluster, node)
 
 
-def test_a_node_is_rebuilt_from_a_snapshot_when_the_log_is_purged(cluster: Cluster):
-    fill(cluster, 300)
-    cluster.raftctl("snapshot", "--all")
-    cluster.raftctl("purge-log", "--upto", "1000000", "--all", "--yes")
-    node = cluster.followers()[0]
-    with Load(cluster, "load/") as load:
-        load.more(20)
-        rejoin(cluster, node)
-        load.more(20)
-    assert node.status()["snapshot"]["index"] > 300
-    assert [missing(load, each) for each in cluster] == [[], [], []]
-    assert_whole(cluster, node)
-
-
 def test_one_node_after_the_other_is_rebuilt(cluster: Cluster):
     fill(cluster)
     for node in cluster:

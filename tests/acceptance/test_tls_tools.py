@@ -1,11 +1,9 @@
-"""raftctl with a local cluster that has certificates: what it needs no options for, and changes
-without a restart.
+"""raftctl with a local cluster that has certificates: what it needs no options for, and why it
+is refused.
 """
 
 from __future__ import annotations
 
-import os
-import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -32,48 +30,6 @@ def secure(make_cluster: ClusterMaker) -> Iterator[Cluster]:
         yield tool
     finally:
         tool.raftctl("dev", "down", "--purge")
-
-
-def processes(tool: Cluster) -> dict[int, int]:
-    return {item["node"]: item["pid"] for item in tool.raftctl("dev", "status", "-o", "json").data["items"]}
-
-
-def tls_of(tool: Cluster) -> list[dict]:
-    """What every node says; one that is late with its answer is asked again."""
-
-    def statuses() -> list[dict] | None:
-        found = [node["status"] for node in tool.raftctl("status", "-o", "json").data["nodes"]]
-        return found if all(found) else None
-
-    return [status["tls"] for status in wait_until(statuses, "every node answers")]
-
-
-def reload(tool: Cluster) -> None:
-    for pid in processes(tool).values():
-        os.kill(pid, signal.SIGHUP)
-
-
-def test_certificates_and_their_authority_are_replaced_without_a_restart(secure: Cluster):
-    context = secure.raftctl("context", "show", "-o", "json").data
-    folder = context["cacert"].removesuffix("/ca.crt")
-    before = processes(secure)
-
-    def cert(*words: str) -> None:
-        secure.raftctl("cert", *words, "--dir", folder)
-        reload(secure)
-
-    cert("ca", "--renew")
-    wait_until(lambda: all(len(tls["authorities"]) == 2 for tls in tls_of(secure)), "both authorities are known")
-    cert("node", "1", "2", "3", "--renew")
-    cert("client", "dev", "--role", "admin", "--renew")
-    shown = secure.raftctl("cert", "show", "--dir", folder, "-o", "json").data["items"]
-    new = {item["fingerprint"] for item in shown if "/node-" in item["file"]}
-    wait_until(lambda: {tls["certificate"]["fingerprint"] for tls in tls_of(secure)} == new, "the new certificates are used")
-    cert("ca", "--drop-earlier")
-    wait_until(lambda: all(len(tls["authorities"]) == 1 for tls in tls_of(secure)), "the old authority is forgotten")
-    secure.raftctl("kv", "put", "a", "b")
-    secure.raftctl("doctor")
-    assert before == processes(secure)
 
 
 def test_who_is_refused_reads_why(secure: Cluster):

@@ -158,6 +158,19 @@ def test_it_shows_what_is_wrong_and_what_to_do(browser, stub):
 
 
 @needs_browser
+def test_it_names_a_run_in_place_of_its_steps(browser, stub):
+    run = {"running": True, "nodes": [3], "text": "rejoin-node of node 3 is running", "command": "raftctl rejoin-node 3"}
+    stub.cluster = cluster(errors=(3,), n1={"run": run})
+    browser.open(stub.url)
+    assert "What is wrong" not in browser.shows("rejoin-node of node 3 is running; nothing to do")
+    stub.cluster = cluster(errors=(3,), n1={"run": run | {"running": False}})
+    assert "--blank" not in browser.shows("A runbook is unfinished", "raftctl rejoin-node 3")
+    stub.cluster = cluster(leader=None, errors=(2, 3))
+    assert "--blank" not in browser.shows("raftctl recover plan")
+    assert browser.errors() == []
+
+
+@needs_browser
 def test_it_shows_how_much_of_a_snapshot_has_arrived(browser, stub):
     stub.cluster = cluster()
     target = stub.cluster["members"]["1"]["status"]["replication"]["2"]

@@ -95,6 +95,12 @@ def test_every_node_is_met_behind_a_balancer(raftctl, behind):
     assert [raftctl(f"snapshot --node {node} -o json").data["node"] for node in (1, 2, 3)] == [1, 2, 3]
 
 
+def test_a_blank_node_behind_the_balancer_does_not_hide_the_cluster(cluster, raftctl, behind):
+    cluster.nodes[4] = cluster._status(4) | {"birth": "blank", "cluster_id": "", "leader": None, "membership": {}}
+    behind.append(4)
+    assert {raftctl("status -o json").data["reachable"] for _ in range(12)} == {3}
+
+
 def test_writes_meet_the_leader_behind_a_balancer(cluster, raftctl, behind):
     for number in range(8):
         raftctl(f"kv put k{number} v")

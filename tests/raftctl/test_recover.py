@@ -17,6 +17,8 @@ from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.errors import CtlError
 from tests.raftctl.fake_cluster import url
+from tests.raftctl.killing import Killer
+from tests.raftctl.test_takeover import dies, expire
 
 CLUSTER_ID = "a" * 32
 NOW = 1_800_000_000.0
@@ -354,6 +356,20 @@ def test_finishing_again_keeps_the_voters_that_were_added_before(raftctl, report
     assert "has 3 voters" in got.out
     assert "equal on 3 nodes" in got.err
     assert "pinned" not in raftctl("kv put key value").err
+
+
+@pytest.mark.parametrize("point", ["after membership/learners", "after membership/voters", "after barrier"])
+def test_finishing_again_needs_no_journal(raftctl, reported, cluster, monkeypatch, point):
+    raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
+    cluster.voters = [1, 2]
+    cluster.lead(1)
+    for status in cluster.nodes.values():
+        status |= {"cluster_id": decode_plan((reported / "plan.json").read_bytes()).new_cluster_id, "cluster": "orders"}
+    line = f"recover finish {reported}/plan.json --add 3=127.0.0.1:9203,{url(3)} --yes"
+    assert dies(raftctl, Killer(monkeypatch), line, point)
+    expire(cluster)
+    raftctl(line)
+    assert cluster.voters == [1, 2, 3]
 
 
 def test_finishing_before_the_plan_was_carried_out_leaves_the_only_copy_in_place(raftctl, reported, cluster):

@@ -11,7 +11,7 @@ import pytest
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
 from raftctl import deadline
 from raftctl.runbook import lock
-from raftctl.runbook.journal import runs_path
+from raftctl.runbook.journal import read_runs, runs_path
 from raftctl.runbook.steps import catch_up, digest_proof
 from raftctl.session import Session
 from tests.raftctl.fake_cluster import problem
@@ -187,6 +187,27 @@ def test_the_cluster_learns_no_parameter_and_no_command(raftctl, killer, tmp_pat
         dies(raftctl, killer, f"runbook run {tmp_path}/book.toml --set password=hunter2 --yes", "after node/stop-raft")
         assert b"hunter2" not in cluster.keys[LOCK_KEY][0]
         assert b"true {" not in cluster.keys[LOCK_KEY][0]
+
+
+def test_a_command_line_in_the_lock_is_not_taken_over(cluster, raftctl, killer):
+    dies(raftctl, killer, REJOIN, "after node/wipe")
+    stage = json.loads(cluster.keys[LOCK_KEY][0])["stage"]
+    stage["progress"]["facts"]["process_3"] = {"words": ["true"]}
+    rewrite(cluster, stage=stage)
+    expire(cluster)
+    raftctl(REJOIN)
+    assert ["process_3" in run.began["facts"] for run in read_runs()] == [False]
+
+
+def test_a_run_without_a_quorum_is_finished_on_request(raftctl, killer):
+    line = "rolling-restart --yes --override writes-go-on"
+    with OperationsCluster().serving() as cluster:
+        cluster.voters, cluster.learners = [1, 2], [3]
+        cluster.lead(1)
+        dies(raftctl, killer, line, "after node/stop-raft#2")
+        assert "--override no-lock" in raftctl(f"{line} -o json", code=5).error["hint"]
+        raftctl(f"{line} --override no-lock")
+        assert cluster.all_run()
 
 
 def test_a_run_that_came_with_a_backup_is_not_shown(cluster, raftctl, killer):

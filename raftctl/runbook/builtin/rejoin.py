@@ -30,7 +30,7 @@ from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
-from raftctl.runbook.drivers.selection import driver_of, driver_option, undoes_wipes
+from raftctl.runbook.drivers.selection import driver_of, undoes_wipes, with_driver
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps import wipe
 from raftctl.runbook.steps.catch_up import watch_catch_up
@@ -72,7 +72,7 @@ class Rejoin(Runbook):
     def __init__(self, params: RejoinParams) -> None:
         self.params: RejoinParams = params
         self.node = self._target = params.node
-        self.command = f"raftctl rejoin-node {params.node}{driver_option([params.driver])}"
+        self.command = with_driver(f"raftctl rejoin-node {params.node}", [params.driver])
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         if "stop" not in progress.begun:

@@ -26,7 +26,7 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines
 from raftctl.runbook.drivers.interface import status_if_up
-from raftctl.runbook.drivers.selection import driver_of, driver_option
+from raftctl.runbook.drivers.selection import driver_of, with_driver
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, progress_text
 from raftctl.runbook.steps.digest_proof import prove_equal
@@ -49,7 +49,7 @@ class RejoinBlank(Runbook):
     def __init__(self, params: RejoinParams) -> None:
         self.params: RejoinParams = params
         self.node = self._target = params.node
-        self.command = f"raftctl rejoin-node {params.node} --blank{driver_option([params.driver])}"
+        self.command = with_driver(f"raftctl rejoin-node {params.node} --blank", [params.driver])
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         is_admitted = progress.facts.get("incarnation") in observed.membership.incarnations.get(self._target, ())

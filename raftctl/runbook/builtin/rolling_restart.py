@@ -26,7 +26,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.drivers.interface import Driver, status_if_up
-from raftctl.runbook.drivers.selection import check_driver, driver_of, driver_option
+from raftctl.runbook.drivers.selection import check_driver, driver_of, with_driver
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps.leadership import hand_over, wait_for_writes
 from raftctl.runbook.steps.node_outage import not_healthy, wait_until_healthy
@@ -211,7 +211,7 @@ def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
 
 
 def restart_command(only: Sequence[int], drivers: Mapping[int, str]) -> str:
-    return f"raftctl rolling-restart{''.join(f' --only {node}' for node in only)}{driver_option(drivers.values())}"
+    return with_driver(" ".join(["raftctl rolling-restart", *(f"--only {node}" for node in only)]), drivers.values())
 
 
 def stopped_node_first(observed: Observation, progress: RunProgress, only: Sequence[int]) -> RunProgress | None:

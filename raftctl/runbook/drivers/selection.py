@@ -66,12 +66,12 @@ def driver_name(session: Session, node: int, asked: str | None) -> str:
     return name
 
 
-def driver_option(names: Iterable[str]) -> str:
-    """Return the option that chooses these drivers, with a space before it; nothing for the default,
-    and for several, which only a context can name.
+def with_driver(command: str, names: Iterable[str]) -> str:
+    """Return a command with its `--driver`: none for the default, or for several, which only a
+    context can name.
     """
     name, *others = {*names} or {"http"}
-    return "" if others or name == "http" else f" --driver {name}"
+    return command if others or name == "http" else f"{command} --driver {name}"
 
 
 def check_driver(session: Session, node: int, name: str) -> None:

@@ -29,7 +29,7 @@ from raftctl.client.etcd.naming import options_to_join
 from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
-from raftctl.runbook.drivers.selection import driver_option
+from raftctl.runbook.drivers.selection import with_driver
 from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts, how_driven
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
@@ -63,7 +63,7 @@ class EtcdRejoin(Runbook):
     def __init__(self, params: EtcdRejoinParams) -> None:
         self.params: EtcdRejoinParams = params
         self.node = self._node = params.node
-        self.command = f"raftctl rejoin-node {params.node}{driver_option([params.driver])}"
+        self.command = with_driver(f"raftctl rejoin-node {params.node}", [params.driver])
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the context has the names)
         """Raises: CtlError: refused, this context has given the member's number to another one."""
