@@ -31,7 +31,9 @@ class SecureNode(FakeCluster):
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
-                self.reply(json.dumps(node.nodes[1]).encode())
+                self.reply(
+                    json.dumps({"settings": {}, "clients": []} if "settings" in self.path else node.nodes[1]).encode()
+                )
 
             def do_POST(self) -> None:
                 self.rfile.read(int(self.headers["content-length"]))

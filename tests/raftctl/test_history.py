@@ -8,8 +8,8 @@ import tarfile
 import httpx
 import pytest
 
+from raft_engine.common.run_record import LOCK_KEY
 from raftctl.cluster.history import merged
-from raftctl.runbook.lock import KEY
 from tests.raftctl.fake_cluster import problem
 
 CONFIRMED = "--yes --confirm demo"
@@ -97,7 +97,7 @@ def test_only_retired_data_that_need_not_stay_is_removed(retired, raftctl):
 
 
 def test_retired_data_stays_while_a_run_is_not_over(retired, raftctl):
-    retired.keys[KEY] = (b"{}", 5)
+    retired.keys[LOCK_KEY] = (b"{}", 5)
     assert ["no-run"] == raftctl(f"retired remove {CONFIRMED} -o json", code=5).error["rule_ids"]
 
 

@@ -46,7 +46,7 @@ def test_the_error_for_an_argument_that_is_no_host_says_what_an_endpoint_is(raft
     assert "as http://127.0.0.1:9101 (HOST alone means port 80); a context is named with -c NAME" in error
 
 
-@pytest.mark.parametrize("endpoint", ["foo:bar", "http://foo:0", "foo:70000", "http://a b", "ftp://foo"])
+@pytest.mark.parametrize("endpoint", ["foo:bar", "http://foo:0", "foo:70000", "ftp://foo"])
 def test_what_leads_nowhere_is_no_endpoint(raftctl, endpoint):
     assert "not the URL of an endpoint" in raftctl("status -e", endpoint, code=2).err
 

@@ -136,7 +136,7 @@ def test_a_receipt_that_cannot_be_kept_makes_a_run_no_less_done(cluster, raftctl
         raise OSError(errno.ENOSPC, "No space left on device")
 
     with monkeypatch.context() as disk:
-        disk.setattr("raftctl.runbook.receipt.write_durably", full)
+        disk.setattr("raftctl.runbook.receipt.replace_file", full)
         ended = raftctl(LINE)
     (run,) = read_runs()
     assert "the run is done, but its receipt cannot be written next to" in ended.err
