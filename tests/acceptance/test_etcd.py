@@ -244,7 +244,8 @@ def test_users(tmp_path: Path):
                 return b""
 
         wait_until(read, "the learner answers")
-        alone = cluster.raftctl("--engine", "etcd", "-e", cluster.clients[2], "status")
+        learner = ("--engine", "etcd", "-e", cluster.clients[2], "--user", "root")
+        alone = cluster.raftctl(*learner, "status", RAFTCTL_PASSWORD="secret-1")
         assert (alone.returncode, "name a voter" in alone.stderr) == (4, True)
         channels.close()
 

@@ -69,6 +69,8 @@ class Login:
         """When it is worth trying to log in again."""
         self.lacks_leader = False
         """Whether the last login got no answer, as happens without a leader."""
+        self.lacks_voter = False
+        """Whether only learners answered the last login; they check no password."""
 
 
 class Channels:
@@ -137,6 +139,9 @@ class Channels:
                 if self._login is not None and self._login.lacks_leader and "user name is empty" in failed.message:
                     message = f"{url} runs, but the login timed out: it needs a leader, so the quorum may be lost"
                     raise CtlError("no_leader", message, hint=_NO_LOGIN) from None
+                if self._login is not None and self._login.lacks_voter and "user name is empty" in failed.message:
+                    message = f"{url} needs a login, which a learner cannot give"
+                    raise CtlError("not_an_endpoint", message, hint="name a voter: --endpoint URL") from None
                 if failed.code != "unauthorized" or self._login is None or not used or is_last:
                     raise failed from None
                 with self._lock:  # a token ends after some idle minutes
@@ -164,6 +169,7 @@ class Channels:
         down. Without a leader no client can log in, but many versions report their status without a
         login.
         """
+        has_met_learner = login.lacks_voter = False
         for place in dict.fromkeys((url, *self._open)):
             call = self._channel(place).unary_unary("/etcdserverpb.Auth/Authenticate")
             try:
@@ -171,6 +177,7 @@ class Channels:
             except self._grpc.RpcError as error:
                 text = error.details() or ""
                 if "learner" in text or (error.code().name == "UNAVAILABLE" and "etcdserver" not in text):
+                    has_met_learner |= "learner" in text
                     continue
                 failed = self._error(error, place, _LOG_IN_S, is_change=False)
                 if failed.code in {"unauthorized", "forbidden"} and "not enabled" not in failed.message:
@@ -181,6 +188,7 @@ class Channels:
                 login.lacks_leader = False
                 login.token = "".join(texts(decode(reply), 2)[-1:])
             return
+        login.lacks_voter = has_met_learner
 
     def _channel(self, url: str) -> Any:
         if url not in self._open:
