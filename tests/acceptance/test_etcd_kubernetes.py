@@ -68,8 +68,9 @@ def test_kubernetes_agrees_with_the_store_after_a_rebuild_a_full_database_and_re
         agree_on("a", "b", "c", "d", "e")
 
         watch = kubernetes.watch(_MAPS)
+        wait_until(lambda: "ADDED" in watch.read_text("utf-8"), "the watch has begun")
         kubernetes.must("kubectl delete cm a")
-        wait_until(lambda: "DELETED" in watch.read_text("utf-8"), "the watch runs")
+        wait_until(lambda: "DELETED" in watch.read_text("utf-8"), "the watch sees it")
         plane.follow(re.search(r"raftctl backup restore \S+", saved)[0])
         create("f")
         agree_on("a", "b", "c", "f")
