@@ -310,10 +310,10 @@ def test_a_refused_certificate_and_the_way_to_plaintext_and_back(lived_in: Lived
         return lambda node_id: secure[node_id].replace("[security]\n", f"{lines}\n[security]\n{security}\n")
 
     page = Reader(cluster, sections("security.md")["Refuse a certificate"])
-    page.type("raftctl cert client mallory")
+    page.type("raftctl cert client mallory --role monitor")
     shown = page.inline("cert show", {"FILE": "certs/client-mallory.crt -o json"}).data["items"][0]
-    line = "raftctl health --cert certs/client-mallory.crt"
-    page.type(f"{line} --wait")
+    line = f"raftctl status -e {cluster[1].url} --cacert certs/ca.crt --cert certs/client-mallory.crt"  # no token
+    wait_until(lambda: page.type(line, code=None).code == 0, "the certificate is accepted")
     reconfigure(cluster, with_tls(f'refuse = ["{shown["fingerprint"]}"]'), bool, tls)
     wait_until(lambda: page.type(line, code=None).code in {4, 12}, "the certificate is refused")
 
