@@ -5,8 +5,6 @@ It first shows what can be known without this node, and refuses a copy that is c
 newest directory. What cannot be determined is left to the operator.
 """
 
-# ruff: noqa: T201 (a program prints)
-
 from __future__ import annotations
 
 import argparse
@@ -18,12 +16,12 @@ from typing import Final
 
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE
+from raft_engine.commands.messages import say
 from raft_engine.commands.serve import load
-from raft_engine.commands.wipe import add_directory, not_confirmed, said_yes, whose
+from raft_engine.commands.wipe import add_confirm, add_directory, not_confirmed, said_yes, stopped_directory, whose
 from raft_engine.errors import WouldLose
 from raft_engine.lifecycle.copy_evidence import Evidence, gather
 from raft_engine.server.certificate_watch import load_or_refuse
-from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.identity import Identity
@@ -38,9 +36,7 @@ ASK_TIMEOUT_S: Final = 2.0
 
 def add_options(command: argparse.ArgumentParser) -> None:
     add_directory(command)
-    command.add_argument(
-        "--confirm", metavar="CLUSTER", help="the cluster's name, when DIR is given and standard input is not a terminal"
-    )
+    add_confirm(command)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -48,15 +44,14 @@ def run(options: argparse.Namespace) -> int:
     older copy, or its node runs elsewhere.
     """
     path, cluster, node_id = whose(options)
-    data_dir = DataDir(path, cluster, node_id, open_stores=False, starts=False)
-    try:
+    with stopped_directory(path, cluster, node_id) as data_dir:
         identity = data_dir.identity
         _check(path, identity, identity.fenced)
         found = _gather(path, identity, _tls(options))
         for line in _summary(path, identity, found):
-            _say(line)
+            say(line)
         if found.silent and options.config is None:
-            _say("if the nodes speak TLS: name this one with --config node.toml, so that they can be asked")
+            say("if the nodes speak TLS: name this one with --config node.toml, so that they can be asked")
         if found.runs_at:
             raise WouldLose(
                 f"node {node_id} runs at {found.runs_at}, on another directory; nothing was changed",
@@ -65,15 +60,13 @@ def run(options: argparse.Namespace) -> int:
             )
         _check(path, identity, found.outdated)
         if found.knows_members and not (found.silent or found.on_copies):
-            _say(f"nothing was changed: start node {node_id}; the other voters confirm this copy")
+            say(f"nothing was changed: start node {node_id}; the other voters confirm this copy")
             return DONE
         if not _confirmed(options, cluster, _question(node_id, found)):
             return not_confirmed(options)
         data_dir.accept_copy()
         note_change(path, node_id, "accept-copy")
-    finally:
-        data_dir.close()
-    _say(f"node {node_id} participates when it is started")
+    say(f"node {node_id} participates when it is started")
     return DONE
 
 
@@ -148,7 +141,3 @@ def _confirmed(options: argparse.Namespace, cluster: str, what: str) -> bool:
     """Return whether the operator agrees. A script that passes node.toml has named the cluster."""
     is_scripted = options.config is not None and options.confirm is None and not sys.stdin.isatty()
     return is_scripted or said_yes(options, cluster, what)
-
-
-def _say(sentence: str) -> None:
-    print(f"raft-engine: {sentence}", file=sys.stderr)

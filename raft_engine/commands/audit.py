@@ -1,17 +1,15 @@
 """Writes what a command did to a stopped node into the audit log of its directory."""
 
-# ruff: noqa: T201 (a program prints)
-
 from __future__ import annotations
 
 import os
 import pwd
-import sys
 from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
 
+from raft_engine.commands.messages import say
 from raft_engine.common.text import printable_json
 from raft_engine.storage.directory.audit_file import FILE_NAME, AuditFile
 from raft_engine.types.ids import NodeId
@@ -30,7 +28,7 @@ def note_change(directory: Path, node_id: NodeId, command: str, **facts: object)
     try:
         AuditFile(directory).append(printable_json(msgspec.json.encode(line | known).decode()).encode())
     except OSError as error:
-        print(f"raft-engine: this is missing in {directory / FILE_NAME}: {error.strerror}", file=sys.stderr)
+        say(f"this is missing in {directory / FILE_NAME}: {error.strerror}")
 
 
 def _user() -> str:

@@ -6,18 +6,16 @@ restore-keys` puts single keys of it back into a running cluster.
 Described in docs/disaster.md.
 """
 
-# ruff: noqa: T201 (a program prints)
-
 from __future__ import annotations
 
 import argparse
-import sys
 from pathlib import Path
 from shlex import quote
 from typing import Final
 
 from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.inspect import check_data_directory, check_new_file
+from raft_engine.commands.messages import say
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.common.paths import is_pipe
 from raft_engine.errors import DirectoryLocked, NoSuchDirectory
@@ -64,11 +62,7 @@ def run(options: argparse.Namespace) -> int:
         raise storage_failed(error, "saving a backup", Path(error.filename or options.file)) from error
     keys = f"{saved.keys:,} key{'s' * (saved.keys != 1)}"
     doubt = f"entries from {saved.committed.index + 1} on may never have been committed"
-    _say(f"saved {keys}, up to entry {saved.last}; {'all are committed' if saved.committed == saved.last else doubt}")
+    say(f"saved {keys}, up to entry {saved.last}; {'all are committed' if saved.committed == saved.last else doubt}")
     file = quote(options.file)
-    _say(f"next: raftctl backup list {file}, raftctl backup restore-keys {file} …")
+    say(f"next: raftctl backup list {file}, raftctl backup restore-keys {file} …")
     return DONE
-
-
-def _say(sentence: str) -> None:
-    print(f"raft-engine: {sentence}", file=sys.stderr)

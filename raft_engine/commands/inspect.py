@@ -22,6 +22,7 @@ from typing import Any, Final
 from raft_engine.commands.entries import entry_range, entry_report
 from raft_engine.commands.exit_codes import DAMAGED, DONE, NOT_FOUND
 from raft_engine.commands.export import Exported, export
+from raft_engine.commands.messages import say
 from raft_engine.commands.path_arguments import file_or_pipe
 from raft_engine.commands.serve import load
 from raft_engine.commands.text import entry_line, report_lines
@@ -92,7 +93,7 @@ def _run(directory: Path, options: argparse.Namespace) -> int:
     if options.export is not None:
         code = _export(directory, report, options.export) or code
     if options.entries is not None and report["log"] is not None and not _has_any(report["log"], *options.entries):
-        _warn(f"none of these entries is in the log: {_extent(report['log'])}")
+        say(f"warning: none of these entries is in the log: {_extent(report['log'])}")
         code = code or NOT_FOUND
     return code
 
@@ -180,9 +181,9 @@ def _export(directory: Path, report: Report, target: str) -> int:
         with os.fdopen(descriptor, "wb") as stream:
             exported = export(directory, report, stream)
             os.fsync(stream.fileno())
-        print(f"raft-engine: {_exported(exported, target)}", file=sys.stderr)
+        say(_exported(exported, target))
     for sentence in exported.missing:
-        _warn(f"not exported from here on: {sentence}")
+        say(f"warning: not exported from here on: {sentence}")
     return DAMAGED if exported.missing else DONE
 
 
@@ -192,7 +193,3 @@ def _exported(exported: Exported, target: str) -> str:
         f"{counts['item'] + counts['chunk']} items of the snapshot" if counts["item"] or counts["chunk"] else "no snapshot"
     )
     return f"exported {snapshot} and {counts['entry']} entries to {target}; SHA-256 of the lines before the last: {exported.sha256}"
-
-
-def _warn(sentence: str) -> None:
-    print(f"raft-engine: warning: {sentence}", file=sys.stderr)

@@ -14,16 +14,16 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import nullcontext
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE
+from raft_engine.commands.messages import say
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
-from raft_engine.commands.serve import load
+from raft_engine.commands.serve import add_config, load
 from raft_engine.commands.wipe import not_confirmed, said_yes
 from raft_engine.errors import WouldLose
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
@@ -58,7 +58,7 @@ _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{32}")
 
 
 def add_options(command: argparse.ArgumentParser) -> None:
-    command.add_argument("--config", required=True, type=written_path, metavar="FILE", help="the node's node.toml")
+    add_config(command)
     what = command.add_mutually_exclusive_group(required=True)
     what.add_argument("--from", dest="backup", type=file_or_pipe, metavar="FILE", help="start from this backup; -: stdin")
     what.add_argument("--plan", type=written_path, metavar="FILE", help="carry out this plan from raftctl recover plan")
@@ -99,7 +99,7 @@ def run(options: argparse.Namespace) -> int:
             _report_done(options, site, found, identity.cluster_id)
             return DONE
         if found.was_interrupted:
-            _say(f"completed an interrupted command first; the data before it: {found.retired or 'none'}")
+            say(f"completed an interrupted command first; the data before it: {found.retired or 'none'}")
         if plan is not None:
             check_plan(site, plan, identity)
         members = None
@@ -138,10 +138,10 @@ def _report_done(options: argparse.Namespace, site: Site, found: Locked, cluster
     state = f"node {site.node_id} is part of cluster {cluster_id}"
     if found.was_interrupted:
         _audit(options, site, found.retired)
-        _say(f"completed the interrupted command: {state}; start it")
+        say(f"completed the interrupted command: {state}; start it")
         _name_old_data(options, site, found.retired)
     else:
-        _say(f"{state} already; nothing was changed" + (f"; its old data is in {found.retired}" if found.retired else ""))
+        say(f"{state} already; nothing was changed" + (f"; its old data is in {found.retired}" if found.retired else ""))
 
 
 def _audit(options: argparse.Namespace, site: Site, retired: str) -> None:
@@ -152,7 +152,7 @@ def _audit(options: argparse.Namespace, site: Site, retired: str) -> None:
 def _name_old_data(options: argparse.Namespace, site: Site, retired: str) -> None:
     if retired:
         print(site.directory / retired)
-        _say(
+        say(
             f"the old data is kept; to go back: raft-engine restore --config {quote(str(options.config))} --retired {retired}"
         )
 
@@ -161,32 +161,23 @@ def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None
     def check(found: BackupDescription) -> None:
         refuse_second_cluster(site, identity, found.membership.membership, tls)
 
-    with _reading(backup) as read:
+    with nullcontext(sys.stdin.buffer.read) if backup == "-" else opened(Path(backup)) as read:
         begun = begin_with_backup(site, kind, read, backup, identity, replaces=replaces, check=check)
     found = begun.description
-    _say(f"node {site.node_id} holds what {found.cluster!r} held at {found.last_log_id} ({found.taken_at})")
-    _say(f"start it; it leads cluster {begun.cluster_id} alone")
-    _say(f"on each other machine: raft-engine new-cluster --config node.toml --join {begun.cluster_id}")
+    say(f"node {site.node_id} holds what {found.cluster!r} held at {found.last_log_id} ({found.taken_at})")
+    say(f"start it; it leads cluster {begun.cluster_id} alone")
+    say(f"on each other machine: raft-engine new-cluster --config node.toml --join {begun.cluster_id}")
     return begun.retired
-
-
-@contextmanager
-def _reading(backup: str) -> Iterator[Callable[[int], bytes]]:
-    if backup == "-":
-        yield sys.stdin.buffer.read
-    else:
-        with opened(Path(backup)) as read:
-            yield read
 
 
 def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None) -> str:
     retired = follow_plan(site, kind, plan, identity)
     if site.node_id == plan.chosen:
         survivor = plan.survivor(site.node_id)
-        _say(f"node {site.node_id} holds all that its log held, up to {survivor.last if survivor is not None else '-'}")
-        _say(f"start it; it leads cluster {plan.new_cluster_id} alone; then raftctl recover finish")
+        say(f"node {site.node_id} holds all that its log held, up to {survivor.last if survivor is not None else '-'}")
+        say(f"start it; it leads cluster {plan.new_cluster_id} alone; then raftctl recover finish")
     else:
-        _say(f"node {site.node_id} is empty, and waits to be added to cluster {plan.new_cluster_id}; start it")
+        say(f"node {site.node_id} is empty, and waits to be added to cluster {plan.new_cluster_id}; start it")
     return retired
 
 
@@ -208,17 +199,13 @@ def _join(site: Site, cluster_id: str, members: Membership | None) -> str:
     node_id = site.node_id
     member = f"{node_id}={site.address.raft},{site.address.management}"
     add = f"raftctl member add {member}, then raftctl member promote {node_id}"
-    _say(f"node {node_id} is empty, and waits to be added to cluster {cluster_id}")
+    say(f"node {node_id} is empty, and waits to be added to cluster {cluster_id}")
     if members is None:
-        _say(f"start it; if raftctl nodes lists no node {node_id}: {add}")
-        _say(f"if it lists node {node_id} at {site.address.raft}: raftctl rejoin-node {node_id} --blank")
-        _say("if at another address: stop this node, write a free node_id into node.toml, and repeat this command")
+        say(f"start it; if raftctl nodes lists no node {node_id}: {add}")
+        say(f"if it lists node {node_id} at {site.address.raft}: raftctl rejoin-node {node_id} --blank")
+        say("if at another address: stop this node, write a free node_id into node.toml, and repeat this command")
     elif node_id in members.nodes:
-        _say(f"start it, then: raftctl rejoin-node {node_id} --blank")
+        say(f"start it, then: raftctl rejoin-node {node_id} --blank")
     else:
-        _say(f"start it, then: {add}; or repeat raftctl recover finish")
+        say(f"start it, then: {add}; or repeat raftctl recover finish")
     return retired
-
-
-def _say(sentence: str) -> None:
-    print(f"raft-engine: {sentence}", file=sys.stderr)

@@ -14,6 +14,7 @@ from raft_engine import __version__
 from raft_engine.build import describe_build
 from raft_engine.commands import accept_copy, backup, inspect, new_cluster, serve, set_address, wipe
 from raft_engine.commands.exit_codes import INTERRUPTED, READER_GONE, exit_code
+from raft_engine.commands.messages import say
 from raft_engine.common.signals import end_by_interrupt
 from raft_engine.errors import RaftError, StorageError
 
@@ -44,7 +45,7 @@ def run(arguments: Sequence[str] | None) -> int:
 
 
 def _failed(error: RaftError) -> int:
-    print(f"raft-engine: error: {error}", file=sys.stderr)
+    say(f"error: {error}")
     return exit_code(error)
 
 

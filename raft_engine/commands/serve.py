@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from raft_engine.commands.allocator import limit_arenas
 from raft_engine.commands.exit_codes import DIRECTORY, DONE, ENGINE_FAILED, exit_code
 from raft_engine.commands.logs import FORMATS, log_failure, log_to_stderr
+from raft_engine.commands.messages import say
 from raft_engine.commands.open_files import allow_open_files
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify, sandbox_hint
@@ -112,7 +113,8 @@ def run_check(options: argparse.Namespace) -> int:
     try:
         check_usable(config)
     except (StorageError, StorageFailed) as error:
-        return _unusable(error)
+        say(f"error: {error}")
+        return DIRECTORY  # one code for service managers: see `exit_codes`
     print(
         f"node {config.node_id} of cluster {config.cluster!r}: {options.config} is good, its directory is {config.data_dir}"
     )
@@ -131,14 +133,6 @@ def run_check(options: argparse.Namespace) -> int:
         if problem is not None:
             print(f"warning: {problem}", file=sys.stderr)
     return DONE
-
-
-def _unusable(error: Exception) -> int:
-    """Report any problem of the directory with the same exit code, for service managers: see
-    `exit_codes`.
-    """
-    print(f"raft-engine: error: {error}", file=sys.stderr)
-    return DIRECTORY
 
 
 def load(path: Path) -> NodeConfig:

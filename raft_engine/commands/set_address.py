@@ -2,22 +2,19 @@
 moved to elect a leader.
 """
 
-# ruff: noqa: T201 (a program prints)
-
 from __future__ import annotations
 
 import argparse
-import sys
 from typing import Final
 
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE
+from raft_engine.commands.messages import say
 from raft_engine.commands.path_arguments import written_path
-from raft_engine.commands.wipe import whose
+from raft_engine.commands.wipe import stopped_directory, whose
 from raft_engine.errors import ConfigError
 from raft_engine.node_config import check_address
 from raft_engine.storage.directory.address_file import read_moved, write_moved
-from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
@@ -41,17 +38,11 @@ def run(options: argparse.Namespace) -> int:
     """Carry out `raft-engine set-address` and return its exit code."""
     given = dict(_parse(text) for text in options.members)
     path, cluster, node_id = whose(options)
-    data_dir = DataDir(path, cluster, node_id, open_stores=False, starts=False)
-    try:
+    with stopped_directory(path, cluster, node_id):
         write_moved(path, read_moved(path, Files()) | given, Files())
         note_change(path, node_id, "set-address", members=options.members)
-    finally:
-        data_dir.close()
     names = ", ".join(f"{member} at {address.raft}" for member, address in sorted(given.items()))
-    print(
-        f"raft-engine: node {node_id} will look for node {names}; do the same on every node, then start them",
-        file=sys.stderr,
-    )
+    say(f"node {node_id} will look for node {names}; do the same on every node, then start them")
     return DONE
 
 

@@ -22,6 +22,7 @@ import msgspec
 
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE, SAID_NO, USAGE
+from raft_engine.commands.messages import say
 from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.serve import load
 from raft_engine.errors import DirectoryLocked, ExpectationFailed, NoSuchDirectory, WouldLose
@@ -64,9 +65,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
         metavar="N",
         help="refuse if the node has started again since its boot counter was N",
     )
-    command.add_argument(
-        "--confirm", metavar="CLUSTER", help="the cluster's name, when DIR is given and standard input is not a terminal"
-    )
+    add_confirm(command)
     command.add_argument("--dry-run", action="store_true", help="say what would be done, and do nothing")
 
 
@@ -78,9 +77,7 @@ def add_restore_options(command: argparse.ArgumentParser) -> None:
         metavar="NAME",
         help="directory that wipe or new-cluster printed: retired-20260102T030405Z",
     )
-    command.add_argument(
-        "--confirm", metavar="CLUSTER", help="the cluster's name, when DIR is given and standard input is not a terminal"
-    )
+    add_confirm(command)
 
 
 def add_directory(command: argparse.ArgumentParser) -> None:
@@ -89,6 +86,12 @@ def add_directory(command: argparse.ArgumentParser) -> None:
     )
     command.add_argument(
         "--config", type=written_path, metavar="FILE", help="the node's node.toml, which names the directory"
+    )
+
+
+def add_confirm(command: argparse.ArgumentParser) -> None:
+    command.add_argument(
+        "--confirm", metavar="CLUSTER", help="the cluster's name, when DIR is given and standard input is not a terminal"
     )
 
 
@@ -117,18 +120,15 @@ def run(options: argparse.Namespace) -> int:
         return _rehearse(path, cluster, node_id, until, options)
     if not confirmed(options, cluster, f"retires log, snapshots and state machine of node {node_id}"):
         return not_confirmed(options)
-    data_dir = DataDir(path, cluster, node_id, open_stores=False, starts=False)
-    try:
+    with stopped_directory(path, cluster, node_id) as data_dir:
         _check_boot(data_dir.identity.boot_count, options.expect_boot, path)
         data_dir.check_barrier(until)
         retired = data_dir.wipe(until, options.reason)
         note_change(path, node_id, "wipe", reason=options.reason, recover_until=str(until), retired=retired)
         recovery = data_dir.stored_hard_state().recovery
         assert recovery is not None, "a wipe leaves a recovery behind"
-    finally:
-        data_dir.close()
     print(path / retired)
-    _say(
+    say(
         f"node {node_id} keeps its vote and recovers until its log holds {recovery.until}; "
         f"allow it to come back (raftctl allow-next-revert --to {node_id}), then start it"
     )
@@ -140,12 +140,9 @@ def run_restore(options: argparse.Namespace) -> int:
     path, cluster, node_id = whose(options)
     if not confirmed(options, cluster, f"brings back the retired data of node {node_id}"):
         return not_confirmed(options)
-    data_dir = DataDir(path, cluster, node_id, open_stores=False, starts=False)
-    try:
+    with stopped_directory(path, cluster, node_id) as data_dir:
         aside = data_dir.restore_retired(Path(options.retired).name)
         note_change(path, node_id, "restore", restored=Path(options.retired).name, retired=aside)
-    finally:
-        data_dir.close()
     print(path / aside)
     return DONE
 
@@ -175,6 +172,11 @@ def whose(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
             )
         cluster, node_id = identity.cluster, identity.node_id
     return path, cluster, node_id
+
+
+def stopped_directory(path: Path, cluster: str, node_id: NodeId) -> contextlib.closing[DataDir]:
+    """Lock a data directory for a `with` block, without opening its stores or counting a start."""
+    return contextlib.closing(DataDir(path, cluster, node_id, open_stores=False, starts=False))
 
 
 def check_usage(options: argparse.Namespace) -> str | None:
@@ -215,11 +217,11 @@ def said_yes(options: argparse.Namespace, cluster: str, what: str) -> bool:
 
 def not_confirmed(options: argparse.Namespace) -> int:
     if options.confirm is None and sys.stdin.isatty():
-        _say("not confirmed; nothing was changed")
+        say("not confirmed; nothing was changed")
         return SAID_NO
     where = "without a terminal to ask on, " if options.confirm is None else ""
     problem = f"{where}--confirm must be the name of the directory's cluster (raft-engine inspect shows it)"
-    _say(f"error: nothing was changed: {problem}")
+    say(f"error: nothing was changed: {problem}")
     return USAGE
 
 
@@ -244,7 +246,3 @@ def _rehearse(path: Path, cluster: str, node_id: NodeId, until: LogId, options: 
         else f"it would recover until {until}"
     )
     return DONE
-
-
-def _say(sentence: str) -> None:
-    print(f"raft-engine: {sentence}", file=sys.stderr)
