@@ -18,7 +18,6 @@ from typing import Final
 
 from raft_engine.config import Config
 from raft_engine.core.commands import Command, Respond
-from raft_engine.core.events import Event
 from raft_engine.testing.scenarios.cluster import Actor, Cluster, Flight
 from raft_engine.testing.scenarios.commands import perform
 from raft_engine.types.hard_state import HardState
@@ -47,6 +46,7 @@ class Story(Cluster):
 
     def __init__(self, voters: int, *without: str, blank: int = 0, **settings: object) -> None:
         super().__init__(Config(snapshot_logs_since_last=0, max_in_snapshot_log_to_keep=0, enable_pre_vote=False))
+        self.safety.check = lambda _state: None  # here it is the loss that is to be seen, by the judge
         self.without = frozenset(without)
         self.outcomes: dict[int, Outcome] = {}
         self.leaders: dict[int, PeerId] = {}
@@ -202,21 +202,6 @@ class Story(Cluster):
         super()._carry_out(actor, commands)
         self._judge(actor)
 
-    def feed(self, actor: Actor, event: Event) -> None:
-        """As the cluster does, but for the invariants of one engine: here it is the loss that is to
-        be seen.
-        """
-        if actor.engine is None:
-            return
-        self._carry_out(actor, actor.engine.handle(event, self.now))
-        if actor.engine is None:
-            return
-        if not actor.slow_disk:
-            self.flush(actor)
-        if self._dial:
-            self._dial = False
-            self.connect_all()
-
     def _judge(self, actor: Actor) -> None:
         engine = actor.engine
         if engine is None:
@@ -238,6 +223,20 @@ class Story(Cluster):
 # -- T1 to T10 -------------------------------------------------------------------------------------
 
 
+def _written(*without: str) -> Story:
+    """Three nodes; x leads, and all hold its first write."""
+    story = Story(3, *without)
+    story.elect(X)
+    story.write(X, "e1")
+    return story
+
+
+def _x_dies_and_p_campaigns(story: Story, *others: int) -> None:
+    story.do("drop", f"crash {X}")
+    story.alive(P, W, *others)
+    story.elect(P)
+
+
 def t1_planned(*without: str) -> None:
     """Three nodes, lost log: e is on x and w alone; w is wiped, x dies, p asks w for its vote."""
     story = Story(3, *without)
@@ -246,9 +245,7 @@ def t1_planned(*without: str) -> None:
     e = story.write(X)
     assert story.is_committed(e)
     story.rejoin_wholly(X, W)
-    story.do("drop", f"crash {X}")
-    story.alive(P, W)
-    story.elect(P)
+    _x_dies_and_p_campaigns(story)
     assert not story.leads(P)
 
 
@@ -260,9 +257,7 @@ def t1_blank(*without: str) -> None:
     e = story.write(X)
     assert story.is_committed(e)
     story.blank(W)
-    story.do("drop", f"crash {X}")
-    story.alive(P, W)
-    story.elect(P)
+    _x_dies_and_p_campaigns(story)
     assert not story.leads(P)
 
 
@@ -275,9 +270,7 @@ def t1_barrier_held_by_the_wiped_node(*without: str) -> None:
     story.unlink(X, P)
     story.write(X)
     story.rejoin_wholly(X, W)
-    story.do("drop", f"crash {X}")
-    story.alive(P, W)
-    story.elect(P)
+    _x_dies_and_p_campaigns(story)
     assert not story.leads(P)
 
 
@@ -285,16 +278,12 @@ def barrier_before_the_stop(*without: str) -> None:
     """Three nodes: the barrier is on x and p; then, if w still runs, it helps to commit e; then it
     is wiped.
     """
-    story = Story(3, *without)
-    story.elect(X)
-    story.write(X, "before")
+    story = _written(*without)
     for step in story.rejoin(X, W):
         if step == "held":
             story.unlink(X, P)
             story.write(X, "e")
-    story.do("drop", f"crash {X}")
-    story.alive(P, W)
-    story.elect(P)
+    _x_dies_and_p_campaigns(story)
 
 
 def t2_planned(*without: str) -> None:
@@ -337,9 +326,7 @@ def t3_blank(*without: str) -> None:
     """Three nodes, "caught up" is not enough: w's vote for p is on its way when w is wiped, let in
     again, and counted.
     """
-    story = Story(3, *without)
-    story.elect(X)
-    story.write(X, "e1")
+    story = _written(*without)
     held = _vote_on_its_way(story)
     story.unlink(P, X, W)
     story.do(f"crash {W}", f"arm {X} {W}")
@@ -350,9 +337,7 @@ def t3_blank(*without: str) -> None:
 
 def t3_planned(*without: str) -> None:
     """The same with the vote kept: w is in p's term, so it takes nothing from x any more."""
-    story = Story(3, *without)
-    story.elect(X)
-    story.write(X, "e1")
+    story = _written(*without)
     held = _vote_on_its_way(story)
     story.unlink(P, X, W)
     if story.rejoin_wholly(X, W) != "given up":
@@ -362,16 +347,7 @@ def t3_planned(*without: str) -> None:
 
 def t3_old_copy(*without: str) -> None:
     """An old copy of w's directory is put back, from before it voted for p, without permission."""
-    story = Story(3, *without)
-    story.elect(X)
-    story.write(X, "e1")
-    before = story.actors[W].durable.hard_state
-    held = _vote_on_its_way(story)
-    story.unlink(P, X, W)
-    story.lose_old_copy(W, keep=1)
-    story.actors[W].durable.hard_state = before
-    story.do(f"restart {W}", "settle")
-    _caught_up_then_commit(story, held)
+    _second_loss(_written(*without))
 
 
 def _vote_on_its_way(story: Story) -> list[Flight]:
@@ -484,9 +460,7 @@ def t7_two_wipes(*without: str) -> None:
     story.rejoin_wholly(X, W)
     story.unlink(A, P)
     story.rejoin_wholly(X, A)
-    story.do("drop", f"crash {X}")
-    story.alive(P, W, A)
-    story.elect(P)
+    _x_dies_and_p_campaigns(story, A)
 
 
 def t8_stale_matching(*without: str) -> None:
@@ -648,9 +622,7 @@ def _t10(story: Story, *, planned: bool) -> None:
 
 def armed_twice_is_one_loss(*without: str) -> None:
     """Two permissions, two losses: the second one is fenced."""
-    story = Story(3, *without)
-    story.elect(X)
-    story.write(X, "e0")
+    story = _written(*without)
     story.do(f"arm {X} {W}", f"arm {X} {W}", "settle")
     story.lose_old_copy(W, keep=1)
     story.do(f"restart {W}", "settle")
@@ -659,9 +631,7 @@ def armed_twice_is_one_loss(*without: str) -> None:
 
 def second_wipe_after_use(*without: str) -> None:
     """The permission was used; the next loss was not allowed."""
-    story = Story(3, *without)
-    story.elect(X)
-    story.write(X, "e0")
+    story = _written(*without)
     story.do(f"arm {X} {W}", "settle")
     story.lose_old_copy(W, keep=1)
     story.do(f"restart {W}", "settle")
@@ -670,18 +640,14 @@ def second_wipe_after_use(*without: str) -> None:
 
 def disarmed(*without: str) -> None:
     """A permission that was taken back is none."""
-    story = Story(3, *without)
-    story.elect(X)
-    story.write(X, "e0")
+    story = _written(*without)
     story.do(f"arm {X} {W}", f"disarm {X} {W}", "settle")
     _second_loss(story)
 
 
 def expired(*without: str) -> None:
     """A permission whose time is over is none."""
-    story = Story(3, *without)
-    story.elect(X)
-    story.write(X, "e0")
+    story = _written(*without)
     story.do(f"arm {X} {W} ttl=100", "settle")
     story.now += 150
     _second_loss(story)

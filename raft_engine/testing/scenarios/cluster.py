@@ -286,10 +286,8 @@ class Cluster:
                 self.flights.append(Flight(actor.me, command.target, self._chunk(command)))
             elif isinstance(command, Report):
                 self.say(f"  {number} reports {command.event}: {command.detail}")
-            elif isinstance(command, Respond):
-                self.say(f"  {number} answers {self._tickets[command.ticket]}: {describe_outcome(command.outcome)}")
-            elif isinstance(command, RespondReads):
-                for ticket in command.tickets:
+            elif isinstance(command, Respond | RespondReads):
+                for ticket in [command.ticket] if isinstance(command, Respond) else command.tickets:
                     self.say(f"  {number} answers {self._tickets[ticket]}: {describe_outcome(command.outcome)}")
             elif isinstance(command, RespondWrites):
                 for ticket, log_id, result in command.writes:

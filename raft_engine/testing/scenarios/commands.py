@@ -90,23 +90,6 @@ def _actor(cluster: Cluster, word: str) -> Actor:
         raise ScenarioError(f"{word!r} is not a node; there are {sorted(cluster.actors)}") from None
 
 
-def _links(cluster: Cluster, words: Words) -> Callable[[Flight], bool]:
-    """Return a function that selects messages: `1->2`, `->2` (to 2), `1->` (from 1), a message's
-    first word, or all.
-    """
-    links = [tuple(word.split("->")) for word in words if "->" in word]
-    kinds = {word for word in words if "->" not in word}
-    for word in (name for link in links for name in link if name):
-        _actor(cluster, word)
-
-    def meant(flight: Flight) -> bool:
-        sender, target = str(flight.sender.node_id), str(flight.target.node_id)
-        on_link = not links or any(one in {"", sender} and other in {"", target} for one, other in links)
-        return on_link and (not kinds or str(flight).split()[1] in kinds)
-
-    return meant
-
-
 # -- making a cluster ------------------------------------------------------------------------------
 
 
