@@ -40,6 +40,18 @@ def first_entry(node_ids: Sequence[int]) -> Entry:
     return make_entry(Term(0), NodeId(0), LogIndex(1), EntryKind.MEMBERSHIP, data)
 
 
+def entries(first: int, last: int, term: int = 1, data: bytes = b"x") -> list[Entry]:
+    return [make_entry(Term(term), NodeId(1), LogIndex(i), EntryKind.NORMAL, data) for i in range(first, last + 1)]
+
+
+def word(index: int, term: int = 1) -> Entry:
+    return entries(index, index, term, f"w{index}".encode())[0]
+
+
+def log_id(index: int) -> LogId:
+    return LogId(Term(1), NodeId(1), LogIndex(index)) if index else BEFORE_LOG
+
+
 class Words:
     """A state machine that keeps every word in order; the result of a write is the number of words
     before it.
@@ -121,6 +133,9 @@ class Cluster:
                 if settled and all((metrics.leader, metrics.term) == (seen.leader, seen.term) for metrics in all_metrics):
                     return raft
             await next(iter(self.rafts.values())).wait_change(next(iter(self.rafts.values())).version, 0.02)
+
+    def isolate(self, node_id: int) -> None:
+        self.network.partition([node_id], [other for other in self.ids if other != node_id])
 
     async def followers(self) -> list[Raft]:
         leader = await self.leader()

@@ -1,7 +1,8 @@
-"""A loop around a scripted engine."""
+"""Loops around a scripted engine, and clusters in this process; all are ended with the test."""
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from raft_engine.config import Config
@@ -11,8 +12,11 @@ from raft_engine.storage.memory import MemoryLog, MemorySnapshots
 from raft_engine.transport.local import LocalNetwork, LocalTransport
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.membership import StoredMembership
-from tests.runtime.cluster import Words, peer
-from tests.runtime.scripted import ScriptedEngine
+from tests.runtime.cluster import CONFIG, Cluster, Words, peer
+from tests.runtime.scripted import Scene, ScriptedEngine
+from tests.runtime.trio import trio
+
+__all__ = ["trio"]
 
 
 @pytest.fixture
@@ -45,3 +49,39 @@ async def made():
     for loop in loops:
         loop.stop("the test is over")
         loop.close()
+
+
+@pytest.fixture
+async def make():
+    """Start a cluster with these settings."""
+    clusters: list[Cluster] = []
+
+    async def start(size: int = 3, make_machine=None, **settings) -> Cluster:
+        clusters.append(Cluster(size, msgspec.structs.replace(CONFIG, **settings), make_machine))
+        await clusters[-1].start()
+        return clusters[-1]
+
+    yield start
+    for cluster in clusters:
+        await cluster.stop()
+
+
+@pytest.fixture
+async def cluster(make):
+    return await make()
+
+
+@pytest.fixture
+async def leader(cluster):
+    return await cluster.leader()
+
+
+@pytest.fixture
+async def alone(make):
+    """The leader of a cluster of one."""
+    return await (await make(1)).leader()
+
+
+@pytest.fixture
+def scene() -> Scene:
+    return Scene()

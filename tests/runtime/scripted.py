@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+import msgspec
+
 from raft_engine.core.commands import Command
 from raft_engine.core.events import Event, Ticked
+from raft_engine.runtime.metrics_watch import MetricsWatch
 from raft_engine.types.ids import Term
 from raft_engine.types.metrics import RaftMetrics, ServerState
 from tests.runtime.cluster import peer
@@ -40,3 +43,41 @@ class ScriptedEngine:
 async def turns(count: int = 4) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
+
+
+class HandThreads:
+    """Work and later turns, done on demand."""
+
+    def __init__(self) -> None:
+        self.waiting: list[tuple[Callable, Callable]] = []
+        self.later: list[Callable] = []
+
+    def run(self, work, then) -> None:
+        self.waiting.append((work, then))
+
+    def soon(self, then) -> None:
+        self.later.append(then)
+
+    def finish_next(self) -> None:
+        work, then = self.waiting.pop(0)
+        then(work())
+
+    def next_turn(self) -> None:
+        self.later.pop(0)()
+
+
+class Scene:
+    """An engine that looks as the test says."""
+
+    def __init__(self) -> None:
+        self.metrics = RaftMetrics(me=peer(1), state=ServerState.FOLLOWER)
+        self.watch = MetricsWatch(lambda: self.metrics)
+
+    def show(self, **what) -> None:
+        self.metrics = msgspec.structs.replace(self.metrics, **what)
+        self.watch.current()
+
+    async def settle(self, **what) -> None:
+        """Show this, and let every watcher go on."""
+        self.show(**what)
+        await turns(10)

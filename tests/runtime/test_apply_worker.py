@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 
 import pytest
 
@@ -15,7 +14,6 @@ from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.storage.interface import NeedsThread
 from raft_engine.storage.memory import MemoryLog, MemorySnapshots
-from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import IoId, LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership, decode_membership
@@ -23,38 +21,14 @@ from raft_engine.types.messages import SnapshotChunk
 from raft_engine.types.metrics import RestoringMetrics
 from raft_engine.types.snapshot import SnapshotMeta
 from raft_engine.types.vote import Vote
-from tests.runtime.cluster import Words, first_entry, peer
+from tests.runtime.cluster import Words, first_entry, peer, word
+from tests.runtime.scripted import HandThreads
 
 FIRST = first_entry([1, 2, 3])
 
 
-def word(index: int) -> Entry:
-    return make_entry(Term(1), NodeId(1), LogIndex(index), EntryKind.NORMAL, f"w{index}".encode())
-
-
 def log_id(index: int) -> LogId:
     return word(index).log_id if index > 1 else FIRST.log_id if index else BEFORE_LOG
-
-
-class HandThreads:
-    """Work and later turns, done on demand."""
-
-    def __init__(self) -> None:
-        self.waiting: list[tuple[Callable, Callable]] = []
-        self.later: list[Callable] = []
-
-    def run(self, work, then) -> None:
-        self.waiting.append((work, then))
-
-    def soon(self, then) -> None:
-        self.later.append(then)
-
-    def finish_next(self) -> None:
-        work, then = self.waiting.pop(0)
-        then(work())
-
-    def next_turn(self) -> None:
-        self.later.pop(0)()
 
 
 class Bench:

@@ -13,23 +13,7 @@ from raft_engine.api.backup import PIECE_BYTES
 from raft_engine.errors import Refused, SnapshotDeferred, Stopped, StorageError
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.outcomes import RefusalCode
-from tests.runtime.cluster import Cluster, Words
-from tests.runtime.trio import trio  # noqa: F401 (a fixture)
-
-
-@pytest.fixture
-async def make():
-    clusters = []
-
-    async def started(size: int = 3, **more) -> Cluster:
-        cluster = Cluster(size, **more)
-        clusters.append(cluster)
-        await cluster.start()
-        return cluster
-
-    yield started
-    for cluster in clusters:
-        await cluster.stop()
+from tests.runtime.cluster import Words
 
 
 def words_in(data: bytes) -> tuple[BackupReader, list[str]]:
@@ -39,9 +23,7 @@ def words_in(data: bytes) -> tuple[BackupReader, list[str]]:
     return backup, machine.words
 
 
-async def test_every_node_makes_one_that_holds_what_was_acknowledged(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_every_node_makes_one_that_holds_what_was_acknowledged(cluster, leader):
     for number, raft in enumerate(cluster.rafts.values()):
         written = await leader.client_write(b"word %d" % number)
         with await raft.backup() as backup:
@@ -55,28 +37,24 @@ async def test_every_node_makes_one_that_holds_what_was_acknowledged(make):
         assert (backup.size_bytes, backup.sha256) == (len(data), hashlib.sha256(data).hexdigest())
 
 
-async def test_any_part_of_it_can_be_read(make):
-    cluster = await make(1)
-    leader = await cluster.leader()
-    await leader.client_write(b"w" * 1000)
-    with await leader.backup() as backup:
+async def test_any_part_of_it_can_be_read(alone):
+    await alone.client_write(b"w" * 1000)
+    with await alone.backup() as backup:
         data = b"".join(backup)
         for begin in range(0, len(data) + 20, 7):
             for count in (1, 40, 500, len(data)):
                 assert backup.read(begin, count) == data[begin : begin + count]
 
 
-async def test_verifying_it_is_paced(make, pauses):
-    cluster = await make(1)
-    leader = await cluster.leader()
-    await leader.client_write(b"w")
-    await leader.trigger.snapshot()
+async def test_verifying_it_is_paced(alone, pauses):
+    await alone.client_write(b"w")
+    await alone.trigger.snapshot()
     pauses.clear()
-    with await leader.backup():
+    with await alone.backup():
         assert pauses
 
 
-async def test_it_stays_readable_while_newer_snapshots_replace_its_own(trio):  # noqa: F811
+async def test_it_stays_readable_while_newer_snapshots_replace_its_own(trio):
     leader = await trio.leader()
     await leader.client_write(b"x" * 3 * PIECE_BYTES, timeout_s=120)
     backup = await leader.backup()
@@ -95,9 +73,7 @@ async def test_it_stays_readable_while_newer_snapshots_replace_its_own(trio):  #
         backup.read(len(data) - 100, 10)
 
 
-async def test_without_a_quorum_there_is_only_a_stale_one(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_without_a_quorum_there_is_only_a_stale_one(cluster, leader):
     await leader.client_write(b"word")
     await cluster.stop(*(node_id for node_id in cluster.ids if node_id != leader.node_id))
     with pytest.raises(Refused):
@@ -144,7 +120,7 @@ async def test_a_caller_that_timed_out_gets_an_error_and_the_next_a_backup(make)
         assert words_in(b"".join(backup))[1] == []
 
 
-async def test_it_ends_with_its_engine(trio):  # noqa: F811
+async def test_it_ends_with_its_engine(trio):
     leader = await trio.leader()
     await leader.client_write(b"word")
     backup = await leader.backup()

@@ -8,9 +8,7 @@ import asyncio
 
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Copied, load_identity
-from tests.runtime.trio import Trio, trio
-
-__all__ = ["trio"]
+from tests.runtime.trio import Trio
 
 
 async def logged(caplog, text: str) -> None:

@@ -23,14 +23,6 @@ CALLS = {
 }
 
 
-@pytest.fixture
-async def alone():
-    cluster = Cluster(1)
-    await cluster.start()
-    yield await cluster.leader()
-    await cluster.stop()
-
-
 @pytest.mark.parametrize("name", CALLS)
 async def test_what_is_awaited_works_on_a_loop_of_another_thread(alone: Raft, name):
     async def call() -> object:

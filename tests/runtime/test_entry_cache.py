@@ -9,17 +9,9 @@ from raft_engine.core.log_sizes import bytes_of
 from raft_engine.runtime.entry_cache import ENTRY_OVERHEAD_BYTES, EntryCache
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import IoId, LogIndex, NodeId, Term
-from raft_engine.types.log_id import LogId
+from tests.runtime.cluster import entries, log_id
 
 SMALL = ENTRY_OVERHEAD_BYTES + 36 + 1
-
-
-def entries(first: int, last: int, term: int = 1) -> list[Entry]:
-    return [make_entry(Term(term), NodeId(1), LogIndex(i), EntryKind.NORMAL, b"x") for i in range(first, last + 1)]
-
-
-def log_id(index: int) -> LogId:
-    return LogId(Term(1), NodeId(1), LogIndex(index))
 
 
 def test_appended_entries_can_be_read_before_they_are_flushed():

@@ -16,7 +16,7 @@ from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 from tests.core.builder import at, entry
-from tests.runtime.cluster import Cluster, Words
+from tests.runtime.cluster import Words
 
 
 class Kinds(Words):
@@ -334,13 +334,11 @@ async def test_writes_side_by_side_are_each_done_once_and_answered_results_are_f
 # -- in a cluster ----------------------------------------------------------------------------------
 
 
-async def test_a_client_that_goes_on_with_the_next_leader_has_each_of_its_writes_done_once(monkeypatch):
+async def test_a_client_that_goes_on_with_the_next_leader_has_each_of_its_writes_done_once(make):
     """Leaders stop under its writes; it sends them again, to the current leader. Snapshots carry
     the sessions to nodes that restart.
     """
-    monkeypatch.setattr("tests.runtime.cluster.Words", lambda: ExactlyOnce(Words()))
-    cluster = Cluster()
-    await cluster.start()
+    cluster = await make(3, lambda: ExactlyOnce(Words()))
     attempts = 0
 
     async def send(data: bytes) -> WriteOutcome:
@@ -368,4 +366,3 @@ async def test_a_client_that_goes_on_with_the_next_leader_has_each_of_its_writes
     words = leader.state_machine.inner.words
     assert sorted(f"{turn}.{number}" for turn in range(3) for number in range(20)) == sorted(words)
     assert attempts > 61, "no write had to be sent again"
-    await cluster.stop()

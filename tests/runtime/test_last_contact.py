@@ -11,9 +11,8 @@ from raft_engine.storage.directory.last_contact import Contact, load_contact, sa
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_suite import log_id
 from raft_engine.types.ids import NodeId, Term
-from tests.runtime.trio import Trio, trio
+from tests.runtime.trio import Trio
 
-__all__ = ["trio"]
 FILES = Files()
 
 

@@ -14,19 +14,7 @@ from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.metrics import ServerState
 from raft_engine.types.vote import Vote
 from tests.core.builder import at
-from tests.runtime.test_wait import Scene
-
-
-@pytest.fixture
-def scene() -> Scene:
-    return Scene()
-
-
-async def settle() -> None:
-    """Let everybody go on who can."""
-    for _ in range(10):
-        await asyncio.sleep(0)
-
+from tests.runtime.scripted import Scene, turns
 
 # -- progress --------------------------------------------------------------------------------------
 
@@ -38,9 +26,8 @@ async def test_a_pointer_is_read_and_waited_for_by_index_and_by_log_id(scene: Sc
     progress = getattr(Progresses(scene.watch), name)
     by_index = asyncio.ensure_future(progress.wait_until_ge(3))
     by_log_id = asyncio.ensure_future(progress.wait_until_ge(at(2, 3)))
-    await settle()
-    scene.show(**{field: at(1, 4)})
-    await settle()
+    await turns(10)
+    await scene.settle(**{field: at(1, 4)})
     assert (at(1, 4), True, False) == (progress.get(), by_index.done(), by_log_id.done())
     scene.show(**{field: at(2, 3)})
     assert at(2, 3) == await by_log_id
@@ -50,9 +37,8 @@ async def test_a_vote_is_waited_for_by_term_and_by_vote(scene: Scene):
     progress = Progresses(scene.watch).vote
     by_term = asyncio.ensure_future(progress.wait_until_ge(2))
     by_vote = asyncio.ensure_future(progress.wait_until_ge(Vote(2, 1, True)))
-    await settle()
-    scene.show(vote=Vote(Term(2), NodeId(3), committed=False))
-    await settle()
+    await turns(10)
+    await scene.settle(vote=Vote(Term(2), NodeId(3), committed=False))
     assert (True, False) == (by_term.done(), by_vote.done())
     scene.show(vote=Vote(Term(2), NodeId(3), committed=True))
     assert Vote(Term(2), NodeId(3), committed=True) == await by_vote
@@ -65,7 +51,7 @@ async def test_a_wait_in_vain_says_for_what(scene: Scene):
 
 async def test_a_wait_ends_with_the_engine(scene: Scene):
     waiting = asyncio.ensure_future(Progresses(scene.watch).applied.wait_until_ge(7))
-    await settle()
+    await turns(10)
     scene.show(state=ServerState.SHUTDOWN)
     with pytest.raises(Stopped):
         await waiting
@@ -76,10 +62,9 @@ async def test_progress_is_followed_until_the_engine_ends(scene: Scene):
         return [applied.index async for applied in Progresses(scene.watch).applied]
 
     following = asyncio.ensure_future(follow())
-    await settle()
+    await turns(10)
     for what in ({"applied": at(1, 2)}, {"term": 9}, {"applied": at(1, 5)}, {"state": ServerState.SHUTDOWN}):
-        scene.show(**what)
-        await settle()
+        await scene.settle(**what)
     assert [0, 2, 5] == await following
 
 
@@ -98,7 +83,7 @@ async def test_every_change_of_leader_is_reported_until_the_engine_ends(scene: S
         return [change async for change in leader_changes(scene.watch)]
 
     following = asyncio.ensure_future(follow())
-    await settle()
+    await turns(10)
     for what in (
         {"term": 1, "leader": NodeId(2)},
         {"applied": at(1, 2)},
@@ -106,8 +91,7 @@ async def test_every_change_of_leader_is_reported_until_the_engine_ends(scene: S
         {"term": 2, "leader": NodeId(2)},
         {"state": ServerState.SHUTDOWN, "leader": None},
     ):
-        scene.show(**what)
-        await settle()
+        await scene.settle(**what)
     changes = [(0, None), (1, 2), (2, None), (2, 2), (2, None)]
     assert [LeaderChange(Term(term), leader) for term, leader in changes] == await following
 
@@ -123,7 +107,7 @@ async def test_the_beginning_and_the_end_of_leadership_are_reported_in_pairs(sce
         calls.append(("stop", term))
 
     LeadershipWatch(scene.watch, start, stop)
-    await settle()
+    await turns(10)
     for what in (
         {"term": 1, "state": ServerState.LEADER, "applied": at(1, 2)},
         {"applied": at(1, 3)},
@@ -132,8 +116,7 @@ async def test_the_beginning_and_the_end_of_leadership_are_reported_in_pairs(sce
         {"term": 4, "state": ServerState.LEADER, "applied": at(4, 5)},
         {"state": ServerState.SHUTDOWN},
     ):
-        scene.show(**what)
-        await settle()
+        await scene.settle(**what)
     assert [("start", 1), ("stop", 1), ("start", 3), ("stop", 3), ("start", 4), ("stop", 4)] == calls
 
 
@@ -144,11 +127,9 @@ async def test_a_callback_that_fails_does_not_end_the_watch(scene: Scene, caplog
         raise ValueError("an application's mistake")
 
     LeadershipWatch(scene.watch, start, calls.append)
-    await settle()
-    scene.show(term=1, state=ServerState.LEADER, applied=at(1, 2))
-    await settle()
-    scene.show(state=ServerState.FOLLOWER)
-    await settle()
+    await turns(10)
+    await scene.settle(term=1, state=ServerState.LEADER, applied=at(1, 2))
+    await scene.settle(state=ServerState.FOLLOWER)
     assert [1] == calls
     assert "a callback for leadership of term 1 failed" in caplog.text
 
@@ -156,10 +137,9 @@ async def test_a_callback_that_fails_does_not_end_the_watch(scene: Scene, caplog
 async def test_a_closed_watch_calls_no_callback(scene: Scene):
     calls: list[int] = []
     watch = LeadershipWatch(scene.watch, calls.append, calls.append)
-    await settle()
+    await turns(10)
     await watch.close()
-    scene.show(term=1, state=ServerState.LEADER, applied=at(1, 2))
-    await settle()
+    await scene.settle(term=1, state=ServerState.LEADER, applied=at(1, 2))
     assert [] == calls
 
 
@@ -175,23 +155,19 @@ async def test_work_that_goes_on_until_it_is_cancelled_ends_with_the_term(scene:
             calls.append(f"ends {term}")
 
     LeadershipWatch(scene.watch, work, lambda term: calls.append(f"stop {term}"))
-    await settle()
-    scene.show(term=1, state=ServerState.LEADER, applied=at(1, 2))
-    await settle()
-    scene.show(**end)
-    await settle()
+    await turns(10)
+    await scene.settle(term=1, state=ServerState.LEADER, applied=at(1, 2))
+    await scene.settle(**end)
     assert ["begins 1", "ends 1", "stop 1"] == calls
 
 
 async def test_a_leader_starts_its_work_when_it_has_applied_what_was_acknowledged_before(scene: Scene):
     calls: list[int] = []
     LeadershipWatch(scene.watch, calls.append, calls.append)
-    await settle()
-    scene.show(term=2, state=ServerState.LEADER, applied=at(1, 7))
-    await settle()
+    await turns(10)
+    await scene.settle(term=2, state=ServerState.LEADER, applied=at(1, 7))
     assert [] == calls
-    scene.show(applied=at(2, 9))
-    await settle()
+    await scene.settle(applied=at(2, 9))
     assert [2] == calls
 
 

@@ -11,21 +11,14 @@ from raft_engine.core.commands import AppendEntries, PurgeLog, ResetLog, SaveHar
 from raft_engine.errors import StorageFailed
 from raft_engine.runtime.log_worker import LogWorker
 from raft_engine.storage.memory import MemoryLog
-from raft_engine.types.entry import Entry, EntryKind, make_entry
+from raft_engine.types.entry import Entry
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import IoId, LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId
 from raft_engine.types.vote import Vote
+from tests.runtime.cluster import entries, log_id
 
 VOTE = HardState(Vote(Term(3), NodeId(1), False))
-
-
-def entries(first: int, last: int) -> tuple[Entry, ...]:
-    return tuple(make_entry(Term(1), NodeId(1), LogIndex(i), EntryKind.NORMAL, b"x") for i in range(first, last + 1))
-
-
-def log_id(index: int) -> LogId:
-    return LogId(Term(1), NodeId(1), LogIndex(index))
 
 
 class RecordingLog(MemoryLog):

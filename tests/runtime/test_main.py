@@ -12,6 +12,7 @@ import sys
 import threading
 from contextlib import asynccontextmanager
 from pathlib import Path
+from subprocess import PIPE
 
 import httpx
 import pytest
@@ -87,6 +88,27 @@ async def running(files: Files, *node_ids: int):
         await asyncio.gather(*ends)
 
 
+@pytest.fixture
+def files(tmp_path) -> Files:
+    return Files(tmp_path)
+
+
+@pytest.fixture
+async def client(files):
+    async with httpx.AsyncClient(base_url=files.addresses[1].management) as made:
+        yield made
+
+
+async def lead(node: Node, files: Files) -> None:
+    await node.init(files.addresses)
+    await node.raft.wait().state(ServerState.LEADER)
+
+
+async def restart(node: Node) -> None:
+    await node.stop_raft()
+    await node.start_raft()
+
+
 def after(log_id: LogId) -> LogId:
     """A barrier as the others make it when this node has stopped: behind everything that it
     holds.
@@ -114,8 +136,7 @@ async def test_stopped_engines_leave_no_garbage_for_the_collector(tmp_path):
         try:
             for _ in range(3):
                 await until_started(node)
-                await node.stop_raft()
-                await node.start_raft()
+                await restart(node)
             engines = [found for found in gc.get_objects() if isinstance(found, Raft)]
             assert engines == [node.raft]
         finally:
@@ -154,18 +175,14 @@ async def test_a_release_whose_link_was_turned_begins_no_new_cluster(tmp_path):
         assert node.incarnation == incarnation
 
 
-async def test_init_makes_a_blank_node_lead_and_a_restart_finds_what_was_written(tmp_path):
-    files = Files(tmp_path)
+async def test_init_makes_a_blank_node_lead_and_a_restart_finds_what_was_written(files, client):
     async with running(files, 1) as (node,):
         assert node.bootstrap_state is BootstrapState.BLANK
-        await node.init(files.addresses)
-        await node.raft.wait().state(ServerState.LEADER)
-        async with httpx.AsyncClient(base_url=files.addresses[1].management) as client:
-            assert (await client.put("/v1/kv/color", content=b"blue")).status_code == 200
+        await lead(node, files)
+        assert (await client.put("/v1/kv/color", content=b"blue")).status_code == 200
     async with running(files, 1) as (node,):
         await node.raft.wait().state(ServerState.LEADER)
-        async with httpx.AsyncClient(base_url=files.addresses[1].management) as client:
-            assert (await client.get("/v1/kv/color")).content == b"blue"
+        assert (await client.get("/v1/kv/color")).content == b"blue"
         assert node.boot_count == 2
 
 
@@ -194,11 +211,9 @@ async def test_a_wiped_node_with_its_old_file_waits_mute_and_says_so(tmp_path):
         (tmp_path / f"lost{node_id}").rename(tmp_path / f"unused{node_id}")
 
 
-async def test_a_stopped_engine_can_be_wiped_and_comes_back_recovering(tmp_path):
-    files = Files(tmp_path)
+async def test_a_stopped_engine_can_be_wiped_and_comes_back_recovering(files):
     async with running(files, 1) as (node,):
-        await node.init(files.addresses)
-        await node.raft.wait().state(ServerState.LEADER)
+        await lead(node, files)
         barrier = after((await node.raft.barrier()).log_id)
         incarnation, store = node.incarnation, node.store
         await node.stop_raft()
@@ -218,11 +233,9 @@ async def test_a_stopped_engine_can_be_wiped_and_comes_back_recovering(tmp_path)
         assert node.raft.metrics().last_log.index == 0
 
 
-async def test_a_wipe_that_is_taken_back_leaves_what_was_written(tmp_path):
-    files = Files(tmp_path)
-    async with running(files, 1) as (node,), httpx.AsyncClient(base_url=files.addresses[1].management) as client:
-        await node.init(files.addresses)
-        await node.raft.wait().state(ServerState.LEADER)
+async def test_a_wipe_that_is_taken_back_leaves_what_was_written(files, client):
+    async with running(files, 1) as (node,):
+        await lead(node, files)
         await client.put("/v1/kv/color", content=b"blue")
         barrier = after((await node.raft.barrier()).log_id)
         assert node.engine_starts == 2, "blank, then initialised"
@@ -235,11 +248,9 @@ async def test_a_wipe_that_is_taken_back_leaves_what_was_written(tmp_path):
         assert (await client.get("/v1/kv/color")).content == b"blue"
 
 
-async def test_the_program_wipes_only_the_boot_that_was_stopped_and_takes_it_back(tmp_path, capsys):
-    files = Files(tmp_path)
+async def test_the_program_wipes_only_the_boot_that_was_stopped_and_takes_it_back(files, capsys):
     async with running(files, 1) as (node,):
-        await node.init(files.addresses)
-        await node.raft.wait().state(ServerState.LEADER)
+        await lead(node, files)
         barrier = after((await node.raft.barrier()).log_id)
         boot = node.boot_count
     named = ["--config", str(files.path(1)), "--recover-until", str(barrier)]
@@ -255,36 +266,31 @@ async def test_the_program_wipes_only_the_boot_that_was_stopped_and_takes_it_bac
         assert node.boot_count == boot + 1
 
 
-async def test_a_node_that_is_served_stopped_shows_its_vote_and_can_be_wiped(tmp_path):
-    files = Files(tmp_path)
+async def test_a_node_that_is_served_stopped_shows_its_vote_and_can_be_wiped(files, client):
     async with running(files, 1) as (node,):
-        await node.init(files.addresses)
-        await node.raft.wait().state(ServerState.LEADER)
+        await lead(node, files)
         vote, barrier = node.raft.metrics().vote, after((await node.raft.barrier()).log_id)
     [segment] = (files.directory(1) / "log").glob("*.seg")
     segment.write_bytes(b"no segment")
     ending = asyncio.Event()
     node = await Node.open(load_node_config(files.path(1)), ending, starts_engine=False)
     end = asyncio.ensure_future(node.run())
-    async with httpx.AsyncClient(base_url=files.addresses[1].management) as client:
-        status = (await client.get("/v1/status")).json()
-        assert (status["state"], status["term"], status["fatal"]) == ("shutdown", vote.term, None)
-        await node.wipe(barrier, "its log is damaged")
-        status = (await client.get("/v1/status")).json()
-        assert status["recovering"]["until"]["index"] == barrier.index
-        await node.start_raft()
-        assert node.raft.metrics().recovery.until == barrier
+    status = (await client.get("/v1/status")).json()
+    assert (status["state"], status["term"], status["fatal"]) == ("shutdown", vote.term, None)
+    await node.wipe(barrier, "its log is damaged")
+    status = (await client.get("/v1/status")).json()
+    assert status["recovering"]["until"]["index"] == barrier.index
+    await node.start_raft()
+    assert node.raft.metrics().recovery.until == barrier
     ending.set()
     await end
 
 
 @pytest.mark.parametrize("replaced", [False, True])
-async def test_a_node_whose_directory_is_gone_stops_and_says_so(replaced, tmp_path, monkeypatch):
+async def test_a_node_whose_directory_is_gone_stops_and_says_so(files, client, replaced, tmp_path, monkeypatch):
     monkeypatch.setattr("raft_engine.lifecycle.member.DIRECTORY_LOOK_S", 0.01)
-    files = Files(tmp_path)
-    async with running(files, 1) as (node,), httpx.AsyncClient(base_url=files.addresses[1].management) as client:
-        await node.init(files.addresses)
-        await node.raft.wait().state(ServerState.LEADER)
+    async with running(files, 1) as (node,):
+        await lead(node, files)
         raft = node.raft
         await raft.wait().recovered()  # applied: nothing is read of the log any more, which would be missed first
         files.directory(1).rename(tmp_path / "moved")
@@ -309,8 +315,7 @@ async def test_a_node_whose_directory_is_gone_stops_and_says_so(replaced, tmp_pa
         await node.raft.wait().state(ServerState.LEADER)
 
 
-async def test_stopping_and_starting_twice_changes_nothing(tmp_path):
-    files = Files(tmp_path)
+async def test_stopping_and_starting_twice_changes_nothing(files):
     async with running(files, 1) as (node,):
         await node.start_raft()
         engine = node.raft
@@ -321,8 +326,7 @@ async def test_stopping_and_starting_twice_changes_nothing(tmp_path):
         assert node.raft is None
 
 
-async def test_a_failing_engine_leaves_the_endpoint_up_with_the_reason(tmp_path):
-    files = Files(tmp_path)
+async def test_a_failing_engine_leaves_the_endpoint_up_with_the_reason(files, client):
     async with running(files, 1) as (node,):
         await node.init(files.addresses)
         engine = await node.raft.wait().state(ServerState.LEADER)
@@ -330,26 +334,23 @@ async def test_a_failing_engine_leaves_the_endpoint_up_with_the_reason(tmp_path)
         raft = node.raft
         raft._loop.fail(OSError(5, "Input/output error"))
         assert "Input/output error" in node.fatal
-        async with httpx.AsyncClient(base_url=files.addresses[1].management) as client:
-            status = (await client.get("/v1/status")).json()
-            assert status["state"] == "shutdown"
-            assert "Input/output error" in status["fatal"]
-            assert "engine_failed" in [alarm["code"] for alarm in status["alarms"]]
+        status = (await client.get("/v1/status")).json()
+        assert status["state"] == "shutdown"
+        assert "Input/output error" in status["fatal"]
+        assert "engine_failed" in [alarm["code"] for alarm in status["alarms"]]
 
 
 # -- settings that change --------------------------------------------------------------------------
 
 
-async def test_an_engine_that_is_started_again_takes_up_the_settings_in_its_file(tmp_path):
-    files = Files(tmp_path)
+async def test_an_engine_that_is_started_again_takes_up_the_settings_in_its_file(files, tmp_path):
     async with running(files, 1) as (node,):
         (tmp_path / "tokens").write_text(f"read somebody sha256:{'0' * 64}\n")
         (tmp_path / "tokens").chmod(0o600)
         path = files.path(1)
         text = path.read_text().replace("max_ms = 800", "max_ms = 2500")
         path.write_text(text + '[security]\ntokens = "tokens"\n[storage]\nsnapshots_to_keep = 3\n')
-        await node.stop_raft()
-        await node.start_raft()
+        await restart(node)
         assert (node.election_timeout_max_ms, len(node.security.tokens), node._data_dir.snapshots_to_keep) == (2500, 1, 3)
         assert [] == [alarm for alarm in node.alarms if "settings" in alarm.code]
 
@@ -371,21 +372,20 @@ async def test_an_engine_that_is_started_again_takes_up_the_settings_in_its_file
         ("[listen]", "[security]\nallowed_hosts = [1]\n[listen]", "settings_invalid", "must be a list of strings"),
     ],
 )
-async def test_settings_that_cannot_be_taken_up_leave_the_engine_with_the_earlier_ones(tmp_path, old, new, code, message):
-    files = Files(tmp_path)
+async def test_settings_that_cannot_be_taken_up_leave_the_engine_with_the_earlier_ones(
+    files, tmp_path, old, new, code, message
+):
     async with running(files, 1) as (node,):
         before, path = node.election_timeout_max_ms, files.path(1)
         (tmp_path / "empty").touch(0o600)
         text = path.read_text()
         path.write_text(text.replace("max_ms = 800", "max_ms = 2500").replace(old, new))
-        await node.stop_raft()
-        await node.start_raft()
+        await restart(node)
         assert (before, 1) == (node.election_timeout_max_ms, node.node_id)
         [alarm] = [alarm for alarm in node.alarms if alarm.code == code]
         assert (message in alarm.detail, "s3cret" in alarm.detail) == (True, False)
         path.write_text(text)
-        await node.stop_raft()
-        await node.start_raft()
+        await restart(node)
         assert code not in [alarm.code for alarm in node.alarms]
 
 
@@ -445,25 +445,27 @@ async def test_a_file_that_the_next_start_would_refuse_is_an_alarm_before_it(tmp
 # -- the program -----------------------------------------------------------------------------------
 
 
-async def start_program(*arguments: str) -> asyncio.subprocess.Process:
-    root = Path(__file__).parents[2]
-    return await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-m",
-        "raft_engine",
-        *arguments,
-        cwd=root,
-        stderr=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-    )
+async def serve(files: Files, *options: str) -> asyncio.subprocess.Process:
+    command = [sys.executable, "-m", "raft_engine", "serve", *options, "--config", str(files.path(1))]
+    return await asyncio.create_subprocess_exec(*command, cwd=Path(__file__).parents[2], stdout=PIPE, stderr=PIPE)
 
 
-async def until_live(address: NodeAddress, process: asyncio.subprocess.Process) -> None:
-    async with httpx.AsyncClient(base_url=address.management) as client:
+async def refused_start(files: Files) -> tuple[int, str]:
+    """Return the exit code and the log, which has no traceback."""
+    process = await serve(files)
+    _, log = await process.communicate()
+    assert b"Traceback" not in log
+    return process.returncode, log.decode()
+
+
+async def live(files: Files, *options: str) -> asyncio.subprocess.Process:
+    """Start the program, and return when it answers."""
+    process = await serve(files, *options)
+    async with httpx.AsyncClient(base_url=files.addresses[1].management) as probe:
         while process.returncode is None:
             try:
-                if (await client.get("/livez")).status_code == 200:
-                    return
+                if (await probe.get("/livez")).status_code == 200:
+                    return process
             except httpx.TransportError:
                 await asyncio.sleep(0.02)
     raise AssertionError((await process.stderr.read()).decode())
@@ -471,10 +473,8 @@ async def until_live(address: NodeAddress, process: asyncio.subprocess.Process) 
 
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-async def test_a_signal_ends_it_cleanly_with_code_0(tmp_path, number):
-    files = Files(tmp_path)
-    process = await start_program("serve", "--config", str(files.path(1)))
-    await until_live(files.addresses[1], process)
+async def test_a_signal_ends_it_cleanly_with_code_0(files, number):
+    process = await live(files)
     os.kill(process.pid, number)
     assert await process.wait() == 0
     log = (await process.stderr.read()).decode()
@@ -482,72 +482,59 @@ async def test_a_signal_ends_it_cleanly_with_code_0(tmp_path, number):
     assert "Traceback" not in log
 
 
-async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_after_sighup(tmp_path):
-    files = Files(tmp_path)
+async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_after_sighup(files, client, tmp_path):
     tokens = tmp_path / "tokens"
     tokens.write_text(f"read old {hash_token('old')}\n")
     tokens.chmod(0o600)
     files.path(1).write_text(files.path(1).read_text() + '[security]\ntokens = "tokens"\n')
-    process = await start_program("serve", "--config", str(files.path(1)))
-    await until_live(files.addresses[1], process)
-    async with httpx.AsyncClient(base_url=files.addresses[1].management) as client:
+    process = await live(files)
 
-        async def ask(token: str) -> int:
-            return (await client.get("/v1/status", headers={"authorization": f"Bearer {token}"})).status_code
+    async def ask(token: str) -> int:
+        return (await client.get("/v1/status", headers={"authorization": f"Bearer {token}"})).status_code
 
-        assert [200, 401] == [await ask("old"), await ask("new")]
-        for text, answers in ((f"read new {hash_token('new')}\n", [401, 200]), ("nonsense", [401, 200])):
-            tokens.write_text(text)
-            os.kill(process.pid, signal.SIGHUP)
-            async with asyncio.timeout(20):
-                async for line in process.stderr:
-                    if b"tokens: new" in line or b"would be refused" in line:
-                        break
-            assert answers == [await ask("old"), await ask("new")]
+    assert [200, 401] == [await ask("old"), await ask("new")]
+    for text, answers in ((f"read new {hash_token('new')}\n", [401, 200]), ("nonsense", [401, 200])):
+        tokens.write_text(text)
+        os.kill(process.pid, signal.SIGHUP)
+        async with asyncio.timeout(20):
+            async for line in process.stderr:
+                if b"tokens: new" in line or b"would be refused" in line:
+                    break
+        assert answers == [await ask("old"), await ask("new")]
     process.terminate()
     assert 0 == await process.wait()
     await process.communicate()
 
 
-async def test_shutdown_over_http_ends_it_with_code_0(tmp_path):
-    files = Files(tmp_path)
-    process = await start_program("serve", "--config", str(files.path(1)))
-    await until_live(files.addresses[1], process)
-    async with httpx.AsyncClient(base_url=files.addresses[1].management) as client:
-        assert (await client.post("/v1/shutdown", json={})).is_success
+async def test_shutdown_over_http_ends_it_with_code_0(files, client):
+    process = await live(files)
+    assert (await client.post("/v1/shutdown", json={})).is_success
     assert await process.wait() == 0
     await process.communicate()
 
 
 @pytest.mark.parametrize(("which", "named"), [("raft", "peers"), ("management", "management")])
-async def test_a_taken_port_is_one_clear_sentence_and_code_6(tmp_path, which, named):
-    files = Files(tmp_path)
+async def test_a_taken_port_is_one_clear_sentence_and_code_6(files, which, named):
     address = files.addresses[1].raft if which == "raft" else files.addresses[1].management.removeprefix("http://")
     host, port = address.split(":")
     with socket.create_server((host, int(port))):
-        process = await start_program("serve", "--config", str(files.path(1)))
-        _, log = await process.communicate()
-    assert process.returncode == 6
-    errors = [line for line in log.decode().splitlines() if line.startswith("raft-engine: error:")]
+        returned, log = await refused_start(files)
+    assert returned == 6
+    errors = [line for line in log.splitlines() if line.startswith("raft-engine: error:")]
     assert len(errors) == 1
     assert address in errors[0]
     assert named in errors[0]
-    assert "Traceback" not in log.decode()
 
 
-async def test_an_address_that_the_machine_does_not_have_is_no_wrong_setting(tmp_path):
-    files = Files(tmp_path)
+async def test_an_address_that_the_machine_does_not_have_is_no_wrong_setting(files):
     text = files.path(1).read_text().replace('raft = "127.0.0.1:', 'raft = "192.0.2.1:')
     files.path(1).write_text(f"{text}[security]\ninsecure_allow_plaintext = true\n")
-    process = await start_program("serve", "--config", str(files.path(1)))
-    _, log = await process.communicate()
-    assert (process.returncode, "192.0.2.1" in log.decode()) == (6, True)
+    returned, log = await refused_start(files)
+    assert (returned, "192.0.2.1" in log) == (6, True)
 
 
-async def test_a_node_ends_with_10_when_its_engine_failed_if_it_is_asked_to(tmp_path):
-    files = Files(tmp_path)
-    process = await start_program("serve", "--exit-on-failure", "--config", str(files.path(1)))
-    await until_live(files.addresses[1], process)
+async def test_a_node_ends_with_10_when_its_engine_failed_if_it_is_asked_to(files, tmp_path):
+    process = await live(files, "--exit-on-failure")
     files.directory(1).rename(tmp_path / "moved")
     assert await process.wait() == 10
     assert "the engine failed, so the process ends" in (await process.stderr.read()).decode()
@@ -575,27 +562,21 @@ async def test_sigterm_ends_the_first_process_of_a_container_while_it_loads(tmp_
     assert (process.returncode, log) == (0, b"")
 
 
-async def test_a_directory_in_use_is_one_clear_sentence_and_code_4(tmp_path):
-    files = Files(tmp_path)
+async def test_a_directory_in_use_is_one_clear_sentence_and_code_4(files):
     async with running(files, 1):
-        process = await start_program("serve", "--config", str(files.path(1)))
-        _, log = await process.communicate()
-    assert process.returncode == 4
-    assert f"process {os.getpid()} has this data directory open" in log.decode()
-    assert "Traceback" not in log.decode()
+        returned, log = await refused_start(files)
+    assert returned == 4
+    assert f"process {os.getpid()} has this data directory open" in log
 
 
-async def test_a_damaged_directory_is_one_clear_sentence_and_code_4(tmp_path):
-    files = Files(tmp_path)
+async def test_a_damaged_directory_is_one_clear_sentence_and_code_4(files):
     async with running(files, 1):
         pass
     identity = files.directory(1) / "identity.json"
     identity.write_bytes(identity.read_bytes().replace(b"demo", b"dent"))
-    process = await start_program("serve", "--config", str(files.path(1)))
-    _, log = await process.communicate()
-    assert process.returncode == 4
-    assert str(identity) in log.decode()
-    assert "Traceback" not in log.decode()
+    returned, log = await refused_start(files)
+    assert returned == 4
+    assert str(identity) in log
 
 
 # -- commands that do not run a node ---------------------------------------------------------------
@@ -646,17 +627,15 @@ def test_check_config_says_what_is_wrong_and_ends_with_code_3(tmp_path, capsys):
         (3, 'raft = "127.0.0.1:', 'raft = "127.0.0.1:{management}"\n#'),
     ],
 )
-async def test_check_config_refuses_a_file_with_the_words_of_a_start(tmp_path, capsys, code, old, new):
-    files = Files(tmp_path)
+async def test_check_config_refuses_a_file_with_the_words_of_a_start(files, tmp_path, capsys, code, old, new):
     path = files.path(1)
     management = files.addresses[1].management.rpartition(":")[2]
     tmp_path.chmod(0o755)  # so that it could not be taken for the data directory
     path.write_text(path.read_text().replace(old, new.format(management=management)))
-    process = await start_program("serve", "--config", str(path))
-    _, log = await process.communicate()
-    assert code == process.returncode
+    returned, log = await refused_start(files)
+    assert code == returned
     assert main(["check-config", "--config", str(path)]) == code
-    assert ("", log.decode()) == capsys.readouterr()
+    assert ("", log) == capsys.readouterr()
 
 
 def test_version_is_printed(capsys):

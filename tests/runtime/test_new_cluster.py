@@ -22,9 +22,8 @@ from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.replaced import ReplacedCluster
 from tests.runtime.cluster import Words
-from tests.runtime.trio import Trio, trio
+from tests.runtime.trio import Trio
 
-__all__ = ["trio"]
 NEW_ID = "e" * 32
 
 

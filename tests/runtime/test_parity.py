@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 from collections.abc import Awaitable
 
-import msgspec
 import pytest
 
-from raft_engine.api.raft import Raft
 from raft_engine.errors import (
     ForwardToLeader,
     LastLogIdMismatch,
@@ -30,23 +29,7 @@ from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.messages import Message
 from raft_engine.types.metrics import RuntimeFlags, ServerState
 from raft_engine.types.outcomes import Expectation
-from tests.runtime.cluster import CONFIG, Cluster, Words, addresses, peer, transfer
-
-
-@pytest.fixture
-async def make():
-    """Make a cluster; it is stopped at the end."""
-    made: list[Cluster] = []
-
-    async def start(size: int = 3, **settings) -> Cluster:
-        cluster = Cluster(size, msgspec.structs.replace(CONFIG, **settings))
-        made.append(cluster)
-        await cluster.start()
-        return cluster
-
-    yield start
-    for cluster in made:
-        await cluster.stop()
+from tests.runtime.cluster import Cluster, Words, addresses, peer, transfer
 
 
 async def join(cluster: Cluster, node_id: int) -> None:
@@ -87,9 +70,7 @@ async def test_many_writers_with_tiny_snapshots_reach_every_node(make):
     await leader.wait().metrics(lambda seen: seen.purged.index > 0, "the policy purges")
 
 
-async def test_a_learner_gets_what_is_written_while_it_joins(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_a_learner_gets_what_is_written_while_it_joins(cluster, leader):
     await join(cluster, 4)
     writes = [asyncio.ensure_future(leader.client_write(b"w")) for _ in range(50)]
     assert (await add_learner(cluster, 4)).observed
@@ -105,17 +86,14 @@ async def test_a_learner_that_is_added_again_is_no_change(make):
 async def test_a_learner_follows_the_next_leader(make):
     cluster = await grown(make)
     first = await cluster.leader()
-    await first.shutdown()
-    cluster.rafts = {node_id: raft for node_id, raft in cluster.rafts.items() if raft is not first}
+    await cluster.stop(first.node_id)
     second = await cluster.leader()
     written = await second.client_write(b"w")
     await cluster.rafts[4].wait().applied_index_at_least(written.log_id.index)
     assert cluster.rafts[4].metrics().state is ServerState.LEARNER
 
 
-async def test_new_nodes_become_voters_in_one_call_and_wait_until_they_have_caught_up(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_new_nodes_become_voters_in_one_call_and_wait_until_they_have_caught_up(cluster, leader):
     await leader.client_write_many([b"w"] * 50)
     for node_id in (4, 5):
         await join(cluster, node_id)
@@ -125,9 +103,7 @@ async def test_new_nodes_become_voters_in_one_call_and_wait_until_they_have_caug
     await everywhere(cluster, 50)
 
 
-async def test_a_new_node_that_does_not_answer_becomes_no_voter(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_a_new_node_that_does_not_answer_becomes_no_voter(leader):
     new = {peer(4): addresses([4])[NodeId(4)]}
     outcome = await leader.change_membership(add_learners=new, add_voters=[4], wait_s=0.1)
     assert (True, False, [1, 2, 3], [4]) == (outcome.changed, outcome.observed, leader.voter_ids, leader.learner_ids)
@@ -161,9 +137,7 @@ async def test_a_learner_behind_the_purged_log_gets_a_snapshot_and_then_entries(
     assert cluster.rafts[4].metrics().snapshot.index == upto
 
 
-async def test_what_the_metrics_call_applied_is_in_the_state_machine(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_what_the_metrics_call_applied_is_in_the_state_machine(cluster, leader):
     written = await leader.client_write(b"w")
     for node_id, raft in cluster.rafts.items():
         await raft.wait().applied_index_at_least(written.log_id.index)
@@ -174,8 +148,8 @@ async def test_watching_shows_every_change_of_leader(make):
     cluster = await make()
     first = await cluster.leader()
     watcher = (await cluster.followers())[0]
-    old = first.metrics().me.node_id
-    target = watcher.metrics().me.node_id
+    old = first.node_id
+    target = watcher.node_id
     await transfer(first, target)
     seen = await watcher.wait().metrics(lambda metrics: metrics.leader not in {old, None}, "another leader")
     assert seen.leader == target
@@ -183,7 +157,7 @@ async def test_watching_shows_every_change_of_leader(make):
 
 async def test_a_leader_that_stopped_comes_back_as_a_follower_and_catches_up(make):
     cluster = await make()
-    old = (await cluster.leader()).metrics().me.node_id
+    old = (await cluster.leader()).node_id
     await cluster.stop(old)
     leader = await cluster.leader()
     for _ in range(20):
@@ -209,7 +183,7 @@ async def test_a_snapshot_keeps_the_membership_through_a_second_compaction(make)
         await leader.client_write(b"w")
         await leader.trigger.snapshot()
         await leader.trigger.purge_log(leader.metrics().snapshot.index)
-    node_id = leader.metrics().me.node_id
+    node_id = leader.node_id
     await cluster.stop(node_id)
     await cluster.start(node_id)
     seen = await cluster.rafts[node_id].wait().leader()
@@ -220,17 +194,13 @@ async def test_a_snapshot_keeps_the_membership_through_a_second_compaction(make)
 # -- client_api ------------------------------------------------------------------------------------
 
 
-async def test_results_come_in_the_order_of_the_writes(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_results_come_in_the_order_of_the_writes(leader):
     outcomes = await leader.client_write_many([b"%d" % number for number in range(500)])
     assert list(range(500)) == [outcome.result for outcome in outcomes]
     assert sorted(outcomes, key=lambda outcome: outcome.log_id) == outcomes
 
 
-async def test_a_write_whose_result_is_not_awaited_is_done(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_a_write_whose_result_is_not_awaited_is_done(leader):
     leader.forget(leader.submit_write(b"and forget", lambda _: None))
     await leader.client_write(b"after")
     assert ["and forget", "after"] == leader.state_machine.words
@@ -246,9 +216,7 @@ async def test_a_fire_and_forget_write_is_refused_only_when_nothing_was_accepted
     await leader.wait().metrics(lambda _: leader.state_machine.words == ["one", "two"], "both words")
 
 
-async def test_a_write_is_answered_twice_with_the_commit_and_then_with_the_result(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_a_write_is_answered_twice_with_the_commit_and_then_with_the_result(leader):
     heard: list[str] = []
     write = leader.write(b"w")
 
@@ -262,9 +230,7 @@ async def test_a_write_is_answered_twice_with_the_commit_and_then_with_the_resul
     assert applied.log_id == committed
 
 
-async def test_a_write_keeps_its_place_among_those_before_and_after_it(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_a_write_keeps_its_place_among_those_before_and_after_it(leader):
     expect = Expectation(leader=leader.node_id)
     writes = []
     for number in range(30):
@@ -277,20 +243,16 @@ async def test_a_write_keeps_its_place_among_those_before_and_after_it(make):
     assert [*map(str, range(30)), "end"] == leader.state_machine.words
 
 
-async def test_a_write_to_another_leader_than_expected_is_not_done(make):
-    cluster = await make(1)
-    leader = await cluster.leader()
+async def test_a_write_to_another_leader_than_expected_is_not_done(alone):
     with pytest.raises(TermMismatch):
-        await leader.client_write(b"w", expect=Expectation(term=99))
+        await alone.client_write(b"w", expect=Expectation(term=99))
     with pytest.raises(LastLogIdMismatch):
-        await leader.client_write(b"w", expect=Expectation(last_log_id=BEFORE_LOG))
-    assert 0 == (await leader.client_write(b"w", expect=Expectation(term=leader.metrics().term))).result
-    assert ["w"] == leader.state_machine.words
+        await alone.client_write(b"w", expect=Expectation(last_log_id=BEFORE_LOG))
+    assert 0 == (await alone.client_write(b"w", expect=Expectation(term=alone.metrics().term))).result
+    assert ["w"] == alone.state_machine.words
 
 
-async def test_a_blank_write_takes_a_place_in_the_log_and_gives_the_state_machine_nothing(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_a_blank_write_takes_a_place_in_the_log_and_gives_the_state_machine_nothing(leader):
     blank = await leader.write_blank().applied()
     assert (None, []) == (blank.result, leader.state_machine.words)
     assert blank.log_id.index + 1 == (await leader.client_write(b"w")).log_id.index
@@ -307,19 +269,15 @@ async def test_a_write_on_conditions_says_what_an_overloaded_node_says(make):
         await write.applied()
 
 
-async def test_after_a_timeout_the_wait_can_be_repeated(make):
-    cluster = await make(1)
-    leader = await cluster.leader()
-    write = leader.write(b"w")
+async def test_after_a_timeout_the_wait_can_be_repeated(alone):
+    write = alone.write(b"w")
     with pytest.raises(OutcomeUnknown, match="may still take effect"):
         await write.committed(timeout_s=0)
     assert (await write.committed()) == (await write.applied()).log_id
 
 
-async def test_a_write_that_is_under_way_when_the_engine_ends_is_answered(make):
-    cluster = await make()
-    leader = await cluster.leader()
-    cluster.network.partition([leader.node_id], [node_id for node_id in cluster.ids if node_id != leader.node_id])
+async def test_a_write_that_is_under_way_when_the_engine_ends_is_answered(cluster, leader):
+    cluster.isolate(leader.node_id)
     write = leader.write(b"w")
     await leader.shutdown()
     with pytest.raises(Stopped):
@@ -333,9 +291,7 @@ async def test_an_engine_says_with_which_settings_it_was_started(make):
     assert (7, cluster.config) == (cluster.rafts[1].config.max_payload_entries, cluster.rafts[1].config)
 
 
-async def test_an_unconfirmed_read_names_the_nodes_that_confirmed(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_an_unconfirmed_read_names_the_nodes_that_confirmed(leader):
     with pytest.raises(QuorumNotEnough) as unconfirmed:
         await leader.read_index(timeout_s=0)
     assert ([1, 2, 3], [leader.node_id]) == (unconfirmed.value.cluster, unconfirmed.value.got)
@@ -389,32 +345,28 @@ async def test_a_removed_leader_leads_until_it_is_asked_to_leave(make):
         await cluster.rafts[node_id].wait().metrics(lambda seen: seen.leader in rest, "a leader among the rest")
 
 
-async def test_the_newest_snapshot_is_there_once_one_was_taken(make):
-    cluster = await make(1)
-    leader = await cluster.leader()
-    assert None is leader.get_snapshot()
-    written = await leader.client_write(b"w")
-    await leader.trigger.snapshot()
-    meta, chunks = leader.get_snapshot()
+async def test_the_newest_snapshot_is_there_once_one_was_taken(alone):
+    assert None is alone.get_snapshot()
+    written = await alone.client_write(b"w")
+    await alone.trigger.snapshot()
+    meta, chunks = alone.get_snapshot()
     other = Words()
     other.restore(await asyncio.to_thread(list, chunks), meta.last_log_id)
     assert (written.log_id, ["w"]) == (meta.last_log_id, other.words)
 
 
-async def test_the_state_machine_is_read_through_the_handle_also_after_the_end(make):
-    cluster = await make(1)
-    leader = await cluster.leader()
-    await leader.client_write(b"w")
-    await leader.shutdown()
-    assert ["w"] == leader.state_machine.words
+async def test_the_state_machine_is_read_through_the_handle_also_after_the_end(alone):
+    await alone.client_write(b"w")
+    await alone.shutdown()
+    assert ["w"] == alone.state_machine.words
     with pytest.raises(Stopped):
-        await leader.read_index()
+        await alone.read_index()
 
 
 async def test_metrics_name_the_leader_the_voters_and_the_learners(make):
     cluster = await grown(make)
     leader = await cluster.leader()
-    me = leader.metrics().me.node_id
+    me = leader.node_id
     for node_id, raft in cluster.rafts.items():
         seen = await raft.wait().metrics(lambda metrics: 4 in metrics.membership.membership.learners, "the learner")
         assert (node_id, node_id == me) == (seen.me.node_id, seen.state is ServerState.LEADER)
@@ -472,9 +424,8 @@ class Choking(Words):
         raise RuntimeError("no snapshot today")
 
 
-async def test_a_state_machine_that_dies_leaves_no_caller_waiting(make, monkeypatch):
-    monkeypatch.setattr("tests.runtime.cluster.Words", Choking)
-    cluster = await make(1)
+async def test_a_state_machine_that_dies_leaves_no_caller_waiting(make):
+    cluster = await make(1, Choking)
     leader = await cluster.leader()
     with pytest.raises(Refused, match="no snapshot today"):
         await leader.trigger.snapshot()
@@ -493,7 +444,7 @@ async def stop_all_but_a_follower(make) -> tuple[Cluster, int, int]:
     follower = (await cluster.followers())[0]
     await follower.wait().applied_index_at_least(written.log_id.index)
     await cluster.stop()
-    return cluster, follower.metrics().me.node_id, written.log_id.index
+    return cluster, follower.node_id, written.log_id.index
 
 
 async def test_a_node_that_lost_its_state_machine_recovers_when_there_is_a_quorum_again(make):
@@ -515,36 +466,22 @@ async def test_without_a_quorum_the_wait_for_recovery_ends_in_vain(make):
 # -- metrics: what was done is counted -------------------------------------------------------------
 
 
-async def test_a_leader_and_its_followers_count_what_they_do(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_a_leader_and_its_followers_count_what_they_do(cluster, leader):
     await everywhere(cluster, 0)
-    before = {node_id: Reading(**_counted(raft)) for node_id, raft in cluster.rafts.items()}
+    before = {node_id: copy.deepcopy(raft.counters) for node_id, raft in cluster.rafts.items()}
     await leader.client_write_many([b"w"] * 30)
     index = leader.metrics().last_log.index
     for raft in cluster.rafts.values():
         await raft.wait().applied_index_at_least(index)
     for node_id, raft in cluster.rafts.items():
-        now, then = _counted(raft), before[node_id]
-        assert (30, 30) == (now["appended_entries"] - then.appended_entries, now["applied_entries"] - then.applied_entries)
-        assert 1 <= now["append_batches"] - then.append_batches <= 30
-        wrote = (now["writes"] - then.writes, now["replicated_entries"] - then.replicated_entries)
+        now, then = raft.counters, before[node_id]
+        assert (30, 30) == (now.appended_entries - then.appended_entries, now.applied_entries - then.applied_entries)
+        assert 1 <= now.append_batches - then.append_batches <= 30
+        wrote = (now.writes - then.writes, now.replicated_entries - then.replicated_entries)
         assert wrote >= (30, 60) if raft is leader else wrote == (0, 0)
         kinds = {kind.__name__ for kind in raft.counters.messages}
         assert {"VoteRequest", "AppendRequest"} <= kinds if raft is leader else {"VoteResponse", "AppendResponse"} <= kinds
     assert 1 == leader.counters.reports["leader_elected"]
-
-
-class Reading(msgspec.Struct):
-    appended_entries: int = 0
-    applied_entries: int = 0
-    append_batches: int = 0
-    writes: int = 0
-    replicated_entries: int = 0
-
-
-def _counted(raft: Raft) -> dict[str, int]:
-    return {name: getattr(raft.counters, name) for name in Reading.__struct_fields__}
 
 
 # -- metrics ---------------------------------------------------------------------------------------
@@ -575,8 +512,7 @@ async def test_the_progress_of_the_log_and_of_the_vote_go_on_under_the_next_lead
     watcher = (await cluster.followers())[0]
     later = asyncio.ensure_future(watcher.wait().metrics(lambda seen: seen.last_log.term > term, "an entry of a later term"))
     voted = asyncio.ensure_future(watcher.wait().metrics(lambda seen: seen.vote.term > term, "a later vote"))
-    await first.shutdown()
-    cluster.rafts = {node_id: raft for node_id, raft in cluster.rafts.items() if raft is not first}
+    await cluster.stop(first.node_id)
     second = await cluster.leader()
     assert term < (await voted).vote.term
     assert (await later).last_log.term == second.metrics().term
@@ -618,23 +554,19 @@ async def test_a_watcher_gets_the_next_leader_and_the_end(make):
     assert [None] == [change.leader async for change in changes]
 
 
-async def test_progress_is_watched_by_name(make):
-    cluster = await make()
-    leader = await cluster.leader()
+async def test_progress_is_watched_by_name(cluster, leader):
     written = await leader.client_write(b"w")
     for raft in cluster.rafts.values():
         assert written.log_id <= await raft.progress.applied.wait_until_ge(written.log_id)
         assert leader.metrics().term == (await raft.progress.vote.wait_until_ge(leader.metrics().term)).term
 
 
-async def test_flags_are_switched_one_by_one_and_do_not_undo_each_other(make):
-    cluster = await make(1)
-    raft = await cluster.leader()
-    raft.enable(heartbeat=False)
-    raft.enable(elect=False, tick=True)
-    raft.enable(pre_vote=False)
+async def test_flags_are_switched_one_by_one_and_do_not_undo_each_other(alone):
+    alone.enable(heartbeat=False)
+    alone.enable(elect=False, tick=True)
+    alone.enable(pre_vote=False)
     wanted = RuntimeFlags(enable_heartbeat=False, enable_elect=False, enable_pre_vote=False)
-    await raft.wait().metrics(lambda seen: seen.runtime_flags == wanted, "the flags")
+    await alone.wait().metrics(lambda seen: seen.runtime_flags == wanted, "the flags")
 
 
 async def test_a_restarted_node_has_recovered_when_a_leader_has_confirmed_what_it_holds(make):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import pytest
 
@@ -14,10 +14,10 @@ from raft_engine.runtime.peer_sender import PeerSender
 from raft_engine.storage.memory import MemoryLog
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import IoId, LogIndex, NodeId, PeerId, Term
-from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.messages import AppendRequest
 from raft_engine.types.vote import Vote
-from tests.runtime.cluster import peer
+from tests.runtime.cluster import log_id, peer
+from tests.runtime.scripted import HandThreads
 
 TARGET = peer(2)
 RECORD_BYTES = 36 + 64
@@ -25,24 +25,6 @@ RECORD_BYTES = 36 + 64
 
 def entries(first: int, last: int) -> list[Entry]:
     return [make_entry(Term(1), NodeId(1), LogIndex(i), EntryKind.NORMAL, b"x" * 64) for i in range(first, last + 1)]
-
-
-def log_id(index: int) -> LogId:
-    return LogId(Term(1), NodeId(1), LogIndex(index)) if index else BEFORE_LOG
-
-
-class HandThreads:
-    """Runs work on demand, as threads that take their time."""
-
-    def __init__(self) -> None:
-        self.waiting: list[tuple[Callable, Callable]] = []
-
-    def run(self, work, then) -> None:
-        self.waiting.append((work, then))
-
-    def finish_next(self) -> None:
-        work, then = self.waiting.pop(0)
-        then(work())
 
 
 class Sent:

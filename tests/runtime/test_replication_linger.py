@@ -33,15 +33,11 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.messages import AppendRequest, AppendResponse, ReadIndexResponse
 from raft_engine.types.vote import Vote
-from tests.runtime.cluster import Words, peer
+from tests.runtime.cluster import Words, log_id, peer
 
 MINE = Vote(1, 1, committed=True)
 TARGET = peer(2)
 LINGER_MS = 5
-
-
-def log_id(index):
-    return LogId(1, 1, index) if index else BEFORE_LOG
 
 
 class Leader:

@@ -14,14 +14,10 @@ from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership, decode_membership
-from tests.runtime.cluster import Words, first_entry
+from tests.runtime.cluster import Words, first_entry, word
 
 FIRST = first_entry([1, 2, 3])
 FIRST_MEMBERSHIP = StoredMembership(FIRST.log_id, decode_membership(FIRST.data))
-
-
-def word(index: int, term: int = 1) -> Entry:
-    return make_entry(Term(term), NodeId(1), LogIndex(index), EntryKind.NORMAL, f"w{index}".encode())
 
 
 def log_of(*entries: Entry) -> MemoryLog:

@@ -4,7 +4,6 @@ raft_engine/lifecycle/uploaded_backup.py.
 
 from __future__ import annotations
 
-import asyncio
 import errno
 from pathlib import Path
 from unittest.mock import Mock
@@ -14,25 +13,17 @@ import pytest
 from raft_engine.errors import Damaged, NotAllowed, WouldLose
 from raft_engine.lifecycle import uploaded_backup
 from raft_engine.lifecycle.uploaded_backup import Part, Received
-from raft_engine.node_config import load_node_config
 from raft_engine.server.node import Node
 from raft_engine.types.bootstrap import BootstrapState
 from tests.commands.test_new_cluster import expected_store, write_backup
-from tests.ports import free_ports
+from tests.runtime.test_main import Files, running
 
 
 @pytest.fixture
 async def node(tmp_path: Path):
     """A running node that belongs to no cluster."""
-    management, raft = free_ports(2)
-    (tmp_path / "node.toml").write_text(
-        f'cluster = "demo"\nnode_id = 1\ndata_dir = "n1"\n[listen]\nmanagement = "127.0.0.1:{management}"\nraft = "127.0.0.1:{raft}"\n'
-    )
-    ending = asyncio.Event()
-    opened = await Node.open(load_node_config(tmp_path / "node.toml"), ending)
-    yield opened
-    ending.set()
-    await opened.run()
+    async with running(Files(tmp_path), 1) as (opened,):
+        yield opened
 
 
 def parts(data: bytes, size: int = 400) -> list[Part]:
@@ -62,7 +53,9 @@ async def test_a_cluster_begins_with_the_last_part(node, tmp_path):
     await node.raft.wait(120).leader()
     assert node.store.get(b"key3") == expected_store().get(b"key3")
     assert (await node.raft.client_write(b"not a command")).log_id.index > 10**13
-    assert [path.name for path in (tmp_path / "n1").iterdir() if "retired" in path.name or path.suffix == ".tmp"] == []
+    assert [
+        path.name for path in (tmp_path / "data" / "n1").iterdir() if "retired" in path.name or path.suffix == ".tmp"
+    ] == []
     assert await node.take_backup(last) == received, "a caller whose reply was lost asks again"
     with pytest.raises(NotAllowed):
         await node.take_backup(Part(b"x" * 32, 100, 0, b""))

@@ -4,37 +4,17 @@ from __future__ import annotations
 
 import asyncio
 
-import msgspec
 import pytest
 
 from raft_engine.api.wait import Wait
 from raft_engine.errors import WaitTimeout
-from raft_engine.runtime.metrics_watch import MetricsWatch
 from raft_engine.types.hard_state import Recovery
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import Membership, StoredMembership
-from raft_engine.types.metrics import RaftMetrics, ServerState
+from raft_engine.types.metrics import ServerState
 from raft_engine.types.vote import Vote
-from tests.core.builder import at, members, peer
-
-BLANK = RaftMetrics(me=peer(1), state=ServerState.FOLLOWER)
-
-
-class Scene:
-    """An engine that looks as the test says."""
-
-    def __init__(self) -> None:
-        self.metrics = BLANK
-        self.watch = MetricsWatch(lambda: self.metrics)
-
-    def show(self, **what) -> None:
-        self.metrics = msgspec.structs.replace(self.metrics, **what)
-        self.watch.current()
-
-
-@pytest.fixture
-def scene() -> Scene:
-    return Scene()
+from tests.core.builder import at, members
+from tests.runtime.scripted import Scene
 
 
 def stored(membership: Membership) -> StoredMembership:
@@ -78,9 +58,7 @@ CASES = {
 async def test_what_is_waited_for_comes_true(scene: Scene, wait, wanted, other, right):
     waiting = asyncio.ensure_future(getattr(Wait(scene.watch, 10.0), wait)(*wanted))
     await asyncio.sleep(0)
-    scene.show(**other)
-    await asyncio.sleep(0)
-    await asyncio.sleep(0)
+    await scene.settle(**other)
     assert not waiting.done()
     scene.show(**right)
     assert scene.metrics == await waiting
@@ -101,9 +79,7 @@ async def test_a_quorums_answer_must_be_young_and_to_this_node_as_leader(scene: 
     waiting = asyncio.ensure_future(Wait(scene.watch, 10.0).leader_with_quorum_acked(50.0))
     await asyncio.sleep(0)
     for what in ({"state": ServerState.LEADER}, {"last_quorum_acked_ms_ago": 60.0}):
-        scene.show(**what)
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)
+        await scene.settle(**what)
         assert not waiting.done()
     # Nothing but time makes the answer younger or older, so the metrics count as unchanged.
     scene.show(last_quorum_acked_ms_ago=40.0)
@@ -121,9 +97,7 @@ async def test_a_node_has_recovered_when_what_a_leader_confirmed_is_applied(scen
     )
     await asyncio.sleep(0)
     for what in steps:
-        scene.show(**what)
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)
+        await scene.settle(**what)
         assert not waiting.done(), what
     scene.show(recovery=None)
     assert 9 == (await waiting).applied.index
