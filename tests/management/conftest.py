@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import httpx
 import pytest
 
 from raft_engine.management.app import ManagementApp
+from raft_engine.management.context import Context
+from raft_engine.management.http.fast_path import FastPath
 from raft_engine.management.http.server import ManagementServer
 from tests.management.fakes import FakeNode
 from tests.management.wire import Endpoint
@@ -28,8 +32,34 @@ async def client(app):
 
 
 @pytest.fixture
-async def endpoint(node):
-    server = ManagementServer(node)
-    endpoint = Endpoint(node, server, await server.start("127.0.0.1", 0))
-    yield endpoint
-    await server.stop()
+async def serve():
+    """Give a node, by default a new fake one, an endpoint on a socket until the test ends."""
+    servers = []
+
+    async def start(node=None, *, fast_path: bool = True) -> Endpoint:
+        node = node or FakeNode()
+        server = ManagementServer(node)
+        port = await server.start("127.0.0.1", 0)
+        servers.append(server)
+        if not fast_path:
+            server._server._fast_path = None
+        return Endpoint(node, server, port)
+
+    yield start
+    await asyncio.gather(*(server.stop() for server in servers))
+
+
+@pytest.fixture
+async def endpoint(node, serve):
+    return await serve(node)
+
+
+@pytest.fixture
+async def http(endpoint):
+    async with httpx.AsyncClient(base_url=endpoint.url, timeout=30) as client:
+        yield client
+
+
+@pytest.fixture
+def lane(node):
+    return FastPath(Context(node), list, lambda: 0.0)

@@ -7,6 +7,7 @@ import errno
 import json
 import logging
 import threading
+from unittest.mock import Mock
 
 import pytest
 
@@ -110,9 +111,7 @@ async def test_a_client_with_too_low_a_role_is_named(node, client):
 
 
 async def test_a_full_disk_hinders_no_change_and_is_an_alarm(node, client):
-    def fail(_line: bytes) -> None:
-        raise OSError(errno.ENOSPC, "No space left on device")
-
+    fail = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
     append, node.audit._file.append = node.audit._file.append, fail
     assert 200 == (await client.post("/v1/trigger/snapshot", json={})).status_code
     [alarm] = node.audit.alarms
@@ -151,10 +150,7 @@ async def test_a_changed_token_file_is_a_line_with_names_and_without_tokens(node
 
 @pytest.mark.parametrize("level", ["INFO", "WARNING", "ERROR"])
 async def test_a_line_that_is_missing_in_the_file_is_in_the_log_at_any_level(node, client, caplog, level):
-    def fail(_line):
-        raise OSError(28, "No space left on device")
-
-    node.audit._file.append = fail
+    node.audit._file.append = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
     with caplog.at_level(level, "raft_engine.audit"):
         await client.post("/v1/trigger/snapshot", json={}, headers={"x-raft-reason": "ticket-7"})
     assert caplog.text.count("ticket-7") == 1

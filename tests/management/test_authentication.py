@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 
 import pytest
@@ -11,12 +10,11 @@ from raft_engine.common.certificates import read_certificates
 from raft_engine.common.networks import network_of
 from raft_engine.management.access import Role, Security
 from raft_engine.management.authentication import FREE_GUESSES, Authentication
-from raft_engine.management.http.server import ManagementServer
 from raft_engine.management.problems import ProblemError
 from raft_engine.transport.tls_settings import TlsSettings
 from tests.certificates import DAY, Authority
-from tests.management.fakes import FakeNode
 from tests.management.test_access import TOKENS, secured
+from tests.management.wire import read_reply
 
 GOOD = TOKENS[Role.READ]
 
@@ -121,32 +119,21 @@ def test_the_network_of_an_address(client, network):
     assert network == network_of(client)
 
 
-async def test_a_right_guess_shows_nothing_on_the_fast_path_either():
+async def test_a_right_guess_shows_nothing_on_the_fast_path_either(node, endpoint):
     """A request with a header block that is known from elsewhere must not pass by the count."""
-    node = FakeNode()
     node.security = secured(frozenset({"localhost"}))
-    server = ManagementServer(node)
-    port = await server.start("127.0.0.1", 0)
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    authentication = endpoint.server.app.context.authentication
+    authentication._tried["192.0.2.1", hashlib.sha256(GOOD.encode()).digest()] = float("inf")
+    async with endpoint.connect() as (reader, writer):
 
-    async def ask(token: str) -> bytes:
-        writer.write(b"GET /v1/kv/k HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer %b\r\n\r\n" % token.encode())
-        head = await reader.readuntil(b"\r\n\r\n")
-        length = int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0])
-        await reader.readexactly(length)
-        return head.split()[1]
+        async def ask(token: str) -> int:
+            writer.write(b"GET /v1/kv/k HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer %b\r\n\r\n" % token.encode())
+            return (await read_reply(reader)).status
 
-    try:
-        lane = server._server._fast_path
-        digest = hashlib.sha256(GOOD.encode()).digest()
-        lane.context.authentication._tried["192.0.2.1", digest] = float("inf")
-        assert [b"401"] * FREE_GUESSES == [await ask(f"guess {number}") for number in range(FREE_GUESSES)]
-        assert b"429" == await ask(GOOD)
-        lane.context.authentication._guessing.clear()
-        assert [b"404", b"404"] == [await ask(GOOD), await ask(GOOD)]
-    finally:
-        writer.close()
-        await server.stop()
+        assert [401] * FREE_GUESSES == [await ask(f"guess {number}") for number in range(FREE_GUESSES)]
+        assert 429 == await ask(GOOD)
+        authentication._guessing.clear()
+        assert [404, 404] == [await ask(GOOD), await ask(GOOD)]
 
 
 @pytest.mark.parametrize(

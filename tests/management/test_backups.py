@@ -32,10 +32,9 @@ VALUE = bytes(range(256)) * 4000
 
 
 @pytest.fixture
-async def http(endpoint):
-    endpoint.node.raft.apply(encode_put(b"k", VALUE))
-    async with httpx.AsyncClient(base_url=endpoint.url) as client:
-        yield client
+def http(http, node):
+    node.raft.apply(encode_put(b"k", VALUE))
+    return http
 
 
 async def test_it_is_fetched_whole_and_in_parts(http):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import httpx
 import msgspec
@@ -155,20 +156,12 @@ async def test_a_member_of_an_earlier_version_runs_but_has_no_status():
 @pytest.mark.parametrize("data", [b"[]", b"{", b'"\xff"', b""])
 async def test_a_member_that_misbehaves_is_an_error_and_never_a_failure(data):
     nodes = members(1, 2)
-
-    async def ask(_number: NodeId) -> bytes:
-        return data
-
-    nodes[0].ask = ask
+    nodes[0].ask = AsyncMock(return_value=data)
     assert (await look(nodes[0]))["members"]["2"]["error"]["code"] == "malformed"
 
 
 async def test_a_member_that_does_not_answer_is_not_awaited_for_long(monkeypatch):
     monkeypatch.setattr(looking, "MEMBER_ANSWERS_WITHIN_S", 0.05)
     nodes = members(1, 2)
-
-    async def ask(_number: NodeId) -> bytes:
-        return await asyncio.Future()
-
-    nodes[0].ask = ask
+    nodes[0].ask = lambda _number: asyncio.Future()
     assert (await look(nodes[0]))["members"]["2"]["error"]["code"] == "timed_out"

@@ -41,6 +41,15 @@ async def first(stream) -> list:
         return parse(await anext(stream))
 
 
+@pytest.fixture
+async def stream(node, log):
+    """A listener that has the status, and gets the next change."""
+    stream = log.listen(None)
+    await first(stream)
+    await node.raft.watched.wait()
+    return stream
+
+
 async def test_a_listener_first_gets_the_status(log):
     ((_, kind, data),) = await first(log.listen(None))
     assert (kind, data["node_id"], data["leader"]) == ("status", 1, 1)
@@ -57,10 +66,7 @@ async def test_a_listener_first_gets_the_status(log):
         ({"alarms": (Alarm("node_reverted", "d", "h", NodeId(2)),)}, "alarm", {"raised": True, "code": "node_reverted"}),
     ],
 )
-async def test_events_are_reported(node, log, change, kind, expected):
-    stream = log.listen(None)
-    await first(stream)
-    await node.raft.watched.wait()
+async def test_events_are_reported(stream, node, change, kind, expected):
     node.raft.change(**change)
     (_, seen, data), *_ = await first(stream)
     assert kind == seen
@@ -68,10 +74,7 @@ async def test_events_are_reported(node, log, change, kind, expected):
     assert expected.items() <= data.items()
 
 
-async def test_an_event_right_after_another_is_reported_at_once_too(node, log):
-    stream = log.listen(None)
-    await first(stream)
-    await node.raft.watched.wait()
+async def test_an_event_right_after_another_is_reported_at_once_too(stream, node):
     node.raft.change(term=8)
     assert ["term"] == [kind for _, kind, _ in await first(stream)]
     node.raft.change(snapshot=log_id(12))
@@ -124,17 +127,13 @@ async def test_a_listener_that_missed_too_much_gets_the_status(node, log):
     assert kind == "status"
 
 
-async def test_a_listener_that_reads_too_slowly_gets_the_status_again(node, log):
-    stream = log.listen(None)
-    await first(stream)
+async def test_a_listener_that_reads_too_slowly_gets_the_status_again(stream, log):
     log._count += KEPT_MAX + 1
     ((_, kind, _),) = await first(stream)
     assert kind == "status"
 
 
-async def test_a_stream_ends_when_the_endpoint_stops(log):
-    stream = log.listen(None)
-    await first(stream)
+async def test_a_stream_ends_when_the_endpoint_stops(stream, log):
     waiting = asyncio.ensure_future(anext(stream, b"over"))
     await asyncio.sleep(0)
     log._context.stopping = True

@@ -7,43 +7,37 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
+from typing import NamedTuple
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raft_engine.management.access import Role, Security, Token
-from raft_engine.management.context import Context
 from raft_engine.management.http import connection, fast_path
-from raft_engine.management.http.fast_path import MORE, FastPath, Request
-from raft_engine.management.http.server import ManagementServer
+from raft_engine.management.http.fast_path import MORE, Request
 from raft_engine.management.routes.kv_table import ITEM
 from raft_engine.types.outcomes import RefusalCode
-from tests.management.fakes import FakeNode, refused
+from tests.management.fakes import refused
+from tests.management.piped import DATE
+from tests.management.wire import Endpoint
 from tests.properties import examples
 
-DATE = re.compile(rb"date: [^\r]*\r\n")
 PUT = b"PUT /v1/kv/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv"
 GET = b"GET /v1/kv/key HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
-@pytest.fixture
-def lane(node):
-    return FastPath(Context(node), list, lambda: 0.0)
-
-
-class Two:
+class Two(NamedTuple):
     """The same fake node twice: behind an endpoint with the short way, and behind one without."""
 
-    def __init__(self, ports: tuple[int, int], nodes: tuple[FakeNode, FakeNode], servers: list[ManagementServer]) -> None:
-        self.ports = ports
-        self.servers = servers
-        self.nodes = nodes
+    fast: Endpoint
+    parsed: Endpoint
 
-    async def send(self, data: bytes, count: int, chunk: int = 0) -> tuple[bytes, bytes]:
-        """Return what comes back for `count` requests either way, without the date."""
-        with_lane, without = [await _replies(port, data, count, chunk) for port in self.ports]
-        return DATE.sub(b"", with_lane), DATE.sub(b"", without)
+    async def alike(self, data: bytes, count: int, chunk: int = 0) -> bytes:
+        """Return the replies to `count` requests, which must differ in the date alone."""
+        with_lane, without = [DATE.sub(b"", await _replies(endpoint.port, data, count, chunk)) for endpoint in self]
+        assert with_lane == without
+        return with_lane
 
 
 async def _replies(port: int, data: bytes, count: int, chunk: int) -> bytes:
@@ -76,14 +70,8 @@ def _whole(received: bytes) -> bool:
 
 
 @pytest.fixture
-async def two():
-    nodes = (FakeNode(), FakeNode())
-    servers = [ManagementServer(node) for node in nodes]
-    ports = [await server.start("127.0.0.1", 0) for server in servers]
-    servers[1]._server._fast_path = None
-    yield Two((ports[0], ports[1]), nodes, servers)
-    for server in servers:
-        await server.stop()
+async def two(serve):
+    return Two(await serve(), await serve(fast_path=False))
 
 
 # --- what is taken --------------------------------------------------------------------------------
@@ -213,30 +201,27 @@ def test_as_many_header_blocks_are_remembered_as_there_may_be(lane, monkeypatch)
 
 
 async def test_a_write_and_a_read_are_answered_alike(two):
-    with_lane, without = await two.send(PUT + GET + GET.replace(b"/key", b"/absent"), 3)
-    assert with_lane == without
-    assert with_lane.count(b"HTTP/1.1 200 OK") == 2
-    assert with_lane.count(b'"code":"key_not_found"') == 1
+    replies = await two.alike(PUT + GET + GET.replace(b"/key", b"/absent"), 3)
+    assert replies.count(b"HTTP/1.1 200 OK") == 2
+    assert replies.count(b'"code":"key_not_found"') == 1
 
 
 async def test_a_request_for_another_cluster_is_refused_alike(two):
     meant = PUT.replace(b"\r\n\r\n", b"\r\nX-Raft-Cluster: other\r\n\r\n")
-    with_lane, without = await two.send(meant, 1)
-    assert with_lane == without
-    assert b'"code":"other_cluster"' in with_lane
+    replies = await two.alike(meant, 1)
+    assert b'"code":"other_cluster"' in replies
 
 
 @pytest.mark.parametrize("value", [b"", b"%d%b", b"\r\n\r\n", bytes(range(256)), b"v" * 60_000])
 async def test_any_value_is_read_alike(two, value):
     put = PUT.replace(b"Length: 1\r\n\r\nv", b"Length: %d\r\n\r\n%b" % (len(value), value))
-    with_lane, without = await two.send(put + GET, 2)
-    assert with_lane == without
-    assert with_lane.endswith(b"\r\n\r\n" + value)
+    replies = await two.alike(put + GET, 2)
+    assert replies.endswith(b"\r\n\r\n" + value)
 
 
 async def test_reads_are_counted_alike(two):
-    await two.send(PUT + GET + GET + GET.replace(b"/key", b"/absent"), 4)
-    counts = [server.app.context.requests for server in two.servers]
+    await two.alike(PUT + GET + GET + GET.replace(b"/key", b"/absent"), 4)
+    counts = [endpoint.server.app.context.requests for endpoint in two]
     assert counts[0] == counts[1]
     assert counts[0]["GET", ITEM, 200] == 2
 
@@ -245,42 +230,38 @@ async def test_reads_are_counted_alike(two):
     "code", [RefusalCode.NOT_LEADER, RefusalCode.OVERLOADED, RefusalCode.OUTCOME_UNKNOWN, RefusalCode.BLANK]
 )
 async def test_a_refusal_is_worded_alike(two, code):
-    for node in two.nodes:
-        node.raft.write_answer = node.raft.read_answer = refused(code)
-    with_lane, without = await two.send(PUT + GET, 2)
-    assert with_lane == without
-    assert b"HTTP/1.1 200" not in with_lane
+    for endpoint in two:
+        endpoint.node.raft.write_answer = endpoint.node.raft.read_answer = refused(code)
+    replies = await two.alike(PUT + GET, 2)
+    assert b"HTTP/1.1 200" not in replies
 
 
 async def test_a_stopped_engine_is_reported_alike(two):
-    for node in two.nodes:
-        await node.stop_raft()
-    with_lane, without = await two.send(PUT + GET + GET.replace(b"/key", b"/key?consistency=stale"), 3)
-    assert with_lane == without
-    assert with_lane.count(b'"code":"raft_stopped"') == 3
+    for endpoint in two:
+        await endpoint.node.stop_raft()
+    replies = await two.alike(PUT + GET + GET.replace(b"/key", b"/key?consistency=stale"), 3)
+    assert replies.count(b'"code":"raft_stopped"') == 3
 
 
 async def test_a_failed_engine_is_reported_alike(two):
-    for node in two.nodes:
-        node.fail("the disk is full")
-    with_lane, without = await two.send(PUT + GET + GET.replace(b"/key", b"/key?consistency=stale"), 3)
-    assert with_lane == without
-    assert with_lane.count(b'"detail":"the disk is full"') == 3
+    for endpoint in two:
+        endpoint.node.fail("the disk is full")
+    replies = await two.alike(PUT + GET + GET.replace(b"/key", b"/key?consistency=stale"), 3)
+    assert replies.count(b'"detail":"the disk is full"') == 3
 
 
 async def test_requests_of_both_kinds_on_one_connection_are_answered_in_order(two):
     status = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
-    with_lane, without = await two.send(PUT + PUT + status + GET + status + status + PUT + GET, 8)
-    assert with_lane == without
-    assert with_lane.count(b"HTTP/1.1 200 OK") == 8
+    replies = await two.alike(PUT + PUT + status + GET + status + status + PUT + GET, 8)
+    assert replies.count(b"HTTP/1.1 200 OK") == 8
 
 
-async def test_a_read_waits_for_the_write_before_it_on_its_connection(two):
-    raft = two.nodes[0].raft
+async def test_a_read_waits_for_the_write_before_it_on_its_connection(endpoint):
+    raft = endpoint.node.raft
     waiting = []
     submitted = asyncio.Event()
     raft.submit_write = lambda data, done: waiting.append((data, done)) or submitted.set() or 1
-    replies = asyncio.create_task(_replies(two.ports[0], PUT + GET, 2, 0))
+    replies = asyncio.create_task(_replies(endpoint.port, PUT + GET, 2, 0))
     await submitted.wait()
     data, done = waiting.pop()
     done(raft.apply(data))
@@ -290,15 +271,13 @@ async def test_a_read_waits_for_the_write_before_it_on_its_connection(two):
 @pytest.mark.parametrize("chunk", [1, 7, 40])
 async def test_requests_in_pieces_are_answered_like_whole_ones(two, chunk):
     data = PUT + b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n" + GET
-    with_lane, without = await two.send(data, 3, chunk)
-    assert with_lane == without
-    assert with_lane.count(b"HTTP/1.1 200 OK") == 3
+    replies = await two.alike(data, 3, chunk)
+    assert replies.count(b"HTTP/1.1 200 OK") == 3
 
 
 async def test_more_requests_than_one_connection_may_have_under_way_are_all_answered(two, monkeypatch):
     monkeypatch.setattr(connection, "SLOTS_MAX", 4)
-    with_lane, without = await two.send(PUT * 50, 50)
-    assert with_lane == without
+    await two.alike(PUT * 50, 50)
 
 
 texts = st.text(st.characters(min_codepoint=32, max_codepoint=255), max_size=12)
@@ -347,42 +326,41 @@ async def test_whatever_comes_is_answered_alike(two, method, target, version, he
     if head.count("Content-Length: 2") == 1:
         request += b"vv"
     end = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
-    with_lane, without = await two.send(request + end, 99)
-    assert with_lane == without
+    await two.alike(request + end, 99)
 
 
 # --- time and the end -----------------------------------------------------------------------------
 
 
-async def test_a_write_that_is_never_answered_ends_as_unknown(two, monkeypatch):
+async def test_a_write_that_is_never_answered_ends_as_unknown(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "DEFAULT_WAIT_S", -1.0)
-    two.nodes[0].raft.write_answer = "never"
-    reply = await _replies(two.ports[0], PUT, 1, 0)
+    endpoint.node.raft.write_answer = "never"
+    reply = await _replies(endpoint.port, PUT, 1, 0)
     assert b"HTTP/1.1 504 " in reply
     assert b'"code":"outcome_unknown"' in reply
-    assert two.nodes[0].raft.forgotten == [1]
+    assert endpoint.node.raft.forgotten == [1]
 
 
-async def test_a_write_for_which_there_was_no_room_in_time_was_not_accepted(two, monkeypatch):
+async def test_a_write_for_which_there_was_no_room_in_time_was_not_accepted(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "DEFAULT_WAIT_S", -1.0)
-    raft = two.nodes[0].raft
+    raft = endpoint.node.raft
     raft.write_answer, raft.takes_writes = "never", False
-    assert b'"code":"overloaded"' in await _replies(two.ports[0], PUT, 1, 0)
+    assert b'"code":"overloaded"' in await _replies(endpoint.port, PUT, 1, 0)
 
 
-async def test_an_unconfirmed_read_ends_with_its_timeout(two, monkeypatch):
+async def test_an_unconfirmed_read_ends_with_its_timeout(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "DEFAULT_WAIT_S", -1.0)
-    two.nodes[0].raft.read_answer = "never"
-    assert b'"code":"timed_out"' in await _replies(two.ports[0], GET, 1, 0)
+    endpoint.node.raft.read_answer = "never"
+    assert b'"code":"timed_out"' in await _replies(endpoint.port, GET, 1, 0)
 
 
-async def test_a_client_that_disconnects_is_forgotten(two, monkeypatch):
+async def test_a_client_that_disconnects_is_forgotten(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "HALF_CLOSED_S", 0.0)
-    raft = two.nodes[0].raft
+    raft = endpoint.node.raft
     submitted, forgotten = asyncio.Event(), asyncio.Event()
     raft.submit_write = lambda data, done: submitted.set() or 7
     raft.forget = lambda ticket: forgotten.set() if ticket == 7 else None
-    _, writer = await asyncio.open_connection("127.0.0.1", two.ports[0])
+    _, writer = await asyncio.open_connection("127.0.0.1", endpoint.port)
     writer.write(PUT)
     await submitted.wait()
     writer.close()
@@ -390,41 +368,29 @@ async def test_a_client_that_disconnects_is_forgotten(two, monkeypatch):
         await forgotten.wait()
 
 
-async def test_a_stopping_endpoint_answers_a_waiting_writer_with_outcome_unknown(node, monkeypatch):
-    server = ManagementServer(node)
-    port = await server.start("127.0.0.1", 0)
+@pytest.mark.parametrize(
+    ("submit", "sent", "code"), [("submit_write", PUT, b"outcome_unknown"), ("submit_read", GET, b"shutting_down")]
+)
+async def test_a_stopping_endpoint_answers_a_waiting_client(endpoint, node, monkeypatch, submit, sent, code):
     submitted = asyncio.Event()
-    monkeypatch.setattr(node.raft, "submit_write", lambda data, done: submitted.set() or 1)
-    waiting = asyncio.create_task(_replies(port, PUT, 1, 0))
+    monkeypatch.setattr(node.raft, submit, lambda *_: submitted.set() or 1)
+    waiting = asyncio.create_task(_replies(endpoint.port, sent, 1, 0))
     await submitted.wait()
-    await server.stop()
-    assert b'"code":"outcome_unknown"' in await waiting
+    await endpoint.server.stop()
+    assert b'"code":"%b"' % code in await waiting
 
 
-async def test_a_stopping_endpoint_answers_a_waiting_reader(node, monkeypatch):
-    server = ManagementServer(node)
-    port = await server.start("127.0.0.1", 0)
-    submitted = asyncio.Event()
-    monkeypatch.setattr(node.raft, "submit_read", lambda lease, wait_ms, done: submitted.set() or 1)
-    waiting = asyncio.create_task(_replies(port, GET, 1, 0))
-    await submitted.wait()
-    await server.stop()
-    assert b'"code":"shutting_down"' in await waiting
-
-
-async def test_an_idle_connection_is_closed(two, monkeypatch):
+async def test_an_idle_connection_is_closed(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "KEEP_ALIVE_S", -1.0)
-    assert (await _replies(two.ports[0], PUT, 2, 0)).count(b"HTTP/1.1 200") == 1
+    assert (await _replies(endpoint.port, PUT, 2, 0)).count(b"HTTP/1.1 200") == 1
 
 
-async def test_a_stopping_endpoint_answers_every_held_request_that_is_answered_at_once(node, monkeypatch):
-    server = ManagementServer(node)
-    port = await server.start("127.0.0.1", 0)
+async def test_a_stopping_endpoint_answers_every_held_request_that_is_answered_at_once(endpoint, node, monkeypatch):
     writes = asyncio.Queue()
     monkeypatch.setattr(node.raft, "submit_write", lambda *write: writes.put_nowait(write) or 1)
-    waiting = asyncio.create_task(_replies(port, PUT + GET.replace(b" HTTP", b"?consistency=stale HTTP") * 2, 3, 0))
+    waiting = asyncio.create_task(_replies(endpoint.port, PUT + GET.replace(b" HTTP", b"?consistency=stale HTTP") * 2, 3, 0))
     data, done = await writes.get()
     shutdown = connection.Connection.shutdown
     monkeypatch.setattr(connection.Connection, "shutdown", lambda self: (shutdown(self), done(node.raft.apply(data))))
-    await server.stop()
+    await endpoint.server.stop()
     assert (await waiting).count(b"HTTP/1.1 200 OK") == 3

@@ -10,7 +10,6 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raft_engine.management.http.server import ManagementServer
 from tests.management.fakes import FakeNode
 from tests.management.piped import converse
 from tests.properties import examples
@@ -53,16 +52,9 @@ others = st.sampled_from(
 
 
 @pytest.fixture
-async def endpoints():
+async def endpoints(serve):
     """Three equal nodes; the last one's endpoint has no fast path."""
-    nodes = [FakeNode(), FakeNode(), FakeNode()]
-    servers = [ManagementServer(node) for node in nodes]
-    for server in servers:
-        await server.start("127.0.0.1", 0)
-    servers[2]._server._fast_path = None
-    yield list(zip(nodes, servers, strict=True))
-    for server in servers:
-        await server.stop()
+    return [await serve(), await serve(), await serve(fast_path=False)]
 
 
 def cut(data: bytes, at: list[int]) -> list[bytes]:
@@ -83,14 +75,14 @@ def stored(node: FakeNode) -> list:
 async def test_requests_are_answered_alike_wherever_they_are_cut(endpoints, requests, at):
     data = b"".join(requests)
     found = []
-    for (node, server), pieces in zip(endpoints, ([data], cut(data, at), cut(data, at)), strict=True):
-        found.append((await converse(server, pieces, len(requests)), stored(node)))
+    for endpoint, pieces in zip(endpoints, ([data], cut(data, at), cut(data, at)), strict=True):
+        found.append((await converse(endpoint.server, pieces, len(requests)), stored(endpoint.node)))
     assert found[0] == found[1] == found[2]
     assert found[0][0].count(b"x-raft-node: ") == len(requests)
-    assert endpoints[0][0].store.get(b"hidden") is None
+    assert endpoints[0].node.store.get(b"hidden") is None
 
 
 async def test_what_is_not_ascii_in_a_query_is_named(endpoints):
     asked = "GET /v1/kv?prefix=K\u00f6ln HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
-    for _node, server in endpoints:
-        assert b"percent-encode what is not ASCII" in await converse(server, [asked], 1)
+    for endpoint in endpoints:
+        assert b"percent-encode what is not ASCII" in await converse(endpoint.server, [asked], 1)

@@ -7,8 +7,7 @@ from urllib.parse import unquote_to_bytes
 import httptools
 import pytest
 
-from raft_engine.management.context import Context
-from raft_engine.management.http.fast_path import MORE, FastPath
+from raft_engine.management.http.fast_path import MORE
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import (
     parse_count,
@@ -55,11 +54,6 @@ class Parsed:
 
     def on_message_complete(self) -> None:
         self.is_whole = True
-
-
-@pytest.fixture
-def lane(node):
-    return FastPath(Context(node), list, lambda: 0.0)
 
 
 def test_the_short_way_takes_only_what_the_long_way_reads_the_same(lane):

@@ -18,9 +18,8 @@ from raft_engine.management import admission
 from raft_engine.management.access import hash_token
 from raft_engine.management.http import parser
 from raft_engine.management.http.server import ManagementServer
-from tests.management.fakes import FakeNode
 from tests.management.piped import DATE, INTERIM, Pipe
-from tests.management.test_log_writer import serve, wait_until_ready
+from tests.management.test_log_writer import start_program, wait_until_ready
 from tests.management.wire import read_reply, until
 from tests.runtime.test_main import Files
 
@@ -89,17 +88,6 @@ class Client(Pipe):
         raise AssertionError(f"the server stopped after {self.written[-500:]!r}")
 
 
-@pytest.fixture
-async def servers():
-    """One with the fast path, one without."""
-    both = [ManagementServer(FakeNode()), ManagementServer(FakeNode())]
-    for server in both:
-        await server.start("127.0.0.1", 0)
-    both[1]._server._fast_path = None
-    yield both
-    await asyncio.gather(*(server.stop() for server in both))
-
-
 def any_request(chance: random.Random) -> bytes:
     key = chance.choice([b"a", b"b", b"a", b"b", b"a%2Fb", b"%zz", b"k" * 1024, b"k" * 1025, b"raftctl/x"])
     queries = [b"?consistency=stale", b"?consistency=lease", b"?", b"&x=1"]
@@ -117,7 +105,8 @@ def cut(data: bytes, chance: random.Random) -> list[bytes]:
     return [data[start:end] for start, end in zip([0, *places], [*places, len(data)], strict=True)]
 
 
-async def test_both_paths_answer_the_same_bytes_alike_however_they_are_cut(servers):
+async def test_both_paths_answer_the_same_bytes_alike_however_they_are_cut(endpoint, serve):
+    servers = endpoint.server, (await serve(fast_path=False)).server
     for seed in range(150):
         chance = random.Random(seed)
         data = b"".join(any_request(chance) for _ in range(chance.randint(1, 12))) + LAST
@@ -188,7 +177,7 @@ async def test_a_node_under_a_cap_on_memory_withstands_input_past_every_limit(tm
     url, token = files.addresses[1].management, b"Authorization: Bearer t\r\n"
     address = ("127.0.0.1", httpx.URL(url).port)
     with ExitStack() as stack:
-        process = stack.enter_context(serve(files, subprocess.DEVNULL))
+        process = stack.enter_context(start_program(files, subprocess.DEVNULL))
         stack.callback(process.kill)
         wait_until_ready(process, url)
         reader, writer = await asyncio.open_connection(*address)

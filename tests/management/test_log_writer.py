@@ -69,7 +69,7 @@ def test_control_characters_are_escaped_in_both_formats():
     assert json.loads(as_json)["message"] == HOSTILE
 
 
-def serve(files: Files, stderr: int, prelude: str = "") -> subprocess.Popen:
+def start_program(files: Files, stderr: int, prelude: str = "") -> subprocess.Popen:
     program = f"import sys\n{prelude}\nfrom raft_engine.__main__ import main\nsys.exit(main())"
     return subprocess.Popen([sys.executable, "-c", program, "serve", "--config", files.path(1)], stderr=stderr)
 
@@ -91,7 +91,9 @@ def wait_until_ready(process: subprocess.Popen, url: str) -> None:
 def test_a_node_with_a_full_pipe_serves_counts_and_ends(tmp_path):
     files, (reading, writing) = Files(tmp_path, bootstrap=True), full_pipe()
     url = files.addresses[1].management
-    process = serve(files, writing, "from raft_engine.management import log_writer; log_writer.QUEUE_BYTES_MAX = 500")
+    process = start_program(
+        files, writing, "from raft_engine.management import log_writer; log_writer.QUEUE_BYTES_MAX = 500"
+    )
     try:
         wait_until_ready(process, url)
         for _ in range(5):
@@ -109,7 +111,7 @@ def test_a_node_with_a_full_pipe_serves_counts_and_ends(tmp_path):
 def test_a_node_survives_sighup_while_it_loads_and_writes_its_last_line(tmp_path):
     files = Files(tmp_path, bootstrap=True)
     hook = f"sys.addaudithook(lambda event, args: event == 'import' and args[0] == 'uvloop' and os.kill(os.getpid(), {signal.SIGHUP:d}))"
-    with serve(files, subprocess.PIPE, f"import os; {hook}") as process:
+    with start_program(files, subprocess.PIPE, f"import os; {hook}") as process:
         try:
             wait_until_ready(process, files.addresses[1].management)
         finally:

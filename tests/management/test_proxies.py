@@ -15,7 +15,6 @@ import pytest
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import allowed_hosts
 from raft_engine.management.authentication import FREE_GUESSES
-from raft_engine.management.http.server import ManagementServer
 from raft_engine.management.proxies import client_address
 from raft_engine.node_config import load_node_config
 from raft_engine.transport.credentials import NodeTls, load_tls
@@ -97,28 +96,24 @@ async def test_a_weak_tag_of_the_current_revision_is_explained(client):
 
 
 @pytest.fixture
-async def site(node, tmp_path):
+async def site(node, serve, tmp_path):
     """The URL of nginx, with a login by cookie, in front of a node with TLS."""
     authority = Authority(tmp_path)
     authority.node(1)
     node.tls = NodeTls(load_tls(settings_of(authority), 1))
     node.security = msgspec.structs.replace(node.security, trusted_proxies=TRUSTED)
-    server = ManagementServer(node)
     (port,) = free_ports(1)
     documented = re.search(r"```nginx\n(.*?)```", SECTION, re.DOTALL)[1]
     for written, here in {
-        "10.0.0.1:9101": f"127.0.0.1:{await server.start('127.0.0.1', 0)}",
+        "10.0.0.1:9101": f"127.0.0.1:{(await serve(node)).port}",
         "/etc/raft/ca.crt": str(authority.file),
         "node-1.orders": "node-1.demo",
         "# listen, server_name, certificates and login of your site": LOGIN % port,
     }.items():
         assert written in documented
         documented = documented.replace(written, here)
-    try:
-        with nginx(tmp_path, port, documented):
-            yield f"http://localhost:{port}"
-    finally:
-        await server.stop()
+    with nginx(tmp_path, port, documented):
+        yield f"http://localhost:{port}"
 
 
 @pytest.fixture

@@ -15,7 +15,6 @@ import msgspec
 import pytest
 
 from raft_engine.management.access import Role, Security, Token
-from raft_engine.management.http.server import ManagementServer
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import ServerState
@@ -141,11 +140,10 @@ async def test_the_standard_library_of_python(endpoint):
     assert values(endpoint, "python") == WRITTEN
 
 
-async def test_a_redirect_with_a_token(endpoint):
+async def test_a_redirect_with_a_token(endpoint, serve):
     """curl leaves the token behind on the way to another port; the reply says what helps."""
     leader = FakeNode()
-    server = ManagementServer(leader)
-    port = await server.start("127.0.0.1", 0)
+    port = (await serve(leader)).port
     follower = endpoint.node
     secret = Token(Role.ADMIN, "me", hashlib.sha256(b"sesame").digest())
     follower.security = leader.security = Security(frozenset(), (secret,))
@@ -155,10 +153,7 @@ async def test_a_redirect_with_a_token(endpoint):
     follower.raft.write_answer = refused(RefusalCode.NOT_LEADER, leader=NodeId(1))
     put = ["curl", "-sS", "-H", "Authorization: Bearer sesame", "-X", "PUT", "--data-binary", "hello"]
     url = f"{endpoint.url}/v1/kv/k?forward=redirect"
-    try:
-        assert "curl --location-trusted" in json.loads(await run(*put, "--location", url))["hint"]
-        assert leader.store.get(b"k") is None
-        await run(*put, "--fail", "--location-trusted", url)
-        assert leader.store.get(b"k") == (b"hello", 13)
-    finally:
-        await server.stop()
+    assert "curl --location-trusted" in json.loads(await run(*put, "--location", url))["hint"]
+    assert leader.store.get(b"k") is None
+    await run(*put, "--fail", "--location-trusted", url)
+    assert leader.store.get(b"k") == (b"hello", 13)

@@ -130,21 +130,12 @@ async def test_a_body_in_parts_is_joined():
     assert await read_body(receiving(part(b"a", True), part(b"b", True), part(b"c", False)), Fields(), 3) == b"abc"
 
 
-async def test_a_declared_length_above_the_limit_is_refused_before_anything_is_read():
+@pytest.mark.parametrize(
+    ("length", "parts"), [(b"4", []), (b"9" * 5000, []), (None, [b"ab", b"cd"])], ids=["declared", "absurd", "undeclared"]
+)
+async def test_a_body_is_refused_as_soon_as_it_is_known_to_be_too_long(length, parts):
     with pytest.raises(ProblemError) as refused:
-        await read_body(receiving(), Fields(content_length=b"4"), 3)
-    assert refused.value.status == 413
-
-
-async def test_an_absurd_declared_length_is_refused():
-    with pytest.raises(ProblemError) as refused:
-        await read_body(receiving(), Fields(content_length=b"9" * 5000), 3)
-    assert refused.value.status == 413
-
-
-async def test_an_undeclared_body_is_refused_as_soon_as_it_is_too_long():
-    with pytest.raises(ProblemError) as refused:
-        await read_body(receiving(part(b"ab", True), part(b"cd", True)), Fields(), 3)
+        await read_body(receiving(*(part(data, True) for data in parts)), Fields(content_length=length), 3)
     assert refused.value.status == 413
 
 

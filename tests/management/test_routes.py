@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import Future
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -581,26 +582,22 @@ async def test_a_digest_waits_for_its_mark(node, client):
     assert (await asking).json()["index"] == 13
 
 
-class StoreThatIsAsked:
-    """Notes the marks that are requested."""
+class StoreWith:
+    """A store with some methods replaced."""
 
-    def __init__(self, store):
+    def __init__(self, store, **methods):
         self._store = store
-        self.asked = []
+        vars(self).update(methods)
 
     def __getattr__(self, name):
         return getattr(self._store, name)
 
-    def digest_at(self, index):
-        self.asked.append(index)
-        return self._store.digest_at(index)
-
 
 async def test_a_mark_is_asked_for_before_it_is_applied_so_that_no_newer_one_takes_its_turn(node, client):
-    node.store = StoreThatIsAsked(node.store)
+    node.store = StoreWith(node.store, digest_at=Mock(wraps=node.store.digest_at))
     asking = asyncio.create_task(client.get("/v1/digest", params={"at": "13"}))
     await node.raft.watched.wait()
-    assert node.store.asked == [13]
+    node.store.digest_at.assert_called_once_with(13)
     node.raft.apply(b"digest", EntryKind.BLANK)
     assert (await asking).json()["index"] == 13
 
@@ -617,32 +614,19 @@ async def test_a_digest_of_an_index_that_is_no_mark_is_409_and_says_what_to_do(n
     assert "/v1/barrier" in reply.json()["hint"]
 
 
-class StoreWithDigest:
-    """A store whose digest is what the test says."""
-
-    def __init__(self, store, value):
-        self._store = store
-        self.asked = SimpleNamespace(log_id=log_id(12), value=value)
-
-    def __getattr__(self, name):
-        return getattr(self._store, name)
-
-    def digest_view(self):
-        return self.asked
-
-
 async def test_a_digest_that_was_given_up_is_409(node, client):
     value = Future()
     value.cancel()
     value.set_running_or_notify_cancel()
-    node.store = StoreWithDigest(node.store, value)
+    node.store = StoreWith(node.store, digest_view=lambda: SimpleNamespace(log_id=log_id(12), value=value))
     assert (await client.get("/v1/digest")).json()["code"] == "digest_not_available"
 
 
 async def test_a_digest_that_takes_too_long_is_504_and_goes_on_for_others(node, client):
-    node.store = StoreWithDigest(node.store, Future())
+    value = Future()
+    node.store = StoreWith(node.store, digest_view=lambda: SimpleNamespace(log_id=log_id(12), value=value))
     assert (await client.get("/v1/digest", params={"wait": "10ms"})).status_code == 504
-    assert not node.store.asked.value.cancelled()
+    assert not value.cancelled()
 
 
 @pytest.mark.parametrize("at", ["0", "-1", "x", "", "9" * 30])
@@ -677,18 +661,6 @@ async def test_a_stopped_node_is_wiped_and_says_where_the_old_data_is(node, clie
     reply = await client.post("/v1/node/wipe", json=WIPE | {"reason": "disk swap"})
     assert (reply.status_code, reply.json()) == (200, {"retired_to": "data/n1/retired-1"})
     assert [("wipe", log_id(13), "disk swap")] == node.calls
-
-
-async def test_a_running_node_is_never_wiped(node, client):
-    reply = await client.post("/v1/node/wipe", json=WIPE)
-    assert (reply.status_code, reply.json()["code"], node.calls) == (409, "raft_running", [])
-
-
-@pytest.mark.parametrize("wrong", [{"confirm_node": 2}, {"confirm_cluster": "prod"}])
-async def test_a_wipe_meant_for_another_node_touches_nothing(node, client, wrong):
-    node.raft = None
-    reply = await client.post("/v1/node/wipe", json=WIPE | wrong)
-    assert (reply.status_code, reply.json()["code"], node.calls) == (409, "confirmation_mismatch", [])
 
 
 @pytest.mark.parametrize("missing", WIPE)
@@ -732,15 +704,17 @@ async def test_a_wipe_is_taken_back_and_says_where_the_rest_is(node, client):
     assert [("restore", "retired-20261124T120000Z")] == node.calls
 
 
-async def test_a_running_node_gets_nothing_back(node, client):
-    reply = await client.post("/v1/node/restore", json=RESTORE)
+@pytest.mark.parametrize(("action", "body"), [("wipe", WIPE), ("restore", RESTORE)])
+async def test_a_running_node_keeps_its_data(node, client, action, body):
+    reply = await client.post(f"/v1/node/{action}", json=body)
     assert (reply.status_code, reply.json()["code"], node.calls) == (409, "raft_running", [])
 
 
 @pytest.mark.parametrize("wrong", [{"confirm_node": 2}, {"confirm_cluster": "prod"}])
-async def test_a_restore_meant_for_another_node_touches_nothing(node, client, wrong):
+@pytest.mark.parametrize(("action", "body"), [("wipe", WIPE), ("restore", RESTORE)])
+async def test_a_request_meant_for_another_node_touches_nothing(node, client, action, body, wrong):
     node.raft = None
-    reply = await client.post("/v1/node/restore", json=RESTORE | wrong)
+    reply = await client.post(f"/v1/node/{action}", json=body | wrong)
     assert (reply.status_code, reply.json()["code"], node.calls) == (409, "confirmation_mismatch", [])
 
 

@@ -6,7 +6,6 @@ import asyncio
 import signal
 import socket
 
-import httpx
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -18,15 +17,15 @@ from raft_engine.management.http.server import ManagementServer
 from tests.management.fakes import FakeNode
 from tests.management.wire import problem_of, request, status_of
 from tests.properties import examples
+from tests.transport.peers import gone
 
 
-async def test_a_write_goes_through_a_socket_and_comes_back(endpoint):
-    async with httpx.AsyncClient(base_url=endpoint.url) as client:
-        assert (await client.put("/v1/kv/a%20b", content=b"x" * 200_000)).status_code == 200
-        reply = await client.get("/v1/kv/a%20b")
-        assert (reply.status_code, len(reply.content)) == (200, 200_000)
-        assert (await client.head("/v1/kv/a%20b")).content == b""
-        assert (await client.get("/v1/status")).json()["state"] == "leader"
+async def test_a_write_goes_through_a_socket_and_comes_back(http):
+    assert (await http.put("/v1/kv/a%20b", content=b"x" * 200_000)).status_code == 200
+    reply = await http.get("/v1/kv/a%20b")
+    assert (reply.status_code, len(reply.content)) == (200, 200_000)
+    assert (await http.head("/v1/kv/a%20b")).content == b""
+    assert (await http.get("/v1/status")).json()["state"] == "leader"
 
 
 async def test_pipelined_requests_are_answered_in_order(endpoint):
@@ -59,32 +58,28 @@ async def test_the_node_keeps_its_signal_handlers(node):
     await server.stop()
 
 
-async def test_a_stopped_endpoint_is_gone_and_its_port_free(node):
-    server = ManagementServer(node)
-    port = await server.start("127.0.0.1", 0)
-    await server.stop()
-    with socket.create_server(("127.0.0.1", port)):
+async def test_a_stopped_endpoint_is_gone_and_its_port_free(endpoint):
+    await endpoint.server.stop()
+    with socket.create_server(("127.0.0.1", endpoint.port)):
         pass
 
 
-async def test_stopping_answers_a_long_poll(endpoint):
-    async with httpx.AsyncClient(base_url=endpoint.url, timeout=20) as client:
-        etag = (await client.get("/v1/status")).headers["etag"]
-        asking = asyncio.create_task(client.get("/v1/status", params={"since": etag, "wait": "10m"}))
-        await endpoint.node.raft.watched.wait()
-        await endpoint.server.stop()
-        assert (await asking).status_code == 304
+async def test_stopping_answers_a_long_poll(endpoint, http):
+    etag = (await http.get("/v1/status")).headers["etag"]
+    asking = asyncio.create_task(http.get("/v1/status", params={"since": etag, "wait": "10m"}))
+    await endpoint.node.raft.watched.wait()
+    await endpoint.server.stop()
+    assert (await asking).status_code == 304
 
 
-async def test_stopping_answers_a_write_that_hangs_and_does_not_claim_that_it_was_not_done(endpoint, monkeypatch):
+async def test_stopping_answers_a_write_that_hangs_and_does_not_claim_that_it_was_not_done(endpoint, http, monkeypatch):
     endpoint.node.raft.write_answer = "never"
     submitted = asyncio.Event()
     monkeypatch.setattr(endpoint.node.raft, "submit_write", lambda data, done: submitted.set() or 1)
-    async with httpx.AsyncClient(base_url=endpoint.url, timeout=20) as client:
-        writing = asyncio.create_task(client.put("/v1/kv/k", content=b"v", params={"timeout": "10m"}))
-        await submitted.wait()
-        await endpoint.server.stop()
-        reply = await writing
+    writing = asyncio.create_task(http.put("/v1/kv/k", content=b"v", params={"timeout": "10m"}))
+    await submitted.wait()
+    await endpoint.server.stop()
+    reply = await writing
     assert (reply.status_code, reply.json()["code"]) == (504, "outcome_unknown")
 
 
@@ -244,30 +239,17 @@ async def test_no_bytes_are_answered_with_a_500(endpoint, data):
 
 
 @pytest.mark.parametrize("turns", range(5))
-async def test_a_connection_taken_while_the_endpoint_stops_is_closed_too(node, turns):
-    server = ManagementServer(node)
-    port = await server.start("127.0.0.1", 0)
-    with socket.create_connection(("127.0.0.1", port), timeout=30) as stranger:
+async def test_a_connection_taken_while_the_endpoint_stops_is_closed_too(endpoint, turns):
+    with socket.create_connection(("127.0.0.1", endpoint.port), timeout=30) as stranger:
         for _ in range(turns):
             await asyncio.sleep(0)
-        await server.stop()
+        await endpoint.server.stop()
         assert await asyncio.to_thread(gone, stranger)
 
 
-def gone(sock: socket.socket) -> bool:
-    """Whether the other side closes or resets."""
-    try:
-        return not sock.recv(1)
-    except ConnectionResetError:
-        return True
-
-
-async def test_events_are_streamed_until_the_client_goes(endpoint):
+async def test_events_are_streamed_until_the_client_goes(endpoint, http):
     endpoint.node.raft.watched.clear()
-    async with (
-        httpx.AsyncClient(timeout=30) as client,
-        client.stream("GET", endpoint.url + "/v1/events") as reply,
-    ):
+    async with http.stream("GET", "/v1/events") as reply:
         assert reply.headers["content-type"] == "text/event-stream"
         lines = reply.aiter_lines()
         assert (await anext(lines)).startswith("id: ")
@@ -281,11 +263,8 @@ async def test_events_are_streamed_until_the_client_goes(endpoint):
     assert status_of(reply) == 200
 
 
-async def test_a_stopping_endpoint_ends_its_streams(endpoint):
-    async with (
-        httpx.AsyncClient(timeout=30) as client,
-        client.stream("GET", endpoint.url + "/v1/events") as reply,
-    ):
+async def test_a_stopping_endpoint_ends_its_streams(endpoint, http):
+    async with http.stream("GET", "/v1/events") as reply:
         lines = reply.aiter_lines()
         await anext(lines)
         stopping = asyncio.create_task(endpoint.server.stop())

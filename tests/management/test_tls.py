@@ -29,6 +29,7 @@ from raft_engine.transport.credentials import NodeTls, TlsSettings, load_tls
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from tests.certificates import DAY, Authority
 from tests.management.fakes import FakeNode
+from tests.management.wire import read_reply
 
 PUT = b"PUT /v1/kv/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n%b\r\nv"
 GET = b"GET /v1/kv/k HTTP/1.1\r\nhost: localhost\r\n\r\n"
@@ -79,9 +80,7 @@ async def endpoint(authority):
 async def ask(connection, request: bytes) -> int:
     reader, writer = connection
     writer.write(request)
-    head = await reader.readuntil(b"\r\n\r\n")
-    await reader.readexactly(int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0]))
-    return int(head.split()[1])
+    return (await read_reply(reader)).status
 
 
 @pytest.mark.parametrize("header", [b"", ACCEPT_ALL], ids=["fast path", "parser"])
@@ -217,11 +216,10 @@ async def test_a_stream_ends_with_the_access_of_its_certificate(endpoint, author
 async def test_a_node_that_requires_tls_sends_no_client_to_plaintext(endpoint, authority, header, mode, scheme):
     endpoint.node.tls.use(load_tls(settings_of(authority, mode=mode), 1))
     endpoint.node.raft.write_answer = Refusal(RefusalCode.NOT_LEADER, "node 2 leads", 2)
-    for query, status in ((b"", b"421"), (b"?forward=redirect", b"307")):
+    for query, status in ((b"", 421), (b"?forward=redirect", 307)):
         reader, writer = await endpoint.connect("writer")
         writer.write(b"PUT /v1/kv/k%b HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n%b\r\nv" % (query, header))
-        head = await reader.readuntil(b"\r\n\r\n")
-        body = await reader.readexactly(int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0]))
+        reply = await read_reply(reader)
         writer.close()
-        assert status == head.split()[1]
-        assert {scheme.encode()} == set(re.findall(rb"(https?)://127", head + body))
+        assert status == reply.status
+        assert {scheme} == set(re.findall(r"(https?)://127", str(reply)))

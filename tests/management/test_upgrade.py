@@ -8,6 +8,7 @@ import pytest
 
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import Fields, read_body
+from tests.management.test_request_response import part, receiving
 from tests.management.wire import status_of
 
 JAVA = (
@@ -78,13 +79,6 @@ async def test_a_trailer_is_no_header(endpoint):
 # --- behind a third-party server ------------------------------------------------------------------
 
 
-def receiving(body: bytes):
-    async def receive():
-        return {"type": "http.request", "body": body, "more_body": False}
-
-    return receive
-
-
 @pytest.mark.parametrize(
     "fields",
     [
@@ -95,14 +89,14 @@ def receiving(body: bytes):
 )
 async def test_a_body_that_a_server_lost_is_refused(fields):
     with pytest.raises(ProblemError) as refused:
-        await read_body(receiving(b""), fields, 10)
+        await read_body(receiving(part(b"", False)), fields, 10)
     assert refused.value.status == 400
 
 
 @pytest.mark.parametrize("body", [b"four", b"six  6"])
 async def test_a_body_of_another_length_than_declared_is_refused(body):
     with pytest.raises(ProblemError, match=f"has {len(body)} bytes but Content-Length is 5"):
-        await read_body(receiving(body), Fields(content_length=b"5"), 10)
+        await read_body(receiving(part(body, False)), Fields(content_length=b"5"), 10)
 
 
 async def test_a_body_in_a_coding_that_no_server_undoes_is_refused(endpoint):

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from raft_engine.management.http.server import ManagementServer
 from tests.management.fakes import FakeNode
+from tests.transport.peers import rest_of
 
 WAIT_S = 120
 
@@ -40,17 +41,11 @@ class Endpoint:
 
     async def send(self, data: bytes, *, half_close: bool = True) -> bytes:
         """Send bytes and return everything that comes back until the server closes."""
-        reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
-        try:
+        async with self.connect() as (reader, writer):
             writer.write(data)
             if half_close:
                 writer.write_eof()
-            async with asyncio.timeout(WAIT_S):
-                return await reader.read()
-        except ConnectionError:
-            return b""
-        finally:
-            writer.close()
+            return await rest_of(reader)
 
     @asynccontextmanager
     async def connect(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
