@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 
 from raft_engine.transport.codec import LENGTH
 from raft_engine.types.ids import Incarnation, NodeId, PeerId, Term
@@ -119,3 +120,11 @@ async def rest_of(reader: asyncio.StreamReader) -> bytes:
         return await reader.read()
     except ConnectionError:
         return b""
+
+
+def gone(sock: socket.socket) -> bool:
+    """Whether the other side closes or resets."""
+    try:
+        return not sock.recv(1)
+    except ConnectionResetError:
+        return True

@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-import pytest_asyncio
 
 from raft_engine.errors import TransportError
 from raft_engine.transport.bootstrap import bootstrap_call
 from raft_engine.transport.handshake import BootstrapHello, encode_handshake
-from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.bootstrap import BootstrapPrepare, BootstrapQuery, BootstrapReply, BootstrapState
 from raft_engine.types.membership import NodeAddress, uniform
-from tests.transport.peers import CLUSTER, CLUSTER_ID, Recorder, dial_raw, peer, rest_of, silent_server
+from tests.transport.peers import CLUSTER, CLUSTER_ID, dial_raw, peer, rest_of, silent_server
 
 BOB = peer(2)
 QUERY = BootstrapQuery(CLUSTER)
@@ -22,23 +20,15 @@ REPLY = BootstrapReply(
 )
 
 
-@pytest_asyncio.fixture
-async def listening():
+@pytest.fixture
+def listening(start):
     """Return the raft address of a new node with this bootstrap handler."""
-    started: list[TcpTransport] = []
 
     async def listen(bootstrap=None) -> str:
-        transport = TcpTransport(CLUSTER, "", BOB, "127.0.0.1:0", bootstrap=bootstrap)
-        await transport.start(Recorder())
-        started.append(transport)
+        transport, _ = await start(BOB, cluster_id="", bootstrap=bootstrap)
         return transport.listening_on
 
-    try:
-        async with asyncio.timeout(60):
-            yield listen
-    finally:
-        for transport in started:
-            await transport.close()
+    return listen
 
 
 async def test_the_answer_of_a_coroutine_comes_back(listening):
@@ -107,15 +97,14 @@ async def test_a_second_request_on_one_connection_ends_it(listening):
     writer.close()
 
 
-async def test_a_node_that_stops_while_it_answers_is_reported(listening):
+async def test_a_node_that_stops_while_it_answers_is_reported(start):
     asked = asyncio.Event()
 
     async def never(_):
         asked.set()
         await asyncio.Event().wait()
 
-    transport = TcpTransport(CLUSTER, "", BOB, "127.0.0.1:0", bootstrap=never)
-    await transport.start(Recorder())
+    transport, _ = await start(BOB, cluster_id="", bootstrap=never)
     call = asyncio.create_task(bootstrap_call(transport.listening_on, CLUSTER, QUERY, 30))
     await asked.wait()
     await transport.close()
@@ -123,10 +112,9 @@ async def test_a_node_that_stops_while_it_answers_is_reported(listening):
         await call
 
 
-async def test_no_listener_at_the_address_is_an_error(listening):
+async def test_no_listener_at_the_address_is_an_error(listening, start):
     address = await listening()
-    transport = TcpTransport(CLUSTER, "", BOB, "127.0.0.1:0")
-    await transport.start(Recorder())
+    transport, _ = await start(BOB, cluster_id="")
     await transport.close()
     with pytest.raises(TransportError, match="cannot be reached"):
         await bootstrap_call(transport.listening_on, CLUSTER, QUERY, 30)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -33,18 +34,12 @@ def test_a_damaged_frame_is_refused(message, position, change):
     frame = bytearray(encode_frame(message))
     frame[4 + position % (len(frame) - 4)] ^= change  # the length in front is the connection's affair
     for decode in (decode_write, decode_forwarded_reply):
-        _refuses(decode, bytes(frame))
+        with pytest.raises(TransportError):
+            decode(bytes(frame))
 
 
 @given(st.binary(max_size=80))
 def test_other_bytes_are_refused(data):
     for decode in (decode_write, decode_forwarded_reply):
-        _refuses(decode, data)
-
-
-def _refuses(decode, frame: bytes) -> None:
-    try:
-        decode(frame)
-    except TransportError:
-        return
-    raise AssertionError(frame)
+        with pytest.raises(TransportError):
+            decode(data)

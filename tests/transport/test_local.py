@@ -33,32 +33,33 @@ def peers(*wanted):
     return {each: address(f"n{each.node_id}:1") for each in wanted}
 
 
-async def test_a_request_arrives_and_the_answer_comes_back_to_a_node_that_is_no_peer(town):
+@pytest.fixture
+async def pair(town):
+    """Alice, who is connected to Bob, her events, Bob, and his events."""
     alice, alice_events = await town.start(ALICE)
     bob, bob_events = await town.start(BOB)
     alice.set_peers(peers(BOB))
     assert BOB == await alice_events.connections.get()
+    return alice, alice_events, bob, bob_events
+
+
+async def test_a_request_arrives_and_the_answer_comes_back_to_a_node_that_is_no_peer(pair):
+    alice, alice_events, bob, bob_events = pair
     alice.send(BOB, request(1))
     assert (ALICE, request(1)) == await bob_events.messages.get()
     bob.send(ALICE, answer(1))
     assert (BOB, answer(1)) == await alice_events.messages.get()
 
 
-async def test_a_message_is_delivered_in_a_later_turn_of_the_loop(town):
-    alice, alice_events = await town.start(ALICE)
-    _, bob_events = await town.start(BOB)
-    alice.set_peers(peers(BOB))
-    await alice_events.connections.get()
+async def test_a_message_is_delivered_in_a_later_turn_of_the_loop(pair):
+    alice, _, _, bob_events = pair
     alice.send(BOB, request(1))
     assert bob_events.messages.empty()
     assert (ALICE, request(1)) == await bob_events.messages.get()
 
 
-async def test_entries_given_beside_a_request_arrive_in_it(town):
-    alice, alice_events = await town.start(ALICE)
-    _, bob_events = await town.start(BOB)
-    alice.set_peers(peers(BOB))
-    await alice_events.connections.get()
+async def test_entries_given_beside_a_request_arrive_in_it(pair):
+    alice, _, _, bob_events = pair
     entry = make_entry(1, 1, 1, EntryKind.NORMAL, b"data")
     alice.send_append(BOB, append_request(), [entry])
     assert (ALICE, append_request(entries=(entry,))) == await bob_events.messages.get()
@@ -129,11 +130,8 @@ async def test_a_partition_cuts_between_groups_only(town):
     assert town.network.is_cut(2, 1)
 
 
-async def test_the_drop_function_decides_about_each_message(town):
-    alice, alice_events = await town.start(ALICE)
-    _, bob_events = await town.start(BOB)
-    alice.set_peers(peers(BOB))
-    await alice_events.connections.get()
+async def test_the_drop_function_decides_about_each_message(pair, town):
+    alice, _, _, bob_events = pair
     town.network.drop = lambda sender, receiver, message: (sender, receiver, message) == (ALICE, BOB, request(1))
     alice.send(BOB, request(1))
     alice.send(BOB, request(2))
@@ -147,11 +145,8 @@ async def test_an_address_can_be_taken_once(town):
         await town.start(peer(1, incarnation=1))
 
 
-async def test_a_closed_transport_reports_nothing_and_makes_room(town):
-    alice, events = await town.start(ALICE)
-    bob, _ = await town.start(BOB)
-    alice.set_peers(peers(BOB))
-    await events.connections.get()
+async def test_a_closed_transport_reports_nothing_and_makes_room(pair, town):
+    alice, events, bob, _ = pair
     bob.set_peers(peers(ALICE))
     await alice.close()
     _, again = await town.start(ALICE)

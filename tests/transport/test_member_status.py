@@ -6,36 +6,26 @@ import asyncio
 import json
 
 import pytest
-import pytest_asyncio
 
 from raft_engine.errors import TransportError
 from raft_engine.transport.bootstrap import ClosedError
 from raft_engine.transport.handshake import StatusHello
 from raft_engine.transport.member_status import STATUS_BYTES_MAX, member_status
-from raft_engine.transport.tcp import TcpTransport
-from tests.transport.peers import CLUSTER, CLUSTER_ID, Recorder, peer
+from tests.transport.peers import CLUSTER, CLUSTER_ID, peer
 
 BOB = peer(2)
 HELLO = StatusHello(1, CLUSTER, CLUSTER_ID, *peer(1))
 
 
-@pytest_asyncio.fixture
-async def listening():
-    """Return the raft address of a new node with this status."""
-    started: list[TcpTransport] = []
+@pytest.fixture
+def listening(start):
+    """Return the raft address of a new node with this status handler."""
 
     async def listen(status=None) -> str:
-        transport = TcpTransport(CLUSTER, CLUSTER_ID, BOB, "127.0.0.1:0", status=status)
-        await transport.start(Recorder())
-        started.append(transport)
+        transport, _ = await start(BOB, status=status)
         return transport.listening_on
 
-    try:
-        async with asyncio.timeout(60):
-            yield listen
-    finally:
-        for transport in started:
-            await transport.close()
+    return listen
 
 
 @pytest.mark.parametrize("size", [0, 500_000])

@@ -14,7 +14,7 @@ from raft_engine.transport.rollback_detection import Boots
 from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.ids import Boot
 from raft_engine.types.replaced import BOOTS_MAX, REPLACED_MAX, KnownBoot, ReplacedCluster, merged
-from tests.transport.peers import CLUSTER, Recorder, address, peer
+from tests.transport.peers import CLUSTER, address, peer
 
 OLD_ID, NEW_ID = "a" * 32, "b" * 32
 RETURNED = peer(2)
@@ -36,34 +36,31 @@ class Observer:
         )
 
 
-async def transport(cluster_id: str, me, observer: Observer, boots=()) -> TcpTransport:
-    made = TcpTransport(
-        CLUSTER, cluster_id, me, "127.0.0.1:0", boots=Boots(lambda: boots), succession=observer.succession, backoff_max_ms=50
-    )
-    await made.start(Recorder())
-    return made
+@pytest.fixture
+def transport(start):
+    async def start_one(cluster_id: str, me, observer: Observer, boots=()) -> TcpTransport:
+        made, _ = await start(me, cluster_id=cluster_id, boots=Boots(lambda: boots), succession=observer.succession)
+        return made
+
+    return start_one
 
 
-async def meet(lineage) -> tuple[Observer, Observer]:
+async def meet(transport, lineage) -> tuple[Observer, Observer]:
     """A node of the old cluster dials the address at which a member of the new one is now; return
     the observers of both.
     """
     new, old = Observer(NEW_ID, REPLACED), Observer(OLD_ID)
     there = await transport(NEW_ID, peer(1, incarnation=7), new)
     here = await transport(OLD_ID, RETURNED, old, lineage)
-    try:
-        here.set_peers({peer(1): address(there.listening_on)})
-        async with asyncio.timeout(120):
-            while not old.succession.rivals and old.superseded.empty():  # noqa: ASYNC110 (an alarm has no event)
-                await asyncio.sleep(0.01)
-    finally:
-        await here.close()
-        await there.close()
+    here.set_peers({peer(1): address(there.listening_on)})
+    async with asyncio.timeout(120):
+        while not old.succession.rivals and old.superseded.empty():  # noqa: ASYNC110 (an alarm has no event)
+            await asyncio.sleep(0.01)
     return new, old
 
 
-async def test_a_node_started_after_it_was_given_up_is_ordered_to_end():
-    new, old = await meet((Boot(4, "fourth"), LAST_KNOWN))
+async def test_a_node_started_after_it_was_given_up_is_ordered_to_end(transport):
+    new, old = await meet(transport, (Boot(4, "fourth"), LAST_KNOWN))
     cluster_id, why = old.superseded.get_nowait()
     assert cluster_id == NEW_ID
     assert f"cluster {OLD_ID} was given up" in why
@@ -71,35 +68,28 @@ async def test_a_node_started_after_it_was_given_up_is_ordered_to_end():
     assert not old.succession.rivals
 
 
-async def test_a_node_that_never_ended_goes_on_and_both_sides_know():
-    new, old = await meet((LAST_KNOWN, Boot(2, "second")))
+async def test_a_node_that_never_ended_goes_on_and_both_sides_know(transport):
+    new, old = await meet(transport, (LAST_KNOWN, Boot(2, "second")))
     assert old.superseded.empty()
     assert "never ended" in new.succession.rivals[RETURNED]
     assert "two run" in old.succession.rivals[peer(1)]
 
 
-async def test_a_node_logs_its_identity_before_it_listens():
+async def test_a_node_logs_its_identity_before_it_listens(transport):
     new, old = Observer(NEW_ID, REPLACED), Observer(OLD_ID)
     there = await transport(NEW_ID, peer(1, incarnation=7), new)
     starting = TcpTransport(CLUSTER, OLD_ID, RETURNED, "127.0.0.1:0", succession=old.succession)
-    try:
-        unreachable = address("127.0.0.1:1").raft
-        await starting.introduce({peer(1): there.listening_on, peer(3): unreachable}, 5.0)
-    finally:
-        await there.close()
+    unreachable = address("127.0.0.1:1").raft
+    await starting.introduce({peer(1): there.listening_on, peer(3): unreachable}, 5.0)
     assert old.superseded.get_nowait()[0] == NEW_ID
 
 
-async def test_members_of_one_cluster_learn_from_each_other():
+async def test_members_of_one_cluster_learn_from_each_other(transport):
     one, other = Observer(NEW_ID, REPLACED), Observer(NEW_ID)
     there, here = await transport(NEW_ID, peer(1), one), await transport(NEW_ID, peer(3), other)
-    try:
-        here.set_peers({peer(1): address(there.listening_on)})
-        async with asyncio.timeout(120):
-            assert (NEW_ID, REPLACED) == await other.learned.get()
-    finally:
-        await here.close()
-        await there.close()
+    here.set_peers({peer(1): address(there.listening_on)})
+    async with asyncio.timeout(120):
+        assert (NEW_ID, REPLACED) == await other.learned.get()
     assert one.learned.empty()
 
 

@@ -8,7 +8,6 @@ import asyncio
 import socket
 
 import pytest
-import pytest_asyncio
 
 from raft_engine.errors import TransportError
 from raft_engine.transport import dialing, listener
@@ -29,6 +28,7 @@ from tests.transport.peers import (
     answer,
     append_request,
     dial_raw,
+    gone,
     peer,
     read_frame,
     request,
@@ -39,34 +39,19 @@ from tests.transport.peers import (
 ALICE, BOB, CAROL = peer(1), peer(2), peer(3)
 
 
-@pytest_asyncio.fixture
-async def start():
-    """Start transports that are closed after the test: `await start(me, …)` returns (transport,
-    events).
-    """
-    started: list[TcpTransport] = []
-
-    async def start_one(
-        me, listen="127.0.0.1:0", *, cluster=CLUSTER, cluster_id=CLUSTER_ID, on_message=None, **settings
-    ) -> tuple[TcpTransport, Recorder]:
-        transport = TcpTransport(cluster, cluster_id, me, listen, **{"backoff_min_ms": 1, "backoff_max_ms": 20} | settings)
-        events = Recorder(on_message)
-        await transport.start(events)
-        started.append(transport)
-        return transport, events
-
-    try:
-        async with asyncio.timeout(60):
-            yield start_one
-    finally:
-        for transport in started:
-            await transport.close()
-
-
 async def connect(dialer: tuple[TcpTransport, Recorder], target, listening_on: str) -> None:
     transport, events = dialer
     transport.set_peers({target: address(listening_on)})
     assert target == await events.connections.get()
+
+
+@pytest.fixture
+async def pair(start):
+    """Alice, who is connected to Bob, her events, Bob, and his events."""
+    alice, alice_events = await start(ALICE)
+    bob, bob_events = await start(BOB)
+    await connect((alice, alice_events), BOB, bob.listening_on)
+    return alice, alice_events, bob, bob_events
 
 
 def hello(me=ALICE, wanted=BOB, cluster: str = CLUSTER, cluster_id: str = CLUSTER_ID) -> bytes:
@@ -80,10 +65,8 @@ def frame(message, sender=ALICE, receiver=BOB) -> bytes:
 # --- messages ---
 
 
-async def test_a_request_arrives_and_the_answer_comes_back_to_a_node_that_is_no_peer(start):
-    alice, alice_events = await start(ALICE)
-    bob, bob_events = await start(BOB)
-    await connect((alice, alice_events), BOB, bob.listening_on)
+async def test_a_request_arrives_and_the_answer_comes_back_to_a_node_that_is_no_peer(pair):
+    alice, alice_events, bob, bob_events = pair
     alice.send(BOB, request(7))
     assert (ALICE, request(7)) == await bob_events.messages.get()
     bob.send(ALICE, answer(7))
@@ -101,19 +84,15 @@ async def test_ten_thousand_requests_and_their_answers_come_in_order(start):
     assert (alice.dropped_count, bob.dropped_count) == (0, 0)
 
 
-async def test_entries_arrive_as_the_records_they_are(start):
-    alice, alice_events = await start(ALICE)
-    bob, bob_events = await start(BOB)
-    await connect((alice, alice_events), BOB, bob.listening_on)
+async def test_entries_arrive_as_the_records_they_are(pair):
+    alice, _, _, bob_events = pair
     entries = [make_entry(1, 1, index, EntryKind.NORMAL, b"x" * index * 100) for index in range(1, 200)]
     alice.send_append(BOB, append_request(), entries)
     assert (ALICE, append_request(entries=tuple(entries))) == await bob_events.messages.get()
 
 
-async def test_an_entry_of_many_megabytes_comes_through(start):
-    alice, alice_events = await start(ALICE)
-    bob, bob_events = await start(BOB)
-    await connect((alice, alice_events), BOB, bob.listening_on)
+async def test_an_entry_of_many_megabytes_comes_through(pair):
+    alice, _, _, bob_events = pair
     entry = make_entry(1, 1, 1, EntryKind.NORMAL, bytes(20_000_000))
     alice.send_append(BOB, append_request(), [entry])
     alice.send(BOB, request(1))
@@ -141,10 +120,8 @@ async def test_what_cannot_be_sent_is_dropped_and_counted(start):
     assert alice.dropped_count == 3
 
 
-async def test_a_message_too_large_for_any_frame_is_dropped_and_the_connection_goes_on(start, monkeypatch):
-    alice, alice_events = await start(ALICE)
-    bob, bob_events = await start(BOB)
-    await connect((alice, alice_events), BOB, bob.listening_on)
+async def test_a_message_too_large_for_any_frame_is_dropped_and_the_connection_goes_on(pair, monkeypatch):
+    alice, _, _, bob_events = pair
     monkeypatch.setattr("raft_engine.transport.codec.FRAME_BYTES_MAX", 500)
     alice.send_append(BOB, append_request(), [make_entry(1, 1, 1, EntryKind.NORMAL, bytes(1000))])
     alice.send(BOB, request(1))
@@ -166,10 +143,8 @@ async def test_a_refused_connection_is_reported_again_and_again(start):
         assert "cannot be reached" in reason
 
 
-async def test_a_node_that_comes_back_is_reached_again(start):
-    alice, events = await start(ALICE)
-    bob, _ = await start(BOB)
-    await connect((alice, events), BOB, bob.listening_on)
+async def test_a_node_that_comes_back_is_reached_again(pair, start):
+    alice, events, bob, _ = pair
     await bob.close()
     assert BOB == (await events.losses.get())[0]
     _, bob_events = await start(BOB, bob.listening_on)
@@ -178,10 +153,8 @@ async def test_a_node_that_comes_back_is_reached_again(start):
     assert (ALICE, request(1)) == await bob_events.messages.get()
 
 
-async def test_a_node_with_another_incarnation_is_reported_and_gets_nothing(start):
-    alice, events = await start(ALICE)
-    bob, _ = await start(BOB)
-    await connect((alice, events), BOB, bob.listening_on)
+async def test_a_node_with_another_incarnation_is_reported_and_gets_nothing(pair, start):
+    alice, events, bob, _ = pair
     await bob.close()
     returned = peer(2, incarnation=1)
     _, returned_events = await start(returned, bob.listening_on)
@@ -412,10 +385,8 @@ async def test_a_taken_address_cannot_be_listened_on(start):
     assert f"cannot listen for peers on {alice.listening_on}: Address already in use" == str(refused.value)
 
 
-async def test_after_close_nothing_is_reported_and_the_port_is_free(start):
-    alice, events = await start(ALICE)
-    bob, _ = await start(BOB)
-    await connect((alice, events), BOB, bob.listening_on)
+async def test_after_close_nothing_is_reported_and_the_port_is_free(pair):
+    alice, events, bob, _ = pair
     await alice.close()
     await bob.close()
     assert (events.losses.empty(), events.messages.empty()) == (True, True)
@@ -596,11 +567,3 @@ async def test_a_connection_taken_while_the_transport_closes_is_closed_too(turns
             await asyncio.sleep(0)
         await alone.close()
         assert await asyncio.to_thread(gone, stranger)
-
-
-def gone(sock: socket.socket) -> bool:
-    """Whether the other side closes or resets."""
-    try:
-        return not sock.recv(1)
-    except ConnectionResetError:
-        return True
