@@ -32,7 +32,7 @@ from raft_engine.types.ids import NOBODY, Incarnation, IoId, LogIndex, NodeId, P
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import Membership, NodeAddress, StoredMembership, encode_membership, uniform
 from raft_engine.types.messages import AppendRequest, AppendResponse, Message, VoteRequest, VoteResponse
-from raft_engine.types.outcomes import Outcome
+from raft_engine.types.outcomes import Outcome, RefusalCode
 from raft_engine.types.snapshot import NO_SNAPSHOT, SnapshotMeta
 from raft_engine.types.vote import NO_VOTE, Vote
 
@@ -56,6 +56,11 @@ def members(*numbers: int, learners: Iterable[int] = ()) -> Membership:
 def at(term: int, index: int, node: int = 2) -> LogId:
     """Return a log id; entries of other leaders were proposed by node 2."""
     return LogId(Term(term), NodeId(node) if term else NOBODY, LogIndex(index))
+
+
+def mine(index: int) -> LogId:
+    """Return the id of an entry of the leader under test."""
+    return at(1, index, node=1)
 
 
 def entry(term: int, index: int, data: bytes = b"x", node: int = 2, kind: int = EntryKind.NORMAL) -> Entry:
@@ -87,6 +92,12 @@ def reports(commands: Iterable[Command]) -> list[str]:
 
 def outcomes(commands: Iterable[Command]) -> list[Outcome]:
     return [command.outcome for command in commands if isinstance(command, Respond | RespondReads)]
+
+
+def code_of(commands: Iterable[Command]) -> RefusalCode:
+    """Return why a request was refused. The refusal must be the only answer."""
+    (refusal,) = outcomes(commands)
+    return refusal.code
 
 
 def sent(commands: Iterable[Command], to: int | None = None) -> list[Message]:
@@ -291,4 +302,12 @@ def leader(voters: int = 3, **settings) -> Node:
     for other in sorted(node.state.membership.members() - {node.me}):
         node.accept(other.node_id, last.index)
     node.applied(last, last.index - node.state.applied.index)
+    return node
+
+
+def leader_with_a_write() -> Node:
+    """As `leader`, with entry 3, which is durable here and nowhere else."""
+    node = leader()
+    node.write(b"a")
+    node.flush()
     return node

@@ -7,15 +7,11 @@ from raft_engine.core.events import BarrierRequested, PeerReplaced, TransferLead
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.ids import Incarnation
 from raft_engine.types.outcomes import BarrierOutcome, Expectation, RefusalCode
-from tests.core.builder import Node, append, at, leader, leads, members, outcomes, peer
+from tests.core.builder import Node, append, code_of, leader, leads, members, mine, outcomes, peer
 
 
 def barrier(node: Node, *exclude: int, wait_ms: float = 1000.0, marker: bytes = b"", **expect):
     return node.do(BarrierRequested(node.ticket(), frozenset(exclude), wait_ms, marker, Expectation(**expect)))
-
-
-def mine(index: int):
-    return at(1, index, node=1)
 
 
 def test_a_barrier_is_a_blank_entry_of_the_leaders_term():
@@ -103,25 +99,21 @@ def test_a_single_voter_cannot_be_excluded():
     node = leader(voters=1)
     node.tick()
     node.flush()
-    (refusal,) = outcomes(barrier(node, 1))
-    assert RefusalCode.QUORUM_IMPOSSIBLE is refusal.code
+    assert RefusalCode.QUORUM_IMPOSSIBLE is code_of(barrier(node, 1))
 
 
 def test_an_unknown_node_is_refused():
-    (refusal,) = outcomes(barrier(leader(), 9))
-    assert RefusalCode.NODE_NOT_FOUND is refusal.code
+    assert RefusalCode.NODE_NOT_FOUND is code_of(barrier(leader(), 9))
 
 
 def test_only_a_leader_has_barriers():
-    (refusal,) = outcomes(barrier(Node(), 3))
-    assert RefusalCode.NO_LEADER is refusal.code
+    assert RefusalCode.NO_LEADER is code_of(barrier(Node(), 3))
 
 
 def test_no_barrier_while_leadership_is_handed_over():
     node = leader()
     node.do(TransferLeaderRequested(node.ticket(), 2, 1000.0))
-    (refusal,) = outcomes(barrier(node, 3))
-    assert RefusalCode.TRANSFER_IN_PROGRESS is refusal.code
+    assert RefusalCode.TRANSFER_IN_PROGRESS is code_of(barrier(node, 3))
 
 
 def test_a_barrier_under_a_wrong_expectation_is_not_appended():

@@ -16,19 +16,28 @@ from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import Ticket
 from raft_engine.types.messages import SnapshotChunk
 from raft_engine.types.outcomes import CommitOutcome, Expectation, ReadOutcome, RefusalCode
-from tests.core.builder import Node, append, at, entry, leader, leads, meta, outcomes, peer, reports, vote
+from tests.core.builder import (
+    Node,
+    append,
+    at,
+    code_of,
+    entry,
+    leader,
+    leader_with_a_write,
+    leads,
+    meta,
+    mine,
+    outcomes,
+    peer,
+    reports,
+    vote,
+)
 
 WIPED = Recovery(at(3, 3), "wiped")
 
 
-def mine(index: int):
-    return at(1, index, node=1)
-
-
 def test_what_is_committed_and_durable_is_applied():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     assert Apply(2, mine(3)) in node.accept(2, 3)
 
 
@@ -63,9 +72,7 @@ def test_a_write_is_answered_when_it_is_applied_with_the_state_machines_result()
 
 
 def test_only_the_applied_writes_are_answered():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     node.accept(2, 3)
     node.write(b"b")
     (answer,) = node.do(Applied(mine(3), ["A"]))
@@ -88,14 +95,11 @@ def test_an_overtaken_write_has_an_unknown_outcome():
     node = leader()
     node.write(b"a")
     commands = node.hear(2, append(leads(2), at(0, 1), entry(1, 2, node=1), entry(2, 3)))
-    (refusal,) = outcomes(commands)
-    assert RefusalCode.OUTCOME_UNKNOWN is refusal.code
+    assert RefusalCode.OUTCOME_UNKNOWN is code_of(commands)
 
 
 def test_a_write_survives_the_loss_of_leadership_and_is_answered_when_a_later_leader_commits_it():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     node.hear(2, append(leads(2), mine(3), entry(2, 4), committed=3))
     assert [RespondWrites([(2, mine(3), "A")])] == node.do(Applied(mine(3), ["A"]))
 
@@ -177,9 +181,7 @@ def refusals(commands) -> list[tuple[int, RefusalCode]]:
 
 
 def test_a_read_waits_for_its_index_to_be_applied():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     node.accept(2, 3)
     node.do(ReadsRequested([node.ticket()], False, 1000.0))
     assert [] == outcomes(node.accept(2, 3))
@@ -226,9 +228,7 @@ def test_the_end_of_a_recovery_is_reported():
 
 
 def test_the_commit_index_moves_forward_only():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     node.accept(2, 3)
     node.handle(MessageReceived(peer(3), append(leads(5), at(0, 1))))
     assert 3 == node.state.committed

@@ -23,6 +23,7 @@ from tests.core.builder import (
     append,
     ask,
     at,
+    code_of,
     deeds,
     elected,
     grant,
@@ -41,6 +42,13 @@ from tests.core.builder import (
 
 def elect(node: Node, *, pre_vote: bool = False, wait_ms: float = 1000.0, **expect):
     return node.do(ElectRequested(node.ticket(), pre_vote, wait_ms, Expectation(**expect)))
+
+
+def candidate(**settings) -> Node:
+    """Node 1 has begun a real round. Its own vote is not durable yet."""
+    node = Node(**settings)
+    elect(node)
+    return node
 
 
 # -- campaigning -----------------------------------------------------------------------------------
@@ -94,8 +102,7 @@ def test_a_lost_pre_vote_changes_no_term():
 
 
 def test_a_pre_vote_grant_does_not_count_in_the_real_round():
-    node = Node()
-    elect(node)
+    node = candidate()
     node.flush()
     node.hear(2, grant(1, pre_vote=True))
     assert not node.engine.is_leader
@@ -115,8 +122,7 @@ def test_a_leader_that_is_heard_again_ends_the_round_of_pre_votes():
 
 
 def test_a_grant_given_for_more_entries_than_a_crash_has_left_does_not_count():
-    node = Node()
-    elect(node)
+    node = candidate()
     node.flush()
     late = replace(grant(1), last_log_id=at(0, 9))
     node.hear(2, late)
@@ -136,8 +142,7 @@ def test_a_candidate_that_still_owes_its_leader_a_lease_asks_when_it_ends():
 
 
 def test_votes_refused_because_of_a_lease_are_asked_for_again():
-    node = Node()
-    elect(node)
+    node = candidate()
     node.flush()
     node.hear(2, refuse(1, "lease", its_term=0))
     assert [] == outcomes(node.hear(3, refuse(1, "lease", its_term=0)))
@@ -366,8 +371,7 @@ def test_a_candidate_does_not_begin_again_while_its_round_lasts():
 
 
 def test_no_election_is_won_before_the_own_vote_is_durable():
-    node = Node()
-    elect(node)
+    node = candidate()
     node.hear(2, grant(1))
     node.hear(3, grant(1))
     assert not node.engine.is_leader
@@ -424,32 +428,28 @@ def test_the_own_vote_of_an_earlier_round_does_not_count():
 
 
 def test_a_grant_of_another_incarnation_does_not_count():
-    node = Node()
-    elect(node)
+    node = candidate()
     node.flush()
     node.hear(2, grant(1), incarnation=2)
     assert not node.engine.is_leader
 
 
 def test_a_grant_of_a_learner_does_not_count():
-    node = Node(membership=members(1, 2, 3, learners=[4]))
-    elect(node)
+    node = candidate(membership=members(1, 2, 3, learners=[4]))
     node.flush()
     node.hear(4, grant(1))
     assert not node.engine.is_leader
 
 
 def test_a_grant_of_an_earlier_term_does_not_count():
-    node = Node(hard=vote(4, 1))
-    elect(node)
+    node = candidate(hard=vote(4, 1))
     node.flush()
     node.hear(2, grant(4))
     assert not node.engine.is_leader
 
 
 def test_the_same_grant_twice_counts_once():
-    node = Node(voters=5)
-    elect(node)
+    node = candidate(voters=5)
     node.flush()
     node.hear(2, grant(1))
     node.hear(2, grant(1))
@@ -489,8 +489,7 @@ def test_a_restarted_leader_does_not_resume_its_term():
 
 
 def test_a_majority_of_refusals_ends_the_round_and_the_caller_gets_the_reason():
-    node = Node()
-    elect(node)
+    node = candidate()
     node.hear(2, refuse(1, "log"))
     (refusal,) = outcomes(node.hear(3, refuse(1, "vote")))
     assert (RefusalCode.ELECTION_LOST, None) == (refusal.code, node.state.candidate)
@@ -501,13 +500,11 @@ def test_a_refused_pre_vote_is_reported_as_such():
     node = Node()
     elect(node, pre_vote=True)
     node.hear(2, refuse(1, "lease", its_term=0, pre_vote=True))
-    (refusal,) = outcomes(node.hear(3, refuse(1, "lease", its_term=0, pre_vote=True)))
-    assert RefusalCode.PRE_VOTE_REFUSED is refusal.code
+    assert RefusalCode.PRE_VOTE_REFUSED is code_of(node.hear(3, refuse(1, "lease", its_term=0, pre_vote=True)))
 
 
 def test_a_node_with_fewer_entries_campaigns_later():
-    node = Node()
-    elect(node)
+    node = candidate()
     for other in (2, 3):
         node.hear(other, refuse(1, "log"))
     assert node.now + 150 + 300 == node.state.election_deadline
@@ -517,8 +514,7 @@ def test_a_node_with_fewer_entries_campaigns_later_also_while_one_does_not_answe
     """Simulated seed 436: of three nodes one was gone, and the shorter log stood up first in term
     after term.
     """
-    node = Node()
-    elect(node)
+    node = candidate()
     deadline = node.state.candidate.deadline
     for _ in range(2):
         node.hear(2, refuse(1, "log"))
@@ -537,15 +533,13 @@ def test_a_node_that_refused_a_shorter_log_campaigns_in_a_later_term():
 
 
 def test_a_higher_term_ends_the_candidacy():
-    node = Node()
-    elect(node)
+    node = candidate()
     node.hear(2, refuse(1, "term", its_term=7))
     assert (None, vote(7, 0)) == (node.state.candidate, node.state.vote)
 
 
 def test_a_candidate_follows_a_leader_of_its_term():
-    node = Node()
-    elect(node)
+    node = candidate()
     node.flush()
     node.hear(2, append(leads(1), BEFORE_LOG))
     assert (None, 2) == (node.state.candidate, node.state.known_leader)
@@ -580,10 +574,8 @@ def test_elect_on_a_candidate_begins_a_later_round():
 
 
 def test_a_second_elect_while_one_is_served_is_refused():
-    node = Node()
-    elect(node)
-    (refusal,) = outcomes(elect(node))
-    assert RefusalCode.CHANGE_IN_PROGRESS is refusal.code
+    node = candidate()
+    assert RefusalCode.CHANGE_IN_PROGRESS is code_of(elect(node))
 
 
 @pytest.mark.parametrize("expect", [{"term": 9}, {"leader": 2}, {"membership_log_id": at(1, 9)}])

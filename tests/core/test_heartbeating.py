@@ -6,7 +6,7 @@ from raft_engine.core.events import HeartbeatRequested, PeerLost, RuntimeFlagsCh
 from raft_engine.types.messages import AppendRequest
 from raft_engine.types.metrics import RuntimeFlags
 from raft_engine.types.outcomes import Expectation, RefusalCode, TriggerOutcome
-from tests.core.builder import Node, ask, at, leader, leads, outcomes, peer, sent
+from tests.core.builder import Node, ask, at, code_of, leader, leads, outcomes, peer, sent
 
 
 def heartbeat(node: Node, wait_ms: float = 1000.0, **expect):
@@ -95,8 +95,7 @@ def test_it_does_not_move_the_timer():
 
 
 def test_only_a_leader_has_heartbeats():
-    (refusal,) = outcomes(heartbeat(Node()))
-    assert RefusalCode.NO_LEADER is refusal.code
+    assert RefusalCode.NO_LEADER is code_of(heartbeat(Node()))
 
 
 def test_a_heartbeat_under_a_wrong_expectation_is_not_sent():
@@ -107,8 +106,7 @@ def test_a_heartbeat_under_a_wrong_expectation_is_not_sent():
 def test_a_leader_that_is_deposed_meanwhile_says_so():
     node = leader()
     heartbeat(node)
-    (refusal,) = outcomes(node.hear(2, ask(2, at(9, 9), transfer=True)))
-    assert RefusalCode.LEADERSHIP_LOST is refusal.code
+    assert RefusalCode.LEADERSHIP_LOST is code_of(node.hear(2, ask(2, at(9, 9), transfer=True)))
 
 
 # -- targets that are spared -----------------------------------------------------------------------

@@ -22,12 +22,14 @@ from tests.core.builder import (
     append,
     ask,
     at,
+    code_of,
     elected,
     entry,
     grant,
     leader,
     leads,
     members,
+    mine,
     outcomes,
     peer,
     refuse,
@@ -42,15 +44,18 @@ def transfer(node: Node, to: int, *, wait_ms: float = 1000.0, **expect):
     return node.do(TransferLeaderRequested(node.ticket(), to, wait_ms, Expectation(**expect)))
 
 
-def last(index: int):
-    return at(1, index, node=1)
+def handing_over() -> Node:
+    """Node 1 leads, and has asked node 2 to take over."""
+    node = leader()
+    transfer(node, 2)
+    return node
 
 
 # -- rule 1: the target ----------------------------------------------------------------------------
 
 
 def test_a_target_that_has_everything_is_asked_at_once():
-    assert [SendMessage(peer(2), TransferRequest(MINE, last(2)))] == transfer(leader(), 2)
+    assert [SendMessage(peer(2), TransferRequest(MINE, mine(2)))] == transfer(leader(), 2)
 
 
 @pytest.mark.parametrize(
@@ -84,27 +89,22 @@ def test_a_target_too_far_behind_is_refused_with_the_number():
 
 
 def test_a_target_whose_log_is_not_known_is_refused():
-    (refusal,) = outcomes(transfer(elected(), 2))
-    assert RefusalCode.TARGET_LAGGING is refusal.code
+    assert RefusalCode.TARGET_LAGGING is code_of(transfer(elected(), 2))
 
 
 def test_a_fenced_target_is_refused():
     node = leader()
     node.lacks(2, prev=2, check=True)
-    (refusal,) = outcomes(transfer(node, 2))
-    assert RefusalCode.TARGET_LAGGING is refusal.code
+    assert RefusalCode.TARGET_LAGGING is code_of(transfer(node, 2))
 
 
 def test_only_a_leader_transfers():
-    (refusal,) = outcomes(transfer(Node(), 2))
-    assert RefusalCode.NO_LEADER is refusal.code
+    assert RefusalCode.NO_LEADER is code_of(transfer(Node(), 2))
 
 
 def test_one_transfer_at_a_time():
-    node = leader()
-    transfer(node, 2)
-    (refusal,) = outcomes(transfer(node, 3))
-    assert RefusalCode.TRANSFER_IN_PROGRESS is refusal.code
+    node = handing_over()
+    assert RefusalCode.TRANSFER_IN_PROGRESS is code_of(transfer(node, 3))
 
 
 def test_a_transfer_under_a_wrong_expectation_does_nothing():
@@ -120,28 +120,25 @@ def test_a_target_that_lags_a_little_first_catches_up():
     node = leader()
     node.write(b"a")
     assert [] == transfer(node, 2)
-    assert TransferRequest(MINE, last(3)) in sent(node.accept(2, 3), 2)
+    assert TransferRequest(MINE, mine(3)) in sent(node.accept(2, 3), 2)
 
 
 def test_writes_are_held_meanwhile():
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     assert [] == node.write(b"held")
 
 
 def test_held_writes_are_taken_in_when_the_transfer_fails():
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     node.write(b"held")
     commands = node.hear(2, TransferResponse(MINE, False, "log"))
     assert [b"held"] == [command.entries[0].data for command in commands if isinstance(command, AppendEntries)]
 
 
 def test_held_writes_are_sent_to_the_node_that_leads_instead():
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     node.write(b"held")
-    assert [(RefusalCode.NOT_LEADER, 2)] == refused(node.hear(2, append(leads(2), last(2))))
+    assert [(RefusalCode.NOT_LEADER, 2)] == refused(node.hear(2, append(leads(2), mine(2))))
 
 
 def refused(commands) -> list[tuple[RefusalCode, int | None]]:
@@ -149,12 +146,11 @@ def refused(commands) -> list[tuple[RefusalCode, int | None]]:
 
 
 def test_writes_stay_held_while_the_target_is_being_elected():
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     node.write(b"held")
-    assert [] == outcomes(node.hear(2, ask(2, last(2), transfer=True)) + node.flush())
+    assert [] == outcomes(node.hear(2, ask(2, mine(2), transfer=True)) + node.flush())
     assert (False, []) == (node.engine.is_leader, node.write(b"while nobody leads"))
-    assert [(RefusalCode.NOT_LEADER, 2)] * 2 == refused(node.hear(2, append(leads(2), last(2))))
+    assert [(RefusalCode.NOT_LEADER, 2)] * 2 == refused(node.hear(2, append(leads(2), mine(2))))
 
 
 def read(node: Node, *, lease: bool = False):
@@ -165,14 +161,13 @@ def test_reads_wait_for_the_new_leaders_name_too():
     node = leader()
     read(node)
     transfer(node, 2)
-    assert [] == outcomes(node.hear(2, ask(2, last(2), transfer=True)) + read(node))
-    assert [(RefusalCode.NOT_LEADER, 2)] * 2 == refused(node.hear(2, append(leads(2), last(2))))
+    assert [] == outcomes(node.hear(2, ask(2, mine(2), transfer=True)) + read(node))
+    assert [(RefusalCode.NOT_LEADER, 2)] * 2 == refused(node.hear(2, append(leads(2), mine(2))))
 
 
 def test_reads_are_refused_without_a_leader_in_time():
-    node = leader()
-    transfer(node, 2)
-    node.hear(2, ask(2, last(2), transfer=True))
+    node = handing_over()
+    node.hear(2, ask(2, mine(2), transfer=True))
     read(node)
     assert [] == refused(node.tick(299))
     assert [(RefusalCode.NO_LEADER, None)] == refused(node.tick(1))
@@ -180,16 +175,14 @@ def test_reads_are_refused_without_a_leader_in_time():
 
 
 def test_a_lease_read_does_not_wait_for_anybody():
-    node = leader()
-    transfer(node, 2)
-    node.hear(2, ask(2, last(2), transfer=True))
+    node = handing_over()
+    node.hear(2, ask(2, mine(2), transfer=True))
     assert [(RefusalCode.NO_LEADER, None)] == refused(read(node, lease=True))
 
 
 def test_reads_that_waited_are_confirmed_by_a_leader_that_is_elected_again():
-    node = leader()
-    transfer(node, 2)
-    node.hear(2, ask(2, last(2), transfer=True))
+    node = handing_over()
+    node.hear(2, ask(2, mine(2), transfer=True))
     read(node)
     node.do(ElectRequested(node.ticket(), pre_vote=False, wait_ms=1000.0))
     node.flush()
@@ -200,20 +193,18 @@ def test_reads_that_waited_are_confirmed_by_a_leader_that_is_elected_again():
 
 
 def test_held_writes_are_refused_without_a_leader_in_time():
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     node.write(b"held")
-    node.hear(2, ask(2, last(2), transfer=True))
+    node.hear(2, ask(2, mine(2), transfer=True))
     assert [] == refused(node.tick(299))
     assert [(RefusalCode.NO_LEADER, None)] == refused(node.tick(1))
     assert [(RefusalCode.NO_LEADER, None)] == refused(node.write(b"later"))
 
 
 def test_held_writes_are_taken_in_by_a_leader_that_is_elected_again():
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     node.write(b"held")
-    node.hear(2, ask(2, last(2), transfer=True))
+    node.hear(2, ask(2, mine(2), transfer=True))
     node.do(ElectRequested(node.ticket(), pre_vote=False, wait_ms=1000.0))
     node.flush()
     commands = node.hear(3, grant(3))
@@ -222,9 +213,8 @@ def test_held_writes_are_taken_in_by_a_leader_that_is_elected_again():
 
 
 def test_a_leader_that_had_asked_another_to_take_over_may_be_elected_again_with_no_write_held():
-    node = leader()
-    transfer(node, 2)
-    node.hear(2, ask(2, last(2), transfer=True))
+    node = handing_over()
+    node.hear(2, ask(2, mine(2), transfer=True))
     node.do(ElectRequested(node.ticket(), pre_vote=False, wait_ms=1000.0))
     node.flush()
     commands = node.hear(3, grant(3))
@@ -234,11 +224,10 @@ def test_a_leader_that_had_asked_another_to_take_over_may_be_elected_again_with_
 
 @pytest.mark.parametrize("granted", [False, True], ids=["before the target is elected", "while it is"])
 def test_held_writes_are_known_not_to_be_accepted_when_the_node_ends(granted: bool):
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     node.write(b"held")
     if granted:
-        node.hear(2, ask(2, last(2), transfer=True))
+        node.hear(2, ask(2, mine(2), transfer=True))
     assert [(RefusalCode.SHUTTING_DOWN, None)] == refused(node.do(ShutdownRequested("the node was shut down")))
 
 
@@ -246,7 +235,7 @@ def test_a_held_writes_place_is_bounded():
     node = leader(config={"api_channel_size": 2})
     transfer(node, 2)
     node.write(b"one", b"two")
-    node.hear(2, ask(2, last(2), transfer=True))
+    node.hear(2, ask(2, mine(2), transfer=True))
     assert [(RefusalCode.NO_LEADER, None)] == refused(node.write(b"three"))
 
 
@@ -318,7 +307,7 @@ def _joint_with_a_transfer() -> Node:
 
 def test_nothing_is_appended_once_the_target_was_asked():
     node = _joint_with_a_transfer()
-    assert TransferRequest(MINE, last(3)) in sent(node.accept(2, 3), 2)
+    assert TransferRequest(MINE, mine(3)) in sent(node.accept(2, 3), 2)
     node.accept(3, 3)
     assert (3, True) == (node.state.log.last.index, node.state.membership.is_joint)
 
@@ -335,30 +324,25 @@ def test_a_failed_transfer_lets_the_joint_configuration_go_on():
 
 
 def test_the_leader_serves_again_when_the_target_did_not_take_over_in_one_election_timeout():
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     assert [] == outcomes(node.tick(299))
     (refusal,) = outcomes(node.tick(1))
     assert (RefusalCode.TRANSFER_TIMED_OUT, None) == (refusal.code, node.state.leader.transfer)
 
 
 def test_the_leader_gives_up_when_the_target_is_lost():
-    node = leader()
-    transfer(node, 2)
-    (refusal,) = outcomes(node.do(PeerLost(peer(2), "reset")))
-    assert RefusalCode.TARGET_UNREACHABLE is refusal.code
+    node = handing_over()
+    assert RefusalCode.TARGET_UNREACHABLE is code_of(node.do(PeerLost(peer(2), "reset")))
 
 
 def test_the_leader_gives_up_when_the_target_refuses():
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     (refusal,) = outcomes(node.hear(2, TransferResponse(MINE, False, "log")))
     assert (RefusalCode.TARGET_REFUSED, True) == (refusal.code, "log" in refusal.detail)
 
 
 def test_the_refusal_of_another_node_is_ignored():
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     assert [] == node.hear(3, TransferResponse(MINE, False, "log"))
     assert None is not node.state.leader.transfer
 
@@ -367,16 +351,14 @@ def test_the_refusal_of_another_node_is_ignored():
 
 
 def test_the_caller_hears_when_the_target_leads():
-    node = leader()
-    transfer(node, 2)
+    node = handing_over()
     done = TriggerOutcome(True, True, "node 2 leads term 2", {"leader": 2, "term": 2})
-    assert Respond(2, done) in node.hear(2, append(leads(2), last(2)))
+    assert Respond(2, done) in node.hear(2, append(leads(2), mine(2)))
 
 
 def test_the_caller_is_answered_when_another_node_leads():
-    node = leader()
-    transfer(node, 2)
-    refusals = outcomes(node.hear(3, append(leads(2, 3), last(2))))
+    node = handing_over()
+    refusals = outcomes(node.hear(3, append(leads(2, 3), mine(2))))
     assert [RefusalCode.ELECTION_LOST] == [refusal.code for refusal in refusals]
 
 

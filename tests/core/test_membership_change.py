@@ -26,6 +26,7 @@ from tests.core.builder import (
     address,
     append,
     at,
+    code_of,
     elected,
     entry,
     grant,
@@ -76,41 +77,35 @@ def test_a_follower_refuses_and_names_the_leader():
 
 
 def test_a_leader_changes_nothing_before_its_own_first_entry_is_committed():
-    (refusal,) = outcomes(change(elected(), 1, 2))
-    assert RefusalCode.CHANGE_IN_PROGRESS is refusal.code
+    assert RefusalCode.CHANGE_IN_PROGRESS is code_of(change(elected(), 1, 2))
 
 
 def test_a_committed_configuration_is_not_enough_before_the_own_first_entry_is_committed():
     node = elected(applied=at(0, 1))
     assert node.state.effective.log_id.index == node.state.committed
-    (refusal,) = outcomes(change(node, 1, 2))
-    assert RefusalCode.CHANGE_IN_PROGRESS is refusal.code
+    assert RefusalCode.CHANGE_IN_PROGRESS is code_of(change(node, 1, 2))
 
 
 def test_one_change_at_a_time():
     node = leader()
     change(node, 1, 2)
-    (refusal,) = outcomes(change(node, 1, 3))
-    assert RefusalCode.CHANGE_IN_PROGRESS is refusal.code
+    assert RefusalCode.CHANGE_IN_PROGRESS is code_of(change(node, 1, 3))
 
 
 def test_no_change_during_a_transfer():
     node = leader()
     node.do(TransferLeaderRequested(node.ticket(), NodeId(2), 1000.0))
-    (refusal,) = outcomes(change(node, 1, 2))
-    assert RefusalCode.TRANSFER_IN_PROGRESS is refusal.code
+    assert RefusalCode.TRANSFER_IN_PROGRESS is code_of(change(node, 1, 2))
 
 
 def test_a_leader_that_hears_no_quorum_changes_nothing():
     node = leader()
     node.now += node.state.config.election_timeout_max_ms + 1
-    (refusal,) = outcomes(change(node, 1, 2))
-    assert RefusalCode.NO_QUORUM is refusal.code
+    assert RefusalCode.NO_QUORUM is code_of(change(node, 1, 2))
 
 
 def test_an_expectation_that_does_not_hold_refuses():
-    (refusal,) = outcomes(change(leader(), 1, 2, expect=Expectation(term=99)))
-    assert RefusalCode.PRECONDITION_FAILED is refusal.code
+    assert RefusalCode.PRECONDITION_FAILED is code_of(change(leader(), 1, 2, expect=Expectation(term=99)))
 
 
 # -- rule 2: learners first ------------------------------------------------------------------------
@@ -123,8 +118,7 @@ def test_a_learner_comes_in_one_step_and_does_not_count():
 
 
 def test_a_stranger_cannot_become_a_voter():
-    (refusal,) = outcomes(change(leader(), 1, 2, 3, 4))
-    assert RefusalCode.LEARNER_NOT_FOUND is refusal.code
+    assert RefusalCode.LEARNER_NOT_FOUND is code_of(change(leader(), 1, 2, 3, 4))
 
 
 def test_a_learner_that_has_nothing_yet_cannot_become_a_voter():
@@ -134,8 +128,7 @@ def test_a_learner_that_has_nothing_yet_cannot_become_a_voter():
     node = leader()
     change(node, add_learners=learner(4), blocking=False)
     agree(node, 2)
-    (refusal,) = outcomes(change(node, 2, 4))
-    assert RefusalCode.TARGET_LAGGING is refusal.code
+    assert RefusalCode.TARGET_LAGGING is code_of(change(node, 2, 4))
 
 
 def test_a_learner_that_lags_too_much_cannot_become_a_voter():
@@ -148,8 +141,7 @@ def test_a_learner_that_lags_too_much_cannot_become_a_voter():
 def test_an_empty_set_of_voters_is_refused():
     node = leader()
     event = MembershipChangeRequested(node.ticket(), 1000.0, frozenset())
-    (refusal,) = outcomes(node.do(event))
-    assert RefusalCode.EMPTY_MEMBERSHIP is refusal.code
+    assert RefusalCode.EMPTY_MEMBERSHIP is code_of(node.do(event))
 
 
 def test_a_request_that_waits_for_a_learner_is_answered_when_it_has_caught_up():
@@ -181,15 +173,13 @@ def test_a_learner_goes_in_one_step():
 
 
 def test_removing_a_learner_that_is_none_is_refused():
-    (refusal,) = outcomes(change(leader(), remove_learners=frozenset({NodeId(2)})))
-    assert RefusalCode.NODE_NOT_FOUND is refusal.code
+    assert RefusalCode.NODE_NOT_FOUND is code_of(change(leader(), remove_learners=frozenset({NodeId(2)})))
 
 
 def test_a_caller_that_waits_when_the_leader_ends_gets_outcome_unknown():
     node = leader()
     change(node, add_learners=learner(4))
-    (refusal,) = outcomes(node.do(ShutdownRequested("the node was shut down")))
-    assert RefusalCode.OUTCOME_UNKNOWN is refusal.code
+    assert RefusalCode.OUTCOME_UNKNOWN is code_of(node.do(ShutdownRequested("the node was shut down")))
 
 
 def test_after_the_timeout_the_progress_is_reported_and_the_work_continues():
@@ -436,8 +426,7 @@ def test_a_node_that_is_no_member_cannot_be_removed(asked):
 
 
 def test_the_last_voters_cannot_all_go():
-    (refusal,) = outcomes(change(leader(), remove_voters=_named({1, 2, 3})))
-    assert RefusalCode.EMPTY_MEMBERSHIP is refusal.code
+    assert RefusalCode.EMPTY_MEMBERSHIP is code_of(change(leader(), remove_voters=_named({1, 2, 3})))
 
 
 def test_an_address_is_changed_in_one_step_and_the_transport_dials_it():
@@ -450,8 +439,7 @@ def test_an_address_is_changed_in_one_step_and_the_transport_dials_it():
 
 
 def test_a_stranger_has_no_address():
-    (refusal,) = outcomes(change(leader(), set_addresses={NodeId(9): address(9)}))
-    assert RefusalCode.NODE_NOT_FOUND is refusal.code
+    assert RefusalCode.NODE_NOT_FOUND is code_of(change(leader(), set_addresses={NodeId(9): address(9)}))
 
 
 def test_a_refused_change_names_what_is_in_progress():

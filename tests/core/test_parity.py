@@ -22,6 +22,7 @@ from tests.core.builder import (
     address,
     append,
     at,
+    code_of,
     deeds,
     entry,
     leader,
@@ -306,8 +307,7 @@ def test_a_follower_names_the_leader_before_it_checks_the_expectation():
 
 def test_a_change_under_another_leader_than_expected_is_refused():
     node = leader()
-    (refusal,) = outcomes(change(node, {1, 2}, leader=NodeId(2)))
-    assert RefusalCode.PRECONDITION_FAILED is refusal.code
+    assert RefusalCode.PRECONDITION_FAILED is code_of(change(node, {1, 2}, leader=NodeId(2)))
     assert [] == outcomes(change(node, {1, 2}, leader=NodeId(1)))
 
 

@@ -17,7 +17,20 @@ from raft_engine.types.hard_state import Recovery
 from raft_engine.types.ids import Incarnation
 from raft_engine.types.messages import AppendRequest, ReadIndexRequest, ReadIndexResponse
 from raft_engine.types.outcomes import ReadOutcome, Refusal, RefusalCode
-from tests.core.builder import Node, append, at, elected, grant, leader, leads, members, outcomes, peer, sent
+from tests.core.builder import (
+    Node,
+    append,
+    at,
+    code_of,
+    elected,
+    grant,
+    leader,
+    leads,
+    members,
+    outcomes,
+    peer,
+    sent,
+)
 
 
 def read(node: Node, *, lease: bool = False, wait_ms: float = 1000.0):
@@ -302,8 +315,7 @@ def test_read_rounds_before_and_after_a_restart_have_different_numbers():
 
 
 def test_a_follower_without_a_leader_refuses():
-    (refusal,) = outcomes(read(Node()))
-    assert RefusalCode.NO_LEADER is refusal.code
+    assert RefusalCode.NO_LEADER is code_of(read(Node()))
 
 
 def test_a_follower_has_no_lease():
@@ -344,8 +356,7 @@ def test_a_late_answer_of_the_former_leader_confirms_no_read_at_the_next():
 def test_a_recovering_node_serves_no_read():
     node = Node(hard=leads(3), recovery=Recovery(at(3, 9), "wiped"))
     node.hear(2, append(leads(3), at(0, 1)))
-    (refusal,) = outcomes(read(node))
-    assert RefusalCode.RECOVERING is refusal.code
+    assert RefusalCode.RECOVERING is code_of(read(node))
 
 
 def test_an_unconfirmed_read_ends_with_its_timeout():

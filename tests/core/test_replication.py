@@ -20,14 +20,25 @@ from raft_engine.types.ids import Incarnation, IoId, NodeId
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.messages import AppendRequest, AppendResponse
 from raft_engine.types.outcomes import Expectation, RefusalCode
-from tests.core.builder import Node, at, elected, leader, leads, meta, outcomes, peer, ranges, reports, sent, vote
+from tests.core.builder import (
+    Node,
+    at,
+    code_of,
+    elected,
+    leader,
+    leader_with_a_write,
+    leads,
+    meta,
+    mine,
+    outcomes,
+    peer,
+    ranges,
+    reports,
+    sent,
+    vote,
+)
 
 MINE = leads(1, 1)
-
-
-def mine(index: int):
-    """Return the id of an entry of the leader under test."""
-    return at(1, index, node=1)
 
 
 # -- the leader's own log --------------------------------------------------------------------------
@@ -78,15 +89,13 @@ def test_a_follower_refuses_writes_and_names_the_leader():
 def test_a_leader_that_no_quorum_answers_refuses_writes():
     node = leader()
     node.now += 300
-    (refusal,) = outcomes(node.write(b"a"))
-    assert RefusalCode.NO_QUORUM is refusal.code
+    assert RefusalCode.NO_QUORUM is code_of(node.write(b"a"))
 
 
 def test_too_many_bytes_that_are_not_committed_are_refused():
     node = leader(config={"max_uncommitted_bytes": 100})
     node.write(b"x" * 200)
-    (refusal,) = outcomes(node.write(b"a"))
-    assert RefusalCode.OVERLOADED is refusal.code
+    assert RefusalCode.OVERLOADED is code_of(node.write(b"a"))
 
 
 def test_applying_makes_room_for_writes_again():
@@ -155,9 +164,7 @@ def test_three_of_five_are_needed():
 
 
 def test_idle_targets_hear_of_a_commit_at_once():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     notice = AppendRequest(MINE, 1, True, 1, mine(3), 3, wants_answer=False)
     assert notice in sent(node.accept(2, 3), 2)
 
@@ -166,9 +173,7 @@ def test_idle_targets_hear_of_a_commit_at_once():
 
 
 def test_an_answer_of_an_older_session_does_not_count():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     old = node.target(2).session
     node.do(PeerLost(peer(2), "reset"))
     node.accept(2, 3, session=old)
@@ -176,18 +181,14 @@ def test_an_answer_of_an_older_session_does_not_count():
 
 
 def test_an_answer_of_another_incarnation_does_not_count():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     session = node.target(2).session
     node.hear(2, AppendResponse(MINE, session, True, 1, True, mine(3), BEFORE_LOG, mine(3)), incarnation=2)
     assert 2 == node.state.committed
 
 
 def test_an_answer_given_in_an_earlier_term_does_not_count():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     session = node.target(2).session
     node.hear(2, AppendResponse(vote(0, 2), session, True, 1, True, mine(3), BEFORE_LOG, mine(3)))
     assert 2 == node.state.committed
@@ -390,8 +391,7 @@ def test_a_blank_write_is_an_entry_without_data():
 
 
 def test_a_conditional_write_at_a_follower_is_refused():
-    (refusal,) = outcomes(conditional(Node()))
-    assert RefusalCode.NO_LEADER is refusal.code
+    assert RefusalCode.NO_LEADER is code_of(conditional(Node()))
 
 
 # -- a revert that was not allowed, for those who want openraft's answer ---------------------------

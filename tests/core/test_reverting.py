@@ -9,15 +9,32 @@ from raft_engine.core.events import AllowNextRevertRequested, PeerConnected, Pee
 from raft_engine.core.progress import Mode
 from raft_engine.types.ids import Incarnation
 from raft_engine.types.outcomes import Expectation, RefusalCode, TriggerOutcome
-from tests.core.builder import Node, append, at, grant, leader, leads, members, outcomes, peer, ranges
+from tests.core.builder import (
+    Node,
+    append,
+    at,
+    code_of,
+    grant,
+    leader,
+    leader_with_a_write,
+    leads,
+    members,
+    mine,
+    outcomes,
+    peer,
+    ranges,
+)
 
 
 def allow(node: Node, to: int = 3, *, yes: bool = True, ttl_ms: float = 0.0, **expect):
     return node.do(AllowNextRevertRequested(node.ticket(), to, yes, ttl_ms, Expectation(**expect)))
 
 
-def mine(index: int):
-    return at(1, index, node=1)
+def allowing() -> Node:
+    """Node 1 leads, and has allowed node 3 to revert."""
+    node = leader()
+    allow(node)
+    return node
 
 
 # -- rule 1: who gives it, and how it ends ---------------------------------------------------------
@@ -37,25 +54,21 @@ def test_a_follower_refuses_and_names_the_leader():
 
 @pytest.mark.parametrize("membership", [members(2, 3, learners=[1]), members(1, 2, 3)])
 def test_a_node_that_knows_no_leader_refuses(membership):
-    (refusal,) = outcomes(allow(Node(membership=membership)))
-    assert RefusalCode.NO_LEADER is refusal.code
+    assert RefusalCode.NO_LEADER is code_of(allow(Node(membership=membership)))
 
 
 def test_a_candidate_refuses():
     node = Node()
     node.tick(150)
-    (refusal,) = outcomes(allow(node))
-    assert RefusalCode.NO_LEADER is refusal.code
+    assert RefusalCode.NO_LEADER is code_of(allow(node))
 
 
 def test_an_unknown_node_is_refused():
-    (refusal,) = outcomes(allow(leader(), 9))
-    assert RefusalCode.NODE_NOT_FOUND is refusal.code
+    assert RefusalCode.NODE_NOT_FOUND is code_of(allow(leader(), 9))
 
 
 def test_the_leader_itself_has_nothing_to_revert_to():
-    (refusal,) = outcomes(allow(leader(), 1))
-    assert RefusalCode.IS_LEADER is refusal.code
+    assert RefusalCode.IS_LEADER is code_of(allow(leader(), 1))
 
 
 def test_a_learner_may_be_allowed():
@@ -70,16 +83,14 @@ def test_a_wrong_expectation_gives_nothing():
 
 
 def test_giving_it_twice_is_no_change_and_one_permission():
-    node = leader()
-    allow(node)
+    node = allowing()
     assert [False] == [outcome.changed for outcome in outcomes(allow(node))]
     node.lacks(3, prev=2, check=True)
     assert not node.target(3).is_armed(node.now)
 
 
 def test_taking_it_back():
-    node = leader()
-    allow(node)
+    node = allowing()
     (outcome,) = outcomes(allow(node, yes=False))
     assert (True, False) == (outcome.changed, node.target(3).is_armed(node.now))
     node.lacks(3, prev=2, check=True)
@@ -108,8 +119,7 @@ def test_within_its_time_it_holds():
 
 
 def test_it_ends_with_leadership():
-    node = leader()
-    allow(node)
+    node = allowing()
     node.hear(2, append(leads(2), mine(2)))
     node.flush()
     node.tick(1000)
@@ -121,8 +131,7 @@ def test_it_ends_with_leadership():
 
 
 def test_it_covers_one_loss_and_a_second_wipe_is_fenced():
-    node = leader()
-    allow(node)
+    node = allowing()
     node.lacks(3, prev=2, check=True)
     assert Mode.PROBE is node.target(3).mode
     node.accept(3, 2)
@@ -134,22 +143,18 @@ def test_it_covers_one_loss_and_a_second_wipe_is_fenced():
 
 
 def test_nothing_that_the_node_acknowledged_counts_any_more():
-    node = leader()
-    allow(node)
+    node = allowing()
     assert 0 == node.target(3).matching
 
 
 def test_the_commit_index_stays():
-    node = leader()
-    allow(node)
+    node = allowing()
     node.lacks(3, prev=2, check=True)
     assert 2 == node.state.committed
 
 
 def test_a_late_answer_from_before_does_not_count():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     session = node.target(3).session
     allow(node)
     node.accept(3, 3, session=session)
@@ -157,9 +162,7 @@ def test_a_late_answer_from_before_does_not_count():
 
 
 def test_a_late_answer_after_the_loss_was_seen_does_not_count_either():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     allow(node)
     session = node.target(3).session
     node.lacks(3, prev=2, check=True)
@@ -168,9 +171,7 @@ def test_a_late_answer_after_the_loss_was_seen_does_not_count_either():
 
 
 def test_what_the_node_acknowledges_afresh_counts():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     allow(node)
     node.lacks(3, prev=2, check=True)
     node.accept(3, 3)
@@ -178,16 +179,14 @@ def test_what_the_node_acknowledges_afresh_counts():
 
 
 def test_a_node_that_lost_nothing_goes_on_as_before():
-    node = leader()
-    allow(node)
+    node = allowing()
     node.accept(3, 2)
     assert (Mode.REPLICATE, 2) == (node.target(3).mode, node.target(3).matching)
 
 
 def test_a_second_conflict_of_the_same_loss_does_not_fence():
     """Two answers of the wiped node are on their way; the first uses the permission."""
-    node = leader()
-    allow(node)
+    node = allowing()
     session = node.target(3).session
     node.lacks(3, prev=2, check=True)
     node.lacks(3, prev=2, check=True, session=session)
@@ -195,8 +194,7 @@ def test_a_second_conflict_of_the_same_loss_does_not_fence():
 
 
 def test_a_wiped_node_is_sent_everything_from_the_beginning():
-    node = leader()
-    allow(node)
+    node = allowing()
     assert [(3, 0, 2)] == ranges(node.lacks(3, prev=2, check=True))
 
 
@@ -219,8 +217,7 @@ def test_letting_a_fenced_node_in_uses_the_permission():
 
 
 def test_a_reconnection_between_permission_and_loss_does_not_use_it():
-    node = leader()
-    allow(node)
+    node = allowing()
     node.do(PeerLost(peer(3), "stopped"))
     node.do(PeerConnected(peer(3)))
     node.lacks(3, prev=2, check=True)
@@ -237,8 +234,7 @@ def test_a_node_that_came_back_blank_is_admitted_with_its_new_incarnation():
 
 
 def test_a_blank_node_that_could_not_be_admitted_at_first_is_admitted_with_the_next_answer():
-    node = leader()
-    allow(node)
+    node = allowing()
     node.tick(350)  # no quorum has answered for longer than an election timeout
     incarnation = Incarnation("f" * 32)
     node.do(PeerReplaced(peer(3), incarnation))
@@ -269,9 +265,7 @@ def test_it_is_reported_once():
 
 
 def test_what_it_had_acknowledged_does_not_count_for_a_commit():
-    node = leader()
-    node.write(b"a")
-    node.flush()
+    node = leader_with_a_write()
     node.do(PeerRolledBack(peer(3), "runs on an older copy"))
     node.accept(3, 3)
     assert 2 == node.state.committed

@@ -13,7 +13,7 @@ from raft_engine.core.snapshotting import PAUSE_PER_BUILD
 from raft_engine.core.state import Restored
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.outcomes import Expectation, RefusalCode, TriggerOutcome
-from tests.core.builder import Node, at, meta, outcomes, peer
+from tests.core.builder import Node, at, code_of, meta, outcomes, peer
 
 
 def snapshot(node: Node, wait_ms: float = 1000.0, **expect):
@@ -36,8 +36,7 @@ def test_the_caller_is_answered_when_the_snapshot_covers_what_was_applied_at_the
 
 
 def test_nothing_applied_is_nothing_to_snapshot():
-    (refusal,) = outcomes(snapshot(Node()))
-    assert RefusalCode.BLANK is refusal.code
+    assert RefusalCode.BLANK is code_of(snapshot(Node()))
 
 
 def test_a_snapshot_that_covers_everything_is_no_change():
@@ -97,9 +96,15 @@ def test_every_new_snapshot_lets_the_policy_purge():
     assert [PurgeLog] == [type(command) for command in node_with().do(SnapshotBuilt(meta(3, 5)))]
 
 
-def test_the_policy_builds_after_enough_entries():
-    node = node_with(applied=1, config={"snapshot_logs_since_last": 4})
+def building_every(entries: int) -> Node:
+    """Entries up to 8 are committed and on their way to the state machine."""
+    node = node_with(applied=1, config={"snapshot_logs_since_last": entries})
     node.state.committed = node.state.apply_submitted = 8
+    return node
+
+
+def test_the_policy_builds_after_enough_entries():
+    node = building_every(4)
     assert [] == node.do(Applied(at(3, 3), [None, None]))
     assert [BuildSnapshot()] == node.do(Applied(at(3, 4), [None]))
 
@@ -164,8 +169,7 @@ def test_what_was_written_before_a_restart_counts():
 
 
 def test_the_policy_does_not_try_again_at_once_after_a_put_off():
-    node = node_with(applied=1, config={"snapshot_logs_since_last": 4})
-    node.state.committed = node.state.apply_submitted = 8
+    node = building_every(4)
     node.do(Applied(at(3, 4), [None] * 3))
     node.do(SnapshotBuilt(None))
     assert [] == node.do(Applied(at(3, 5), [None]))
@@ -173,16 +177,14 @@ def test_the_policy_does_not_try_again_at_once_after_a_put_off():
 
 
 def test_a_threshold_that_is_passed_during_a_build_is_not_lost():
-    node = node_with(applied=1, config={"snapshot_logs_since_last": 3})
-    node.state.committed = node.state.apply_submitted = 8
+    node = building_every(3)
     assert [BuildSnapshot()] == node.do(Applied(at(3, 4), [None] * 3))
     assert [] == node.do(Applied(at(3, 8), [None] * 4))
     assert BuildSnapshot() in node.do(SnapshotBuilt(meta(3, 4)))
 
 
 def test_the_policy_rests_after_a_build_as_long_as_it_took_nineteen_times():
-    node = node_with(applied=1, config={"snapshot_logs_since_last": 2})
-    node.state.committed = node.state.apply_submitted = 8
+    node = building_every(2)
     assert [BuildSnapshot()] == node.do(Applied(at(3, 4), [None] * 3))
     node.now += 10
     node.do(SnapshotBuilt(meta(3, 4)))
@@ -192,8 +194,7 @@ def test_the_policy_rests_after_a_build_as_long_as_it_took_nineteen_times():
 
 
 def test_an_operator_does_not_wait_for_that_rest():
-    node = node_with(applied=1, config={"snapshot_logs_since_last": 2})
-    node.state.committed = node.state.apply_submitted = 8
+    node = building_every(2)
     node.do(Applied(at(3, 4), [None] * 3))
     node.now += 10
     node.do(SnapshotBuilt(meta(3, 4)))
@@ -202,8 +203,7 @@ def test_an_operator_does_not_wait_for_that_rest():
 
 
 def test_zero_means_never():
-    node = node_with(applied=1, config={"snapshot_logs_since_last": 0})
-    node.state.committed = node.state.apply_submitted = 8
+    node = building_every(0)
     assert [] == node.do(Applied(at(3, 8), [None] * 7))
 
 
@@ -220,8 +220,7 @@ def test_a_wait_that_ends_is_reported_and_the_build_continues():
 
 
 def test_a_snapshot_under_a_wrong_expectation_does_nothing():
-    (refusal,) = outcomes(snapshot(node_with(), leader=2))
-    assert RefusalCode.PRECONDITION_FAILED is refusal.code
+    assert RefusalCode.PRECONDITION_FAILED is code_of(snapshot(node_with(), leader=2))
 
 
 def test_nothing_is_built_while_a_snapshot_is_being_installed():
