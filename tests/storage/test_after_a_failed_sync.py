@@ -16,9 +16,8 @@ from raft_engine.errors import StorageFailed
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.sim.disk import Change, SimDisk, SimFiles, Write
 from raft_engine.testing.storage_cases.given import entry, log_id, read, write
-from raft_engine.types.hard_state import HardState
-from raft_engine.types.ids import LogIndex, NodeId, Term
-from raft_engine.types.vote import Vote
+from raft_engine.types.ids import LogIndex
+from tests.storage.logs import vote
 
 DATA = Path("/data")
 
@@ -36,6 +35,11 @@ class Machine:
     def open(self) -> SegmentLog:
         return SegmentLog(DATA, files=SimFiles(self.disk, self._before), segment_bytes=2048, prepare_ahead=False)
 
+    def fail_to_sync(self, log: SegmentLog) -> None:
+        self.fails = True
+        with pytest.raises(StorageFailed):
+            log.sync()
+
     def restarted(self) -> SegmentLog:
         """Only the process ends."""
         self.fails = False
@@ -52,10 +56,6 @@ class Machine:
             raise OSError(errno.EIO, "broken", str(path))
 
 
-def vote(term: int) -> HardState:
-    return HardState(Vote(Term(term), NodeId(1), False))
-
-
 @pytest.fixture
 def machine() -> Machine:
     made = Machine()
@@ -68,9 +68,7 @@ def machine() -> Machine:
 def test_entries_that_a_restarted_node_shows_are_on_the_disk(machine: Machine):
     log = machine.restarted()
     log.append([entry(1, 3), entry(1, 4)])
-    machine.fails = True
-    with pytest.raises(StorageFailed):
-        log.sync()
+    machine.fail_to_sync(log)
     assert log_id(1, 4) == machine.restarted().state().last
     assert log_id(1, 4) == machine.rebooted().state().last
 
@@ -78,9 +76,7 @@ def test_entries_that_a_restarted_node_shows_are_on_the_disk(machine: Machine):
 def test_entries_written_behind_them_are_found_again(machine: Machine):
     log = machine.restarted()
     log.append([entry(1, 3)])
-    machine.fails = True
-    with pytest.raises(StorageFailed):
-        log.sync()
+    machine.fail_to_sync(log)
     write(machine.restarted(), [entry(1, 4)])
     assert [1, 2, 3, 4] == [found.index for found in read(machine.rebooted(), 1, 4)]
 
@@ -88,9 +84,7 @@ def test_entries_written_behind_them_are_found_again(machine: Machine):
 def test_a_vote_that_a_restarted_node_shows_is_on_the_disk(machine: Machine):
     log = machine.restarted()
     log.save_hard_state(vote(2))
-    machine.fails = True
-    with pytest.raises(StorageFailed):
-        log.sync()
+    machine.fail_to_sync(log)
     assert vote(2) == machine.restarted().hard_state()
     assert vote(2) == machine.rebooted().hard_state()
 
@@ -98,9 +92,7 @@ def test_a_vote_that_a_restarted_node_shows_is_on_the_disk(machine: Machine):
 def test_the_vote_after_it_may_be_cut_short(machine: Machine):
     log = machine.restarted()
     log.save_hard_state(vote(2))
-    machine.fails = True
-    with pytest.raises(StorageFailed):
-        log.sync()
+    machine.fail_to_sync(log)
     log = machine.restarted()
     log.save_hard_state(vote(3))
     written = machine.disk.pending[-1]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -18,15 +19,11 @@ from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.memory import MemoryLog
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, membership_entry, read
 from raft_engine.types.hard_state import HardState
-from raft_engine.types.ids import LogIndex, NodeId, Term
-from raft_engine.types.vote import Vote
+from raft_engine.types.ids import LogIndex
 from tests.storage.disks import CountingFiles, PowerCut, VolatileFiles
+from tests.storage.logs import vote
 
 SEGMENT_BYTES = 2048
-
-
-def vote(term: int) -> HardState:
-    return HardState(Vote(Term(term), NodeId(1), committed=False))
 
 
 def large(term: int, first: int, last: int) -> list:
@@ -99,6 +96,11 @@ def contents_of(log) -> LogContents:
     state = log.state()
     entries = read(log, state.purged.index + 1, state.last.index)
     return LogContents(state, log.hard_state(), tuple(item.record for item in entries))
+
+
+def found_in(directory: Path) -> LogContents:
+    with closing(SegmentLog(directory, files=CountingFiles(), segment_bytes=SEGMENT_BYTES, prepare_ahead=False)) as log:
+        return contents_of(log)
 
 
 def legal_contents(script: list[Callable], steps_done: int, synced: int) -> list[LogContents]:
@@ -181,9 +183,7 @@ def test_killed_at_any_call_the_log_holds_a_prefix(name, tmp_path):
     for fatal in range(1, calls_of(script, tmp_path / "whole") + 1):
         directory = tmp_path / f"cut-{fatal}"
         done, synced = run_until_cut(directory, CountingFiles(fatal), script)
-        log = SegmentLog(directory, files=CountingFiles(), segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
-        assert contents_of(log) in legal_contents(script, done, synced), f"{name}, call {fatal}"
-        log.close()
+        assert found_in(directory) in legal_contents(script, done, synced), f"{name}, call {fatal}"
 
 
 @pytest.mark.sampled(15)
@@ -196,9 +196,7 @@ def test_without_power_from_any_call_on_the_log_holds_what_was_synced(name, seed
         files = VolatileFiles(fatal)
         done, synced = run_until_cut(directory, files, script)
         files.lose(random.Random(f"{name} {seed} {fatal}"))
-        log = SegmentLog(directory, files=CountingFiles(), segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
-        assert contents_of(log) in legal_contents(script, done, synced), f"{name}, call {fatal}"
-        log.close()
+        assert found_in(directory) in legal_contents(script, done, synced), f"{name}, call {fatal}"
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
@@ -213,15 +211,11 @@ def test_a_start_that_is_cut_short_itself_loses_nothing(name, tmp_path):
             second = VolatileFiles(again)
             run_until_cut(directory, second, [])
             second.lose(random.Random(f"{name} {fatal} {again}"))
-        log = SegmentLog(directory, files=CountingFiles(), segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
-        assert contents_of(log) in legal_contents(script, done, synced), f"{name}, call {fatal}"
-        log.close()
+        assert found_in(directory) in legal_contents(script, done, synced), f"{name}, call {fatal}"
 
 
 def test_the_scripts_end_as_they_should_without_a_crash(tmp_path):
     for name, script in SCRIPTS.items():
         directory = tmp_path / name.replace(" ", "-")
         assert run_until_cut(directory, CountingFiles(), script) == (len(script), len(script))
-        log = SegmentLog(directory, files=CountingFiles(), segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
-        assert [contents_of(log)] == legal_contents(script, len(script), len(script))
-        log.close()
+        assert [found_in(directory)] == legal_contents(script, len(script), len(script))

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import random
 import shutil
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -56,6 +58,31 @@ def used(path: Path) -> DataDir:
     return directory
 
 
+@pytest.fixture
+def directory(tmp_path):
+    with closing(used(tmp_path / "n1")) as directory:
+        yield directory
+
+
+def cut_at_each_call(original: Path, step: Callable[[DataDir], object]) -> Iterator[Path]:
+    """Yield a copy of the directory for each disk call of `step`: the power failed at that call."""
+    probe = CountingFiles()
+    with closing(open_dir(shutil.copytree(original, original.with_name("probe")), probe)) as directory:
+        before = probe.calls
+        step(directory)
+        after = probe.calls
+    for fatal in range(before + 1, after + 1):
+        path = shutil.copytree(original, original.with_name(f"n{fatal}"))
+        files = VolatileFiles(fatal)
+        directory = open_dir(path, files)
+        with pytest.raises(PowerCut):
+            step(directory)
+        files.fatal = None
+        directory.close()
+        files.lose(random.Random(fatal))
+        yield path
+
+
 # --- opening --------------------------------------------------------------------------------------
 
 
@@ -96,15 +123,13 @@ def test_a_directory_that_is_refused_is_not_left_locked(tmp_path):
     open_dir(tmp_path / "n1").close()
 
 
-def test_the_stores_can_be_closed_and_opened_again_under_the_same_lock(tmp_path):
-    directory = used(tmp_path / "n1")
+def test_the_stores_can_be_closed_and_opened_again_under_the_same_lock(directory, tmp_path):
     directory.close_stores()
     with pytest.raises(DirectoryLocked):
         open_dir(tmp_path / "n1")
     directory.open_stores()
     assert directory.log.state().last == log_id(1, 50)
     assert directory.identity.boot_count == 1
-    directory.close()
 
 
 def test_a_broken_disk_is_one_clear_error(tmp_path):
@@ -313,18 +338,15 @@ def test_a_wiped_node_fills_its_new_log(tmp_path):
         open_dir(tmp_path / "n1")
 
 
-def test_a_repeated_wipe_changes_nothing(tmp_path):
-    directory = used(tmp_path / "n1")
+def test_a_repeated_wipe_changes_nothing(directory):
     retired = directory.wipe(BARRIER, "rejoin")
     assert directory.wipe(BARRIER, "rejoin") == retired
     directory.open_stores()
     assert_wiped(directory, retired)
     assert [path.name for path in directory.path.glob("retired-*")] == [retired]
-    directory.close()
 
 
-def test_a_second_wipe_after_data_came_in_retires_it_too(tmp_path):
-    directory = used(tmp_path / "n1")
+def test_a_second_wipe_after_data_came_in_retires_it_too(directory):
     first = directory.wipe(BARRIER, "rejoin")
     directory.open_stores()
     write(directory.log, blanks(1, 5))
@@ -333,18 +355,15 @@ def test_a_second_wipe_after_data_came_in_retires_it_too(tmp_path):
     directory.open_stores()
     assert directory.log.state().last == BEFORE_LOG
     assert directory.log.hard_state().recovery.until == log_id(6, 80)
-    directory.close()
 
 
-def test_a_second_wipe_never_shortens_the_recovery(tmp_path):
-    directory = used(tmp_path / "n1")
+def test_a_second_wipe_never_shortens_the_recovery(directory):
     directory.wipe(log_id(6, 80), "first")
     directory.open_stores()
     write(directory.log, blanks(1, 5))
     directory.wipe(BARRIER, "with an older barrier")
     directory.open_stores()
     assert directory.log.hard_state().recovery.until == log_id(6, 80)
-    directory.close()
 
 
 def test_a_node_with_a_damaged_log_can_be_wiped(tmp_path):
@@ -363,24 +382,8 @@ def test_a_node_with_a_damaged_log_can_be_wiped(tmp_path):
 @pytest.mark.parametrize("repeat", [True, False], ids=["and repeated", "and the node started"])
 def test_killed_at_any_call_of_a_wipe_it_is_finished_once(repeat, tmp_path):
     used(tmp_path / "original").close()
-    shutil.copytree(tmp_path / "original", tmp_path / "probe")
-    probe = CountingFiles()
-    directory = open_dir(tmp_path / "probe", probe)
-    before = probe.calls
-    directory.wipe(BARRIER, "rejoin")
-    after = probe.calls
-    directory.close()
     begun = 0
-    for fatal in range(before + 1, after + 1):
-        path = tmp_path / f"n{fatal}"
-        shutil.copytree(tmp_path / "original", path)
-        files = VolatileFiles(fatal)
-        directory = open_dir(path, files)
-        with pytest.raises(PowerCut):
-            directory.wipe(BARRIER, "rejoin")
-        files.fatal = None
-        directory.close()
-        files.lose(random.Random(fatal))
+    for path in cut_at_each_call(tmp_path / "original", lambda directory: directory.wipe(BARRIER, "rejoin")):
         is_begun = (path / "wipe.json").exists() or any(path.glob("retired-*"))
         directory = open_dir(path)
         if repeat:
@@ -408,8 +411,7 @@ def assert_as_before(directory: DataDir) -> None:
     assert (directory.state_machine_path / "data").read_text() == "mine"
 
 
-def test_a_wipe_is_taken_back(tmp_path):
-    directory = used(tmp_path / "n1")
+def test_a_wipe_is_taken_back(directory):
     retired = directory.wipe(BARRIER, "rejoin")
     directory.open_stores()
     write(directory.log, blanks(1, 5))
@@ -418,11 +420,9 @@ def test_a_wipe_is_taken_back(tmp_path):
     assert_as_before(directory)
     assert not (directory.path / retired).exists()
     assert list((directory.path / aside / "log").glob("*.seg"))
-    directory.close()
 
 
-def test_a_wipe_during_a_recovery_is_taken_back_to_that_recovery(tmp_path):
-    directory = used(tmp_path / "n1")
+def test_a_wipe_during_a_recovery_is_taken_back_to_that_recovery(directory):
     directory.wipe(BARRIER, "first")
     directory.open_stores()
     write(directory.log, blanks(1, 5))
@@ -431,11 +431,9 @@ def test_a_wipe_during_a_recovery_is_taken_back_to_that_recovery(tmp_path):
     directory.open_stores()
     assert directory.log.hard_state().recovery == Recovery(BARRIER, "first")
     assert directory.log.state().last == log_id(1, 5)
-    directory.close()
 
 
-def test_a_node_that_has_gone_on_past_its_recovery_cannot_go_back(tmp_path):
-    directory = used(tmp_path / "n1")
+def test_a_node_that_has_gone_on_past_its_recovery_cannot_go_back(directory):
     retired = directory.wipe(BARRIER, "rejoin")
     directory.open_stores()
     write(directory.log, blanks(1, 60, term=5))
@@ -448,28 +446,23 @@ def test_a_node_that_has_gone_on_past_its_recovery_cannot_go_back(tmp_path):
         directory.restore_retired(retired)
     directory.open_stores()
     assert directory.log.state().last == log_id(5, 61)
-    directory.close()
 
 
 @pytest.mark.parametrize(
     "name",
     ["retired-../n2", "../retired-1", "retired-1/../../x", "log", "", "retired-", "retired-20200101T000000Z", "retired-1\n"],
 )
-def test_only_a_retired_directory_is_brought_back(name, tmp_path):
-    directory = used(tmp_path / "n1")
+def test_only_a_retired_directory_is_brought_back(directory, name):
     directory.wipe(BARRIER, "rejoin")
     with pytest.raises(StorageError, match="retired data"):
         directory.restore_retired(name)
-    directory.close()
 
 
-def test_a_symbolic_link_is_not_brought_back(tmp_path):
-    directory = used(tmp_path / "n1")
+def test_a_symbolic_link_is_not_brought_back(directory):
     retired = directory.wipe(BARRIER, "rejoin")
     (directory.path / "retired-1").symlink_to(directory.path / retired)
     with pytest.raises(StorageError, match="retired data"):
         directory.restore_retired("retired-1")
-    directory.close()
 
 
 @pytest.mark.exhaustive
@@ -479,30 +472,14 @@ def test_killed_at_any_call_of_an_undo_it_is_finished_or_had_not_begun(tmp_path)
     directory.open_stores()
     write(directory.log, blanks(1, 5))
     directory.close()
-    shutil.copytree(tmp_path / "original", tmp_path / "probe")
-    probe = CountingFiles()
-    directory = open_dir(tmp_path / "probe", probe)
-    before = probe.calls
-    directory.restore_retired(retired)
-    after = probe.calls
-    directory.close()
     outcomes = set()
-    for fatal in range(before + 1, after + 1):
-        path = tmp_path / f"n{fatal}"
-        shutil.copytree(tmp_path / "original", path)
-        files = VolatileFiles(fatal)
-        directory = open_dir(path, files)
-        with pytest.raises(PowerCut):
-            directory.restore_retired(retired)
-        files.fatal = None
-        directory.close()
-        files.lose(random.Random(fatal))
+    for path in cut_at_each_call(tmp_path / "original", lambda directory: directory.restore_retired(retired)):
         directory = open_dir(path)
         is_undone = directory.log.state().last == log_id(1, 50)
         if is_undone:
             assert_as_before(directory)
         else:
-            assert directory.log.state().last == log_id(1, 5), fatal
+            assert directory.log.state().last == log_id(1, 5), path
             assert directory.log.hard_state().recovery == Recovery(BARRIER, "rejoin")
         outcomes.add(is_undone)
         assert not (path / "restore.json").exists()

@@ -13,24 +13,19 @@ from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.storage_cases.given import blanks, log_id, read, stored, write
-from raft_engine.types.hard_state import HardState
-from raft_engine.types.ids import LogIndex, NodeId, Term
-from raft_engine.types.vote import Vote
+from raft_engine.types.ids import LogIndex
 from tests.storage.disks import FailingFiles
+from tests.storage.logs import open_log, vote
 
-SAVED = HardState(Vote(Term(1), NodeId(1), committed=False))
+SAVED = vote(1)
 WRITES = {
     "append": lambda log: log.append(blanks(11, 12)),
     "sync": lambda log: log.sync(),
-    "save_hard_state": lambda log: log.save_hard_state(HardState(Vote(Term(2), NodeId(1), committed=False))),
+    "save_hard_state": lambda log: log.save_hard_state(vote(2)),
     "truncate": lambda log: log.truncate(LogIndex(5)),
     "purge": lambda log: log.purge(log_id(1, 9)),
     "reset": lambda log: log.reset(log_id(3, 30)),
 }
-
-
-def open_log(directory, files):
-    return SegmentLog(directory, files=files, segment_bytes=4096, prepare_ahead=False)
 
 
 def working_log(directory) -> tuple[SegmentLog, FailingFiles]:

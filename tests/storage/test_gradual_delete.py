@@ -5,6 +5,7 @@ snapshots.
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from itertools import pairwise
 
 import pytest
@@ -55,6 +56,17 @@ def pauses(monkeypatch, pauses):
     return pauses
 
 
+@pytest.fixture
+def files() -> Watching:
+    return Watching()
+
+
+@pytest.fixture
+def snapshots(tmp_path, files):
+    with closing(SnapshotFiles(tmp_path, files=files)) as snapshots:
+        yield snapshots
+
+
 def build(snapshots: SnapshotFiles, index: int, chunks=(b"a" * 2500,)):
     return snapshots.build(log_id(1, index), stored(1, 1, 1, 2), chunks)
 
@@ -102,20 +114,15 @@ def test_a_replaced_snapshot_is_given_back_in_steps(tmp_path, pauses):
     assert set() == files.opened
 
 
-def test_a_replaced_snapshot_that_is_being_shipped_stays_whole(tmp_path, pauses):
-    files = Watching()
-    snapshots = SnapshotFiles(tmp_path, files=files)
+def test_a_replaced_snapshot_that_is_being_shipped_stays_whole(snapshots, files, pauses):
     old = build(snapshots, 10)
     first = snapshots.read_chunk(old, 0, 100)
     build(snapshots, 20)
     assert old.size_bytes == len(first + snapshots.read_chunk(old, 100, old.size_bytes))
     assert [] == files.cuts + pauses
-    snapshots.close()
 
 
-def test_a_replaced_snapshot_that_is_being_read_stays_whole(tmp_path, pauses):
-    files = Watching()
-    snapshots = SnapshotFiles(tmp_path, files=files)
+def test_a_replaced_snapshot_that_is_being_read_stays_whole(snapshots, files, pauses):
     old = build(snapshots, 10, [b"a" * 2500, b"b" * 2500])
     reading = snapshots.open(old)
     assert b"a" * 2500 == next(reading)
@@ -124,7 +131,6 @@ def test_a_replaced_snapshot_that_is_being_read_stays_whole(tmp_path, pauses):
     assert [] == files.cuts + pauses
     with pytest.raises(StorageError, match="gone"):
         next(snapshots.open(old))
-    snapshots.close()
 
 
 def test_a_start_removes_what_is_too_much_at_once(tmp_path, pauses):
@@ -139,18 +145,13 @@ def test_a_start_removes_what_is_too_much_at_once(tmp_path, pauses):
     snapshots.close()
 
 
-def test_a_snapshot_is_synced_in_small_steps_as_it_grows(tmp_path):
-    files = Watching()
-    snapshots = SnapshotFiles(tmp_path, files=files)
+def test_a_snapshot_is_synced_in_small_steps_as_it_grows(snapshots, files):
     build(snapshots, 10, [bytes(100_000)] * 60)
     assert files.synced
     assert max(later - earlier for earlier, later in pairwise([0, *files.synced])) <= 2 * WRITE_BEHIND_BYTES
-    snapshots.close()
 
 
-def test_a_held_snapshot_gives_its_space_back_when_the_last_reader_closes_it(tmp_path, pauses):
-    files = Watching()
-    snapshots = SnapshotFiles(tmp_path, files=files)
+def test_a_held_snapshot_gives_its_space_back_when_the_last_reader_closes_it(snapshots, files, pauses):
     first = build(snapshots, 10)
     held, other = snapshots.hold(first), snapshots.hold(first)
     data = held.read(0, first.size_bytes)
@@ -165,23 +166,17 @@ def test_a_held_snapshot_gives_its_space_back_when_the_last_reader_closes_it(tmp
     other.close()
     assert files.cuts == [2000, 1000]
     assert files.opened == set()
-    snapshots.close()
 
 
-def test_a_held_snapshot_that_is_still_the_newest_loses_nothing(tmp_path, pauses):
-    files = Watching()
-    snapshots = SnapshotFiles(tmp_path, files=files)
+def test_a_held_snapshot_that_is_still_the_newest_loses_nothing(snapshots, files, pauses):
     meta = build(snapshots, 10)
     snapshots.hold(meta).close()
     assert files.cuts == []
     assert list(snapshots.open(meta)) == [b"a" * 2500]
-    snapshots.close()
 
 
-def test_a_snapshot_that_is_gone_cannot_be_held(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_a_snapshot_that_is_gone_cannot_be_held(snapshots):
     first = build(snapshots, 10)
     build(snapshots, 20)
     with pytest.raises(StorageError, match="is gone"):
         snapshots.hold(first)
-    snapshots.close()

@@ -14,13 +14,9 @@ from raft_engine.testing.sim.disk import SimDisk, SimFiles, power_losses
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId
-from raft_engine.types.vote import Vote
+from tests.storage.logs import overwrite, vote
 
 FILES = Files()
-
-
-def vote(term: int) -> HardState:
-    return HardState(Vote(Term(term), NodeId(2), committed=False))
 
 
 def saved(directory, *terms: int) -> None:
@@ -37,10 +33,8 @@ def found(directory) -> HardState:
     return file.value
 
 
-def overwrite(directory, slot: int, data: bytes, offset: int = 0) -> None:
-    with (directory / "hard_state").open("r+b") as file:
-        file.seek(slot * SLOT_BYTES + offset)
-        file.write(data)
+def overwrite_slot(directory, slot: int, data: bytes, offset: int = 0) -> None:
+    overwrite(directory / "hard_state", slot * SLOT_BYTES + offset, data)
 
 
 def test_a_new_file_holds_the_default(tmp_path):
@@ -56,22 +50,22 @@ def test_a_file_never_grows(tmp_path):
 @pytest.mark.parametrize("slot", [0, 1])
 def test_a_page_that_goes_bad_after_the_sync_costs_nothing(slot, tmp_path):
     saved(tmp_path, 1, 2, 3)
-    overwrite(tmp_path, slot, b"\xff" * 50)
+    overwrite_slot(tmp_path, slot, b"\xff" * 50)
     assert found(tmp_path) == vote(3)
 
 
 def test_a_repaired_file_survives_the_other_page_going_bad(tmp_path):
     saved(tmp_path, 1, 2, 3)
-    overwrite(tmp_path, 0, bytes(SLOT_BYTES))
+    overwrite_slot(tmp_path, 0, bytes(SLOT_BYTES))
     assert found(tmp_path) == vote(3)
-    overwrite(tmp_path, 1, bytes(SLOT_BYTES))
+    overwrite_slot(tmp_path, 1, bytes(SLOT_BYTES))
     assert found(tmp_path) == vote(3)
 
 
 def test_two_bad_pages_are_damage_not_a_fresh_start(tmp_path):
     saved(tmp_path, 1, 2, 3)
-    overwrite(tmp_path, 0, b"\xff", offset=40)
-    overwrite(tmp_path, 1, b"\xff", offset=40)
+    overwrite_slot(tmp_path, 0, b"\xff", offset=40)
+    overwrite_slot(tmp_path, 1, b"\xff", offset=40)
     with pytest.raises(Damaged, match="both copies"):
         found(tmp_path)
     with pytest.raises(Damaged):
@@ -147,7 +141,7 @@ def test_a_killed_process_leaves_one_durable_copy_that_the_next_one_does_not_wri
 def test_inspection_changes_nothing_and_reports_whether_both_copies_are_intact(tmp_path):
     saved(tmp_path, 4)
     assert read_hard_state(tmp_path, FILES) == (vote(4), True)
-    overwrite(tmp_path, 0, bytes(10))
+    overwrite_slot(tmp_path, 0, bytes(10))
     before = (tmp_path / "hard_state").read_bytes()
     assert read_hard_state(tmp_path, FILES) == (vote(4), False)
     assert (tmp_path / "hard_state").read_bytes() == before

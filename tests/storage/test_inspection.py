@@ -16,6 +16,7 @@ from raft_engine.storage.inspect.lock_holder import ATTEMPTS_MAX, fingerprint, h
 from raft_engine.storage.inspect.report import bytes_to_verify, describe, is_data_directory
 from raft_engine.storage.log.damage_note import NOTE_NAME, note_damage
 from raft_engine.testing.storage_cases.given import blanks, log_id, membership_entry, stored, write
+from tests.storage.logs import overwrite
 from tests.storage.test_data_dir import BARRIER, open_dir, remove, used
 
 
@@ -30,12 +31,6 @@ def contents(path: Path) -> dict[str, tuple[bytes, int, int, int]]:
         )
         for file in sorted([path, *path.rglob("*")])
     }
-
-
-def overwrite(path: Path, offset: int, data: bytes = b"\xff\xff") -> None:
-    with path.open("r+b") as file:
-        file.seek(offset)
-        file.write(data)
 
 
 @pytest.fixture

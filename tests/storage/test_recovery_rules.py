@@ -27,6 +27,7 @@ from raft_engine.testing.sim.disk import SimDisk, SimFiles
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, read, write
 from raft_engine.types.ids import NodeId
 from tests.storage.disks import FailingFiles
+from tests.storage.logs import overwrite
 from tests.storage.test_data_dir import VOTED, open_dir, used
 
 SEGMENT = "log/00000000000000000001.seg"
@@ -45,12 +46,6 @@ def contents(path: Path) -> dict[str, bytes]:
     }
 
 
-def alter(path: Path, offset: int, data: bytes) -> None:
-    with path.open("r+b") as file:
-        file.seek(offset)
-        file.write(data)
-
-
 def refusal(path: Path, kind: type[Exception] = Damaged) -> Exception:
     with pytest.raises(kind) as caught:
         open_dir(path)
@@ -62,7 +57,7 @@ def refusal(path: Path, kind: type[Exception] = Damaged) -> Exception:
 
 def test_what_was_never_promised_is_cut_and_the_log_line_says_how_much(node: Path, caplog):
     path = max((node / "log").glob("*.seg"))
-    alter(path, len(path.read_bytes().rstrip(b"\0")), b"\x01" * 77)
+    overwrite(path, len(path.read_bytes().rstrip(b"\0")), b"\x01" * 77)
     end = len(path.read_bytes().rstrip(b"\0"))
     with caplog.at_level(logging.WARNING, "raft_engine.storage"):
         directory = open_dir(node)
@@ -80,7 +75,7 @@ def test_what_was_never_promised_is_cut_and_the_log_line_says_how_much(node: Pat
 
 def test_a_damaged_entry_names_record_file_offset_and_the_way_back_that_keeps_the_vote(node: Path):
     offset = (node / SEGMENT).read_bytes().index(entry(1, 7).record[:4], 400)
-    alter(node / SEGMENT, offset + 20, b"\xff")
+    overwrite(node / SEGMENT, offset + 20, b"\xff")
     error = refusal(node)
     assert error.record is not None
     assert error.path.endswith(SEGMENT)
@@ -95,7 +90,7 @@ def test_a_last_sector_that_is_lost_whole_is_known_to_have_been_durable(filling:
     """The last seal is in it as well; the marks say what the log held when the node stopped."""
     path = max((node / "log").glob("*.seg"))
     sector = len(path.read_bytes().rstrip(b"\0")) // 512 * 512
-    alter(path, sector, filling * 512)
+    overwrite(path, sector, filling * 512)
     error = refusal(node)
     assert error.path == str(path)
     assert error.record is not None
@@ -104,15 +99,15 @@ def test_a_last_sector_that_is_lost_whole_is_known_to_have_been_durable(filling:
 
 @pytest.mark.parametrize("name", ["hard_state", "identity.json"])
 def test_without_the_vote_the_advice_is_a_new_incarnation(name: str, node: Path):
-    alter(node / name, 30, b"\xff" * 40)
-    alter(node / name, min(SLOT_BYTES + 30, (node / name).stat().st_size - 40), b"\xff" * 40)
+    overwrite(node / name, 30, b"\xff" * 40)
+    overwrite(node / name, min(SLOT_BYTES + 30, (node / name).stat().st_size - 40), b"\xff" * 40)
     error = refusal(node)
     assert error.path.endswith(name)
     assert error.hint == NEW_INCARNATION_HINT
 
 
 def test_a_refused_start_changes_nothing_but_its_own_count(node: Path):
-    alter(node / SEGMENT, 300, b"\xff" * 20)
+    overwrite(node / SEGMENT, 300, b"\xff" * 20)
     before = contents(node)
     for _ in range(2):
         refusal(node)
@@ -123,7 +118,7 @@ def test_a_refused_start_changes_nothing_but_its_own_count(node: Path):
 
 def test_a_damaged_log_leaves_the_vote_to_be_kept(node: Path):
     """The vote is kept: the stores stay closed, the node is wiped, and its vote is there."""
-    alter(node / SEGMENT, 300, b"\xff" * 20)
+    overwrite(node / SEGMENT, 300, b"\xff" * 20)
     directory = open_dir(node, open_stores=False)
     directory.wipe(log_id(5, 60), "its log was damaged")
     directory.open_stores()
@@ -138,7 +133,7 @@ def test_a_damaged_log_leaves_the_vote_to_be_kept(node: Path):
 def newer_segment(path: Path) -> None:
     data = bytearray((path / SEGMENT).read_bytes()[:60])
     data[8] = VERSION + 1
-    alter(path / SEGMENT, 0, bytes(data[:56]) + zlib.crc32(data[:56]).to_bytes(4, "little"))
+    overwrite(path / SEGMENT, 0, bytes(data[:56]) + zlib.crc32(data[:56]).to_bytes(4, "little"))
 
 
 def newer_slots(name: str):
@@ -147,7 +142,7 @@ def newer_slots(name: str):
             page = (path / name).read_bytes()[at : at + SLOT_BYTES]
             value = page[28 : 28 + int.from_bytes(page[12:16], "little")]
             head = page[:8] + b"\x02\x00" + page[10:24]
-            alter(path / name, at, head + zlib.crc32(value, zlib.crc32(head)).to_bytes(4, "little"))
+            overwrite(path / name, at, head + zlib.crc32(value, zlib.crc32(head)).to_bytes(4, "little"))
 
     return alter_both
 
@@ -158,7 +153,7 @@ def newer_identity(path: Path) -> None:
 
 
 def newer_snapshot(path: Path) -> None:
-    alter(next((path / "snapshots").glob("*.snap")), 8, b"\x02")
+    overwrite(next((path / "snapshots").glob("*.snap")), 8, b"\x02")
 
 
 @pytest.mark.parametrize(
@@ -190,7 +185,7 @@ def test_a_later_index_is_no_reason_to_refuse_as_it_can_be_made_anew(node: Path)
     directory.close()
     index = min((node / "log").glob("*.idx"))
     whole = index.read_bytes()
-    alter(index, 8, b"\x02")
+    overwrite(index, 8, b"\x02")
     directory = open_dir(node)
     assert read(directory.log, 11, 400)[-1].index == 400
     directory.close()

@@ -5,6 +5,7 @@ operator does with the directories.
 from __future__ import annotations
 
 import shutil
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -28,6 +29,17 @@ REJOIN = Recovery(BARRIER, "rejoin")
 GOLDEN = Path(__file__).parent / "golden" / "wiped"
 GOLDEN_SHA256 = "10a7c6322392920a76cbf23174852a6cf4469f812bbbabd8a60d559238876a81"
 FIRST_WIPE, SECOND_WIPE = ENDS
+
+
+@pytest.fixture
+def directory(tmp_path):
+    with closing(used(tmp_path / "n1")) as directory:
+        yield directory
+
+
+@pytest.fixture
+def retired(directory) -> str:
+    return directory.wipe(BARRIER, "rejoin")
 
 
 def wiped_again(path: Path) -> tuple[str, str]:
@@ -63,11 +75,8 @@ def problems(path: Path) -> list[str]:
 
 
 def directory_state(path: Path) -> tuple[LogId, HardState]:
-    directory = open_dir(path)
-    try:
+    with closing(open_dir(path)) as directory:
         return directory.log.state().last, directory.log.hard_state()
-    finally:
-        directory.close()
 
 
 # --- with restore ---------------------------------------------------------------------------------
@@ -98,9 +107,7 @@ def test_two_wipes_in_the_same_second_get_different_names(tmp_path, monkeypatch)
     directory.close()
 
 
-def test_a_directory_that_was_given_another_name_is_still_the_wipes(tmp_path):
-    directory = used(tmp_path / "n1")
-    retired = directory.wipe(BARRIER, "rejoin")
+def test_a_directory_that_was_given_another_name_is_still_the_wipes(directory, retired):
     (directory.path / retired).rename(directory.path / "before the rejoin")
     assert [item["name"] for item in describe(directory.path)["retired"]] == ["before the rejoin"]
     assert problems(directory.path / "before the rejoin") == []
@@ -108,7 +115,6 @@ def test_a_directory_that_was_given_another_name_is_still_the_wipes(tmp_path):
     directory.restore_retired("before the rejoin")
     directory.open_stores()
     assert_as_before(directory)
-    directory.close()
 
 
 def test_a_copy_does_not_come_back_once_the_wipe_was_undone(tmp_path):
@@ -130,9 +136,7 @@ def test_a_copy_does_not_come_back_once_the_wipe_was_undone(tmp_path):
         open_dir(directory.path)
 
 
-def test_an_undo_that_is_repeated_says_that_there_is_nothing_left(tmp_path):
-    directory = used(tmp_path / "n1")
-    retired = directory.wipe(BARRIER, "rejoin")
+def test_an_undo_that_is_repeated_says_that_there_is_nothing_left(directory, retired):
     aside = directory.restore_retired(retired)
     with pytest.raises(StorageError, match="is not a directory with retired data"):
         directory.restore_retired(retired)
@@ -140,12 +144,9 @@ def test_an_undo_that_is_repeated_says_that_there_is_nothing_left(tmp_path):
         directory.restore_retired(aside)
     directory.open_stores()
     assert_as_before(directory)
-    directory.close()
 
 
-def test_a_log_without_the_snapshot_that_it_needs_is_not_brought_back(tmp_path):
-    directory = used(tmp_path / "n1")
-    retired = directory.wipe(BARRIER, "rejoin")
+def test_a_log_without_the_snapshot_that_it_needs_is_not_brought_back(directory, retired, tmp_path):
     (directory.path / retired / "snapshots").rename(tmp_path / "elsewhere")
     with pytest.raises(StorageError, match="the snapshot that covers those before is missing"):
         directory.restore_retired(retired)
@@ -153,22 +154,16 @@ def test_a_log_without_the_snapshot_that_it_needs_is_not_brought_back(tmp_path):
     directory.restore_retired(retired)
     directory.open_stores()
     assert_as_before(directory)
-    directory.close()
 
 
-def test_without_the_note_beside_the_data_the_node_goes_on_recovering(tmp_path):
-    directory = used(tmp_path / "n1")
-    retired = directory.wipe(BARRIER, "rejoin")
+def test_without_the_note_beside_the_data_the_node_goes_on_recovering(directory, retired):
     (directory.path / retired / "retired.json").unlink()
     directory.restore_retired(retired)
     directory.open_stores()
     assert (directory.log.state().last, directory.log.hard_state().recovery) == (log_id(1, 50), REJOIN)
-    directory.close()
 
 
-def test_a_marker_that_something_else_set_survives_the_undo(tmp_path):
-    directory = used(tmp_path / "n1")
-    retired = directory.wipe(BARRIER, "rejoin")
+def test_a_marker_that_something_else_set_survives_the_undo(directory, retired):
     directory.open_stores()
     other = HardState(VOTED.vote, Recovery(LATER, "it had acknowledged more"))
     directory.log.save_hard_state(other)
@@ -176,21 +171,17 @@ def test_a_marker_that_something_else_set_survives_the_undo(tmp_path):
     directory.restore_retired(retired)
     directory.open_stores()
     assert (directory.log.state().last, directory.log.hard_state()) == (log_id(1, 50), other)
-    directory.close()
 
 
-def test_a_wipe_with_a_later_barrier_before_anything_came_is_the_same_wipe(tmp_path):
+def test_a_wipe_with_a_later_barrier_before_anything_came_is_the_same_wipe(directory, retired):
     """A driver that lost the answer repeats the wipe behind a barrier of its own; the undo must
     still find the data.
     """
-    directory = used(tmp_path / "n1")
-    retired = directory.wipe(BARRIER, "rejoin")
     assert directory.wipe(LATER, "rejoin") == retired
     assert directory.stored_hard_state().recovery == Recovery(LATER, "rejoin")
     directory.restore_retired(retired)
     directory.open_stores()
     assert_as_before(directory)
-    directory.close()
 
 
 def test_the_way_back_is_given_up_before_the_log_goes_beyond_the_barrier(tmp_path):
@@ -276,13 +267,10 @@ def test_a_foreign_log_can_be_wiped_and_does_not_come_back(tmp_path):
     directory.close()
 
 
-def test_data_that_is_in_place_already_is_reported_as_such(tmp_path):
-    directory = used(tmp_path / "n1")
-    retired = directory.wipe(BARRIER, "rejoin")
+def test_data_that_is_in_place_already_is_reported_as_such(directory, retired):
     move(directory.path / retired, directory.path)
     with pytest.raises(StorageError, match="was moved back already"):
         directory.restore_retired(retired)
-    directory.close()
 
 
 # --- of the version that gave logs no names -------------------------------------------------------

@@ -9,6 +9,7 @@ import logging
 import os
 import shutil
 import zlib
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -25,8 +26,8 @@ from raft_engine.storage.log.index import SegmentIndex, encode_index, index_path
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import entry, log_id, membership_entry, read, write
 from raft_engine.types.ids import LogIndex
+from tests.storage.logs import SEGMENT_BYTES, flip, overwrite, segments
 
-SEGMENT_BYTES = 4096
 LAST = 300
 
 
@@ -69,10 +70,6 @@ def filled(directory: Path, last: int = LAST) -> list:
     return entries
 
 
-def segments(directory: Path) -> list[Path]:
-    return sorted((directory / "log").glob("*.seg"))
-
-
 def indexes(directory: Path) -> list[Path]:
     return sorted((directory / "log").glob("*.idx"))
 
@@ -83,14 +80,9 @@ def loaded_index(segment: Path) -> SegmentIndex:
     return index
 
 
-def change(path: Path, offset: int, data: bytes) -> None:
-    with path.open("r+b") as file:
-        file.seek(offset)
-        file.write(data)
-
-
-def flip(path: Path, offset: int) -> None:
-    change(path, offset, bytes([path.read_bytes()[offset] ^ 1]))
+def read_by_a_start(directory: Path) -> list:
+    with closing(open_log(directory)) as log:
+        return read(log, 1, LAST)
 
 
 def open_files() -> int:
@@ -191,9 +183,7 @@ def test_a_damaged_index_is_made_again_from_the_records(at, tmp_path):
         path.write_bytes(whole[:-1])
     else:
         flip(path, offset)
-    log = open_log(tmp_path)
-    assert read(log, 1, LAST) == entries
-    log.close()
+    assert read_by_a_start(tmp_path) == entries
     assert path.read_bytes() == whole
 
 
@@ -224,18 +214,14 @@ def test_an_index_cut_short_is_made_again(size, tmp_path):
     path = indexes(tmp_path)[0]
     whole = path.read_bytes()
     path.write_bytes(whole[:size])
-    log = open_log(tmp_path)
-    assert read(log, 1, LAST) == entries
-    log.close()
+    assert read_by_a_start(tmp_path) == entries
     assert path.read_bytes() == whole
 
 
 def test_an_index_of_a_later_version_is_not_read(tmp_path):
     entries = filled(tmp_path)
-    change(indexes(tmp_path)[0], 8, b"\x02")
-    log = open_log(tmp_path)
-    assert read(log, 1, LAST) == entries
-    log.close()
+    overwrite(indexes(tmp_path)[0], 8, b"\x02")
+    assert read_by_a_start(tmp_path) == entries
 
 
 def test_an_index_that_promises_more_records_than_fit_is_not_believed(tmp_path):
@@ -245,18 +231,14 @@ def test_an_index_that_promises_more_records_than_fit_is_not_believed(tmp_path):
     table = read_table(Files(), segment, index)
     huge = msgspec.structs.replace(index, last=log_id(1, 1 << 50))
     index_path(segment).write_bytes(encode_index(huge, table))
-    log = open_log(tmp_path)
-    assert read(log, 1, LAST) == entries
-    log.close()
+    assert read_by_a_start(tmp_path) == entries
 
 
 def test_the_index_of_another_segment_is_not_believed(tmp_path):
     entries = filled(tmp_path)
     first, second, *_ = indexes(tmp_path)
     shutil.copy(first, second)
-    log = open_log(tmp_path)
-    assert read(log, 1, LAST) == entries
-    log.close()
+    assert read_by_a_start(tmp_path) == entries
 
 
 def test_an_index_from_before_a_truncation_is_not_believed(tmp_path):
@@ -292,9 +274,7 @@ def test_an_index_that_misleads_is_found_out_by_the_first_read_and_removed(tmp_p
         log.read(LogIndex(9), LogIndex(12), 1 << 20)
     assert caught.value.path == str(path)
     log.close()
-    log = open_log(tmp_path)
-    assert read(log, 1, LAST) == entries
-    log.close()
+    assert read_by_a_start(tmp_path) == entries
 
 
 def test_an_index_without_its_segment_goes(tmp_path):

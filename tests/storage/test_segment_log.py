@@ -8,6 +8,7 @@ import itertools
 import logging
 import shutil
 import threading
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -18,26 +19,9 @@ from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES
 from raft_engine.storage.log.seal import SEAL_BYTES
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, membership_entry, read, write
-from raft_engine.types.hard_state import HardState
-from raft_engine.types.ids import LogIndex, NodeId, Term
+from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG
-from raft_engine.types.vote import Vote
-
-SEGMENT_BYTES = 4096
-
-
-def open_log(directory: Path, **options) -> SegmentLog:
-    return SegmentLog(directory, **{"segment_bytes": SEGMENT_BYTES, "prepare_ahead": False, **options})
-
-
-def segments(directory: Path) -> list[Path]:
-    return sorted((directory / "log").glob("*.seg"))
-
-
-def change(path: Path, offset: int, data: bytes) -> None:
-    with path.open("r+b") as file:
-        file.seek(offset)
-        file.write(data)
+from tests.storage.logs import SEGMENT_BYTES, flip, open_log, overwrite, segments, vote
 
 
 def position_of(path: Path, record: bytes) -> int:
@@ -137,7 +121,7 @@ def test_an_unsynced_batch_that_lost_its_first_page_is_no_damage(tmp_path):
     log.append(batch)
     log.close()  # not synced: never acknowledged
     path = segments(tmp_path)[0]
-    change(path, position_of(path, batch[0].record), bytes(300))
+    overwrite(path, position_of(path, batch[0].record), bytes(300))
     log = open_log(tmp_path)
     assert log.state().last == log_id(1, 2)
     write(log, blanks(3, 4, term=2))
@@ -166,7 +150,7 @@ def test_a_flipped_bit_in_a_durable_entry_is_found_and_named(number, tmp_path):
     entries = filled(tmp_path, 10)
     path = segments(tmp_path)[0]
     at = position_of(path, entries[number - 1].record)
-    change(path, at + 50, b"\xff")
+    overwrite(path, at + 50, b"\xff")
     with pytest.raises(Damaged) as caught:
         open_log(tmp_path)
     assert (caught.value.path, caught.value.offset) == (str(path), at)
@@ -177,7 +161,7 @@ def test_a_flipped_bit_in_a_durable_entry_is_found_and_named(number, tmp_path):
 def test_a_durable_entry_overwritten_with_zeros_is_rot(tmp_path):
     entries = filled(tmp_path, 10)
     path = segments(tmp_path)[0]
-    change(path, position_of(path, entries[9].record), bytes(len(entries[9].record)))
+    overwrite(path, position_of(path, entries[9].record), bytes(len(entries[9].record)))
     with pytest.raises(Damaged):
         open_log(tmp_path)
 
@@ -188,7 +172,7 @@ def test_rot_in_a_single_large_synced_batch_is_not_taken_for_a_torn_write(tmp_pa
     write(log, batch)
     log.close()
     path = segments(tmp_path)[0]
-    change(path, position_of(path, batch[14].record) + 40, b"\xff")
+    overwrite(path, position_of(path, batch[14].record) + 40, b"\xff")
     with pytest.raises(Damaged):
         open_log(tmp_path)
 
@@ -203,7 +187,7 @@ def test_data_that_looks_like_a_seal_proves_nothing(tmp_path):
     log.append(batch)
     log.close()
     path = segments(tmp_path)[0]
-    change(path, position_of(path, batch[0].record) + 50, b"\0")
+    overwrite(path, position_of(path, batch[0].record) + 50, b"\0")
     assert open_log(tmp_path).state().last == log_id(1, 1)
 
 
@@ -213,7 +197,7 @@ def test_rot_under_a_running_log_is_found_when_it_is_read(tmp_path):
     write(log, entries)
     path = segments(tmp_path)[0]
     at = position_of(path, entries[2].record)
-    change(path, at + 45, b"b")
+    overwrite(path, at + 45, b"b")
     assert read(log, 1, 2) == entries[:2]
     with pytest.raises(Damaged) as caught:
         log.read(LogIndex(2), LogIndex(4), 10_000)
@@ -225,7 +209,7 @@ def test_rot_under_a_running_log_is_found_when_it_is_read(tmp_path):
 def test_a_damaged_segment_header_is_found(offset, tmp_path):
     filled(tmp_path, 2)
     path = segments(tmp_path)[0]
-    change(path, offset, bytes([path.read_bytes()[offset] ^ 1]))
+    flip(path, offset)
     with pytest.raises((Damaged, NewerFormat)):
         open_log(tmp_path)
 
@@ -288,7 +272,7 @@ def test_a_log_that_ends_before_its_purge_mark_is_noticed(tmp_path):
 def test_a_later_format_is_refused_not_guessed(tmp_path):
     filled(tmp_path, 2)
     path = segments(tmp_path)[0]
-    change(path, 8, b"\x09")
+    overwrite(path, 8, b"\x09")
     with pytest.raises(NewerFormat):
         open_log(tmp_path)
 
@@ -391,48 +375,42 @@ class Tracing(Files):
         super().fdatasync(descriptor)
 
 
-def traced(tmp_path) -> tuple[SegmentLog, Tracing]:
-    files = Tracing()
-    log = open_log(tmp_path, files=files)
-    write(log, blanks(1, 1))
-    files.calls.clear()
-    return log, files
+@pytest.fixture
+def files() -> Tracing:
+    return Tracing()
 
 
-def vote(term: int) -> HardState:
-    return HardState(Vote(Term(term), NodeId(1), committed=False))
+@pytest.fixture
+def log(tmp_path, files):
+    """A log with one entry, whose calls from now on are in `files`."""
+    with closing(open_log(tmp_path, files)) as log:
+        write(log, blanks(1, 1))
+        files.calls.clear()
+        yield log
 
 
-def test_an_entry_waits_for_the_vote_before_it(tmp_path):
-    log, files = traced(tmp_path)
+def test_an_entry_waits_for_the_vote_before_it(log, files):
     log.save_hard_state(vote(2))
     log.append(blanks(2, 2, term=2))
     assert files.calls.index(("sync", "hard_state")) < files.calls.index(("write", "log"))
-    log.close()
 
 
-def test_a_vote_waits_for_the_entry_before_it(tmp_path):
-    log, files = traced(tmp_path)
+def test_a_vote_waits_for_the_entry_before_it(log, files):
     log.append(blanks(2, 2))
     log.save_hard_state(vote(2))
     assert files.calls.index(("sync", "log")) < files.calls.index(("write", "hard_state"))
-    log.close()
 
 
-def test_a_batch_is_one_write_and_one_sync(tmp_path):
-    log, files = traced(tmp_path)
+def test_a_batch_is_one_write_and_one_sync(log, files):
     log.append(blanks(2, 40))
     log.sync()
     # The last one is the seal: no caller waits for it.
     assert files.calls == [("write", "log"), ("sync", "log"), ("write", "log")]
-    log.close()
 
 
-def test_a_sync_with_nothing_to_do_does_nothing(tmp_path):
-    log, files = traced(tmp_path)
+def test_a_sync_with_nothing_to_do_does_nothing(log, files):
     log.sync()
     assert files.calls == []
-    log.close()
 
 
 # --- readers beside the writer --------------------------------------------------------------------

@@ -11,8 +11,7 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.log.spare_segment import OLD_MAX
 from raft_engine.testing.storage_cases.given import entry, log_id, read
-
-SEGMENT_BYTES = 4096
+from tests.storage.logs import SEGMENT_BYTES, segments
 
 
 class Held(Files):
@@ -39,10 +38,6 @@ def filled(directory: Path, files: Files | None = None, **options) -> SegmentLog
     write(log, 1, 400)
     assert len(segments(directory)) > 2 * OLD_MAX
     return log
-
-
-def segments(directory: Path, suffix: str = "seg") -> list[Path]:
-    return list(directory.glob(f"log/*.{suffix}"))
 
 
 def test_writes_go_on_while_purged_segments_are_removed(tmp_path, endless_pauses):

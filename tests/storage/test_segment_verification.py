@@ -18,8 +18,7 @@ from raft_engine.storage.log.index import encode_index, index_path, read_index, 
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.testing.storage_cases.given import entry, log_id, read, write
 from tests.storage.disks import FailingFiles
-
-SEGMENT_BYTES = 4096
+from tests.storage.logs import SEGMENT_BYTES, flip
 
 
 def open_log(directory: Path, files: Files | None = None, **options: object) -> SegmentLog:
@@ -35,12 +34,6 @@ def filled(directory: Path) -> list[Path]:
         write(log, [entry(1, index, b"x" * 40)])
     log.close()
     return sorted((directory / "log").glob("*.seg"))
-
-
-def flip(path: Path, offset: int) -> None:
-    content = bytearray(path.read_bytes())
-    content[offset] ^= 1
-    path.write_bytes(content)
 
 
 def wrong_index(segment: Path) -> bytes:
@@ -162,8 +155,7 @@ def test_damage_within_the_budget_refuses_the_start_with_entry_file_and_byte(tmp
 def test_the_budget_is_spent_on_the_newest_segments_first(tmp_path):
     sealed = filled(tmp_path)[:-1]
     flip(sealed[-3], 700)
-    log = open_log(tmp_path, verified_bytes=2 * SEGMENT_BYTES)
-    log.close()
+    open_log(tmp_path, verified_bytes=2 * SEGMENT_BYTES).close()
     with pytest.raises(Damaged):
         open_log(tmp_path, verified_bytes=3 * SEGMENT_BYTES)
 
@@ -185,8 +177,7 @@ def test_an_index_that_says_something_else_of_whole_records_is_made_again_by_the
     paths = filled(tmp_path)
     right, wrong = index_path(paths[0]).read_bytes(), wrong_index(paths[0])
     index_path(paths[0]).write_bytes(wrong)
-    log = open_log(tmp_path, verified_bytes=1 << 20)
-    log.close()
+    open_log(tmp_path, verified_bytes=1 << 20).close()
     assert index_path(paths[0]).read_bytes() == right
 
 
@@ -244,8 +235,7 @@ def test_the_note_goes_with_a_segment_that_is_purged_meanwhile(noted):
     log.close()
     assert not Path(found.path).exists()
     (directory / "log" / NOTE_NAME).write_bytes(note)
-    log = open_log(directory)
-    log.close()
+    open_log(directory).close()
     assert not (directory / "log" / NOTE_NAME).exists()
 
 

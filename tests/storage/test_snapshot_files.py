@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import random
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -21,6 +22,12 @@ from tests.storage.disks import CountingFiles, PowerCut, VolatileFiles
 CHUNKS = [b"a" * 1000, b"", b"b" * 3000]
 
 
+@pytest.fixture
+def snapshots(tmp_path):
+    with closing(SnapshotFiles(tmp_path)) as snapshots:
+        yield snapshots
+
+
 def build(snapshots: SnapshotFiles, index: int, chunks=CHUNKS) -> SnapshotMeta:
     return snapshots.build(log_id(1, index), stored(1, 1, 1, 2), chunks)
 
@@ -29,11 +36,9 @@ def files_in(directory: Path) -> list[str]:
     return sorted(path.name for path in (directory / "snapshots").iterdir())
 
 
-def test_only_the_newest_snapshot_is_on_the_disk(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_only_the_newest_snapshot_is_on_the_disk(snapshots, tmp_path):
     metas = [build(snapshots, index) for index in (10, 20, 30)]
     assert files_in(tmp_path) == [metas[-1].snapshot_id + ".snap"]
-    snapshots.close()
 
 
 def test_as_many_as_wanted_stay_on_the_disk_and_the_newest_counts(tmp_path):
@@ -93,30 +98,23 @@ def test_a_build_that_a_full_disk_ends_gives_back_what_it_took(tmp_path):
     snapshots.close()
 
 
-def test_the_name_says_what_is_inside(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_the_name_says_what_is_inside(snapshots):
     assert build(snapshots, 1180).snapshot_id.startswith("T1-N1.1180-")
-    snapshots.close()
 
 
-def test_the_size_is_that_of_the_file(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_the_size_is_that_of_the_file(snapshots, tmp_path):
     meta = build(snapshots, 10)
     assert (tmp_path / "snapshots" / files_in(tmp_path)[0]).stat().st_size == meta.size_bytes
-    snapshots.close()
 
 
-def test_a_build_that_ends_after_a_newer_snapshot_was_adopted_does_not_replace_it(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_a_build_that_ends_after_a_newer_snapshot_was_adopted_does_not_replace_it(snapshots):
     newer = build(snapshots, 50)
     build(snapshots, 40)
     assert snapshots.newest() == newer
     assert list(snapshots.open(newer)) == CHUNKS
-    snapshots.close()
 
 
-def test_chunks_that_fail_half_way_leave_the_old_snapshot(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_chunks_that_fail_half_way_leave_the_old_snapshot(snapshots, tmp_path):
     old = build(snapshots, 10)
 
     def breaking():
@@ -129,7 +127,6 @@ def test_chunks_that_fail_half_way_leave_the_old_snapshot(tmp_path):
     assert files_in(tmp_path) == [old.snapshot_id + ".snap"]
     newest = build(snapshots, 30)
     assert list(snapshots.open(newest)) == CHUNKS
-    snapshots.close()
 
 
 def test_what_a_crash_left_half_done_is_removed_at_the_start(tmp_path):
@@ -155,8 +152,7 @@ def test_of_two_complete_snapshots_the_newer_counts(tmp_path):
     snapshots.close()
 
 
-def test_every_flipped_bit_is_found(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_every_flipped_bit_is_found(snapshots, tmp_path):
     meta = build(snapshots, 10)
     path = tmp_path / "snapshots" / files_in(tmp_path)[0]
     content = path.read_bytes()
@@ -164,7 +160,6 @@ def test_every_flipped_bit_is_found(tmp_path):
         path.write_bytes(content[:position] + bytes([content[position] ^ 4]) + content[position + 1 :])
         with pytest.raises((Damaged, NewerFormat)):
             list(snapshots.open(meta))
-    snapshots.close()
 
 
 def test_a_snapshot_cut_short_is_refused_at_the_start(tmp_path):
@@ -180,8 +175,7 @@ def test_a_snapshot_cut_short_is_refused_at_the_start(tmp_path):
         assert caught.value.path == str(path)
 
 
-def test_a_replaced_snapshot_stays_open_for_its_readers_but_not_for_ever(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_a_replaced_snapshot_stays_open_for_its_readers_but_not_for_ever(snapshots):
     metas = []
     for index in range(1, OPEN_SNAPSHOTS_MAX + 3):
         metas.append(build(snapshots, index))
@@ -190,45 +184,36 @@ def test_a_replaced_snapshot_stays_open_for_its_readers_but_not_for_ever(tmp_pat
     assert len(snapshots.read_chunk(metas[-2], 0, 10)) == 10
     with pytest.raises(StorageError):
         snapshots.read_chunk(metas[0], 0, 10)
-    snapshots.close()
 
 
 @pytest.mark.parametrize("name", ["../escape", "a/b", "", ".hidden", "x" * 200, "a\0b"])
-def test_an_id_that_leads_elsewhere_is_refused(name, tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_an_id_that_leads_elsewhere_is_refused(snapshots, name, tmp_path):
     meta = SnapshotMeta(log_id(1, 5), stored(1, 1, 1), name, 100)
     with pytest.raises(StorageError, match="not a snapshot id"):
         snapshots.receive(meta, 0, b"x" * 100, done=True)
     with pytest.raises(StorageError):
         snapshots.read_chunk(meta, 0, 10)
     assert files_in(tmp_path) == []
-    snapshots.close()
 
 
-def test_an_announced_size_takes_no_space(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_an_announced_size_takes_no_space(snapshots, tmp_path):
     meta = SnapshotMeta(log_id(1, 5), stored(1, 1, 1), "T1-N1.5-00000000", 1 << 60)
     assert snapshots.receive(meta, 0, b"x" * 100, done=False) == (100, False)
     assert (tmp_path / "snapshots" / "receiving.tmp").stat().st_size == 100
-    snapshots.close()
 
 
-def test_a_chunk_of_any_size_is_written_in_parts_that_readers_accept(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_a_chunk_of_any_size_is_written_in_parts_that_readers_accept(snapshots):
     huge = bytes(range(256)) * (CHUNK_BYTES_MAX // 256) + b"end"
     found = list(snapshots.open(build(snapshots, 10, [b"before", huge, b"after"])))
     assert (b"before", b"after", CHUNK_BYTES_MAX >= max(map(len, found))) == (found[0], found[-1], True)
     assert huge == b"".join(found[1:-1])
-    snapshots.close()
 
 
-def test_a_lost_snapshot_is_an_error_not_an_empty_state(tmp_path):
-    snapshots = SnapshotFiles(tmp_path)
+def test_a_lost_snapshot_is_an_error_not_an_empty_state(snapshots, tmp_path):
     meta = build(snapshots, 10)
     (tmp_path / "snapshots" / files_in(tmp_path)[0]).unlink()
     with pytest.raises(StorageError, match="gone"):
         list(snapshots.open(meta))
-    snapshots.close()
 
 
 def test_random_pieces_in_random_order_end_in_the_same_bytes(tmp_path):

@@ -27,6 +27,7 @@ from raft_engine.storage.log.spare_segment import OLD_MAX
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, read, write
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import LogIndex
+from tests.storage.logs import flip, overwrite
 
 SEGMENT_BYTES = 2048
 
@@ -146,9 +147,7 @@ def test_what_a_start_kept_of_a_batch_is_there_at_the_next_start_too(log: Segmen
     started.close()
     path = tmp_path.with_name("lost") / "log" / path.name
     last_seal = path.read_bytes().index(large(22, 22)[0].record) + len(large(22, 22)[0].record)
-    with path.open("r+b") as file:
-        file.seek(last_seal)
-        file.write(bytes(BATCH_SEAL_BYTES))
+    overwrite(path, last_seal, bytes(BATCH_SEAL_BYTES))
     again = open_log(path.parents[1])
     assert read(again, 13, 22) == large(13, 22)
     again.close()
@@ -159,9 +158,7 @@ def test_rot_in_a_durable_batch_is_damage(log: SegmentLog, tmp_path: Path):
     write(log, large(23, 24))
     log.close()
     path = tmp_path / "log" / names(tmp_path, ".seg")[-1]
-    content = bytearray(path.read_bytes())
-    content[SEGMENT_HEADER_BYTES + 200] ^= 1
-    path.write_bytes(content)
+    flip(path, SEGMENT_HEADER_BYTES + 200)
     with pytest.raises(Damaged, match="entry 21"):
         open_log(tmp_path)
 
