@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
 
 import msgspec
 
@@ -102,10 +103,10 @@ def reopened(log: LogStorage, open_log: OpenLog) -> LogStorage:
     return open_log()
 
 
-def refuses(call: Callable[[], object]) -> bool:
+def refuses(call: Callable[[], object], error: type[Exception] = StorageError) -> bool:
     try:
         call()
-    except StorageError:
+    except error:
         return True
     return False
 
@@ -117,3 +118,8 @@ class Broken(Exception):
 def breaking(chunks: Iterable[bytes]) -> Iterator[bytes]:
     yield from chunks
     raise Broken
+
+
+def cases_in(names: Mapping[str, Any], *, without: object = None) -> list[Any]:
+    """Return the `check_` functions among a module's names, in the order of their definitions."""
+    return [case for name, case in names.items() if name.startswith("check_") and case is not without]

@@ -11,9 +11,11 @@ from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.testing.storage_cases.given import (
     Stores,
     blanks,
+    cases_in,
     entry,
     log_id,
     membership_entry,
+    refuses,
     stored,
     write,
 )
@@ -132,11 +134,9 @@ def check_a_state_machine_of_another_log_is_refused(stores: Stores) -> None:
     machine = stores.machine.restarted(machine)
     if machine.applied() == BEFORE_LOG:
         return
-    try:
-        restore_node(stores.open_log(), stores.open_snapshots(), machine)
-    except Damaged:
-        return
-    raise AssertionError("a state machine that applied other entries was taken")
+    assert refuses(lambda: restore_node(stores.open_log(), stores.open_snapshots(), machine), Damaged), (
+        "a state machine that applied other entries was taken"
+    )
 
 
 def check_a_hole_between_snapshot_and_log_is_refused(stores: Stores) -> None:
@@ -146,24 +146,7 @@ def check_a_hole_between_snapshot_and_log_is_refused(stores: Stores) -> None:
     log.sync()
     log.close()
     _with_snapshot(stores, 1, 5, stored(1, 1, 1))
-    try:
-        _start(stores)
-    except Damaged:
-        return
-    raise AssertionError("entries are missing, and the node starts")
+    assert refuses(lambda: _start(stores), Damaged), "entries are missing, and the node starts"
 
 
-START_CASES: list[Callable[[Stores], None]] = [
-    check_a_node_without_anything_starts_with_nothing,
-    check_a_node_starts_with_vote_and_log_and_has_committed_what_is_applied,
-    check_a_membership_in_the_log_counts_without_a_snapshot,
-    check_a_membership_in_the_snapshot_counts_without_a_log,
-    check_an_older_membership_in_the_log_is_ignored,
-    check_one_newer_membership_in_the_log_is_effective,
-    check_the_newest_of_several_memberships_in_the_log_is_effective,
-    check_a_log_longer_than_what_is_applied_keeps_its_end,
-    check_a_log_that_ends_before_the_snapshot_goes_on_behind_it,
-    check_a_log_of_another_leader_gives_way_to_the_snapshot,
-    check_a_state_machine_of_another_log_is_refused,
-    check_a_hole_between_snapshot_and_log_is_refused,
-]
+START_CASES: list[Callable[[Stores], None]] = cases_in(globals())

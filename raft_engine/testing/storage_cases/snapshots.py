@@ -11,6 +11,7 @@ from raft_engine.testing.storage_cases.given import (
     Broken,
     OpenSnapshots,
     breaking,
+    cases_in,
     log_id,
     refuses,
     stored,
@@ -217,12 +218,9 @@ def check_what_was_received_but_not_adopted_is_forgotten(open_snapshots: OpenSna
 def check_a_build_that_fails_leaves_the_newest_one(open_snapshots: OpenSnapshots) -> None:
     snapshots = open_snapshots()
     kept = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
-    try:
-        snapshots.build(log_id(1, 20), stored(1, 1, 1), breaking(_CHUNKS))
-    except Broken:
-        pass
-    else:
-        raise AssertionError("the failure of the chunks was swallowed")
+    assert refuses(lambda: snapshots.build(log_id(1, 20), stored(1, 1, 1), breaking(_CHUNKS)), Broken), (
+        "the failure of the chunks was swallowed"
+    )
     assert snapshots.newest() == kept
     assert list(snapshots.open(kept)) == _CHUNKS
     newest = snapshots.build(log_id(1, 21), stored(1, 1, 1), [b"next"])
@@ -280,27 +278,6 @@ def check_a_snapshot_goes_from_one_store_to_another(open_source: OpenSnapshots, 
     source.close()
 
 
-SNAPSHOT_CASES: list[Callable[[OpenSnapshots], None]] = [
-    check_a_new_store_has_no_snapshot,
-    check_a_built_snapshot_gives_back_its_chunks,
-    check_a_snapshot_names_what_it_covers,
-    check_a_snapshot_of_nothing_is_allowed,
-    check_two_builds_of_the_same_state_have_different_ids,
-    check_the_newest_snapshot_is_kept,
-    check_a_snapshot_is_shipped_piece_by_piece,
-    check_a_replaced_snapshot_is_shipped_to_its_end,
-    check_an_unknown_snapshot_is_refused,
-    check_a_snapshot_is_received_in_order,
-    check_pieces_that_come_twice_are_skipped,
-    check_pieces_that_overlap_are_joined,
-    check_a_gap_is_answered_with_where_to_go_on,
-    check_more_bytes_than_announced_are_not_taken,
-    check_another_snapshot_starts_anew,
-    check_a_damaged_snapshot_is_received_again,
-    check_an_incomplete_snapshot_is_not_adopted,
-    check_a_received_snapshot_counts_when_it_is_adopted,
-    check_what_was_received_but_not_adopted_is_forgotten,
-    check_a_build_that_fails_leaves_the_newest_one,
-    check_a_snapshot_that_is_being_read_outlives_its_replacement,
-    check_a_snapshot_is_shipped_by_one_thread_while_others_are_built,
-]
+SNAPSHOT_CASES: list[Callable[[OpenSnapshots], None]] = cases_in(
+    globals(), without=check_a_snapshot_goes_from_one_store_to_another
+)

@@ -12,9 +12,11 @@ from raft_engine.testing.storage_cases.given import (
     MachineMaker,
     blanks,
     breaking,
+    cases_in,
     entry,
     log_id,
     membership_entry,
+    refuses,
 )
 from raft_engine.types.log_id import BEFORE_LOG
 
@@ -126,12 +128,9 @@ def check_a_snapshot_that_nobody_reads_disturbs_nothing(maker: MachineMaker) -> 
 def check_a_restore_that_fails_changes_nothing(maker: MachineMaker) -> None:
     machine = _applied(maker, 10)
     chunks = list(_applied(maker, 50).snapshot())
-    try:
-        machine.restore(breaking(chunks[: max(1, len(chunks) // 2)]), log_id(1, 50))
-    except Broken:
-        pass
-    else:
-        raise AssertionError("the failure of the chunks was swallowed")
+    assert refuses(lambda: machine.restore(breaking(chunks[: max(1, len(chunks) // 2)]), log_id(1, 50)), Broken), (
+        "the failure of the chunks was swallowed"
+    )
     assert list(machine.snapshot()) == list(_applied(maker, 10).snapshot())
     machine.apply([entry(1, 11, maker.data(11))])
     assert list(machine.snapshot()) == list(_applied(maker, 11).snapshot())
@@ -168,23 +167,4 @@ def check_a_restored_state_and_its_index_survive_together(maker: MachineMaker) -
     assert list(machine.snapshot()) == list(_applied(maker, machine.applied().index).snapshot())
 
 
-STATE_MACHINE_CASES: list[Callable[[MachineMaker], None]] = [
-    check_a_new_state_machine_has_applied_nothing,
-    check_every_entry_has_a_result,
-    check_results_come_in_the_order_of_the_entries,
-    check_blank_and_membership_entries_change_nothing,
-    check_nothing_applied_has_no_result,
-    check_equal_entries_give_equal_snapshots,
-    check_entries_change_the_state,
-    check_a_snapshot_restores_the_state,
-    check_a_snapshot_of_an_empty_state_restores_it,
-    check_later_entries_do_not_show_in_a_snapshot,
-    check_a_snapshot_half_read_does_not_show_later_entries,
-    check_a_snapshot_shows_one_moment_while_entries_are_applied,
-    check_two_snapshots_of_different_moments_are_read_side_by_side,
-    check_a_snapshot_that_nobody_reads_disturbs_nothing,
-    check_a_restore_that_fails_changes_nothing,
-    check_a_snapshot_begun_before_a_restore_shows_what_was_there,
-    check_what_it_says_it_has_applied_is_what_it_has,
-    check_a_restored_state_and_its_index_survive_together,
-]
+STATE_MACHINE_CASES: list[Callable[[MachineMaker], None]] = cases_in(globals())
