@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -10,11 +11,11 @@ import msgspec
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.context import Context
-from raft_engine.management.convert import action_reply, metrics_of
+from raft_engine.management.convert import action_reply, expectation_of, metrics_of
 from raft_engine.management.events import EventLog
 from raft_engine.management.problems import malformed
 from raft_engine.management.request_response import DEFAULT_WAIT_S, JSON_BODY_BYTES_MAX, Fields, Reply, json_reply
-from raft_engine.types.outcomes import TriggerOutcome
+from raft_engine.types.outcomes import Expectation, TriggerOutcome
 
 ACTED: Final[dict[int, type[msgspec.Struct] | str]] = {200: schema.ActionReply, 202: schema.ActionReply}
 LEADER_ONLY: Final = ("not_leader", "no_leader", "precondition_failed", "raft_stopped", "shutting_down")
@@ -34,6 +35,12 @@ class Call(msgspec.Struct, frozen=True):
     path: dict[str, Any]
     fields: Fields
     wait_s: float
+
+    @property
+    def expect(self) -> Expectation:
+        """What the body of a mutation expects of the cluster."""
+        body: schema.Mutation = self.body
+        return expectation_of(body.expect)
 
 
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,6 +78,10 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
     def parameters(self) -> tuple[str, ...]:
         """The allowed query parameters: `query`, and `expect` for mutations."""
         return (*self.query, "expect") if self.mutates else self.query
+
+
+action_endpoint: Final = partial(Endpoint, method="POST", query=("wait", "forward"), replies=ACTED)
+"""Describes an endpoint whose handler replies with `acted`."""
 
 
 def acted(call: Call, action: str, requested: dict[str, object], outcome: TriggerOutcome) -> Reply:

@@ -13,7 +13,7 @@ from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.convert import log_id_body
-from raft_engine.management.endpoint import ACTED, Call, Endpoint, acted
+from raft_engine.management.endpoint import Call, Endpoint, acted, action_endpoint
 from raft_engine.management.kept_backups import KeptBackup
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Reply, json_reply
@@ -191,14 +191,12 @@ BACKUP_ENDPOINTS: Final = (
         codes=("backup_not_found", "range_not_satisfiable", "timed_out", "storage_failed"),
         has_tag=True,
     ),
-    Endpoint(
+    action_endpoint(
         method="DELETE",
         path="/v1/backup/{id}",
         role=Role.OPERATE,
         summary="Release a backup, so that the node can free its space.",
         handle=drop,
         request=schema.Mutation,
-        query=("wait", "forward"),
-        replies=ACTED,
     ),
 )

@@ -10,7 +10,7 @@ from typing import Final
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.management import schema
 from raft_engine.management.access import Role
-from raft_engine.management.convert import barrier_reply, expectation_of
+from raft_engine.management.convert import barrier_reply
 from raft_engine.management.endpoint import LEADER_ONLY, Call, Endpoint
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import Reply, json_reply, parse_count
@@ -26,7 +26,7 @@ async def barrier(call: Call) -> Reply:
         frozenset(NodeId(node_id) for node_id in body.exclude),
         marker=MARK_DATA if body.digest else b"",
         wait_s=call.wait_s,
-        expect=expectation_of(body.expect),
+        expect=call.expect,
     )
     return json_reply(barrier_reply(outcome))
 

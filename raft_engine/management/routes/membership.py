@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from raft_engine.management import schema
 from raft_engine.management.access import Role
-from raft_engine.management.convert import expectation_of, metrics_of
-from raft_engine.management.endpoint import ACTED, LEADER_ONLY, Call, Endpoint, acted, check_address
+from raft_engine.management.convert import metrics_of
+from raft_engine.management.endpoint import LEADER_ONLY, Call, acted, action_endpoint, check_address
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Reply, parse_count
 from raft_engine.types.ids import NodeId, PeerId
@@ -41,7 +41,7 @@ async def add_learner(call: Call) -> Reply:
     peer = await call.context.node.identify(node_id, body.raft)
     _check_not_a_lost_voter(call, peer)
     outcome = await raft.change_membership(
-        add_learners={peer: address}, blocking=body.blocking, wait_s=call.wait_s, expect=expectation_of(body.expect)
+        add_learners={peer: address}, blocking=body.blocking, wait_s=call.wait_s, expect=call.expect
     )
     requested: dict[str, object] = {"id": body.id, "raft": body.raft, "management": address.management}
     return acted(call, "add_learner", {**requested, "blocking": body.blocking}, outcome)
@@ -87,7 +87,7 @@ async def change_voters(call: Call) -> Reply:
         remove_voters=body.remove,
         retain=body.retain,
         wait_s=call.wait_s,
-        expect=expectation_of(body.expect),
+        expect=call.expect,
     )
     asked: dict[str, object] = {"retain": body.retain}
     if body.voters is not None:
@@ -104,63 +104,49 @@ async def set_address(call: Call) -> Reply:
     outcome = await call.context.raft().change_membership(
         set_addresses={node_id: address},
         wait_s=call.wait_s,
-        expect=expectation_of(body.expect),
+        expect=call.expect,
     )
     return acted(call, "set_address", {"id": node_id, "raft": body.raft, "management": address.management}, outcome)
 
 
 async def remove_member(call: Call) -> Reply:
     node_id = NodeId(parse_count(b"%d" % call.path["id"], "id", 1, _ID_MAX))
-    body: schema.Mutation = call.body
-    outcome = await call.context.raft().change_membership(
-        remove_members=[node_id], wait_s=call.wait_s, expect=expectation_of(body.expect)
-    )
+    outcome = await call.context.raft().change_membership(remove_members=[node_id], wait_s=call.wait_s, expect=call.expect)
     return acted(call, "remove_member", {"id": node_id}, outcome)
 
 
 MEMBERSHIP_ENDPOINTS: Final = (
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/membership/learners",
         role=Role.ADMIN,
         summary="Add a learner, which replicates everything and does not vote. Leader only.",
         handle=add_learner,
         request=schema.LearnerRequest,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("member_unreachable", "prepared_for_another", "already_initialized", "another_life", *_CHANGES),
     ),
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/membership/voters",
         role=Role.ADMIN,
         summary="Change the voters by joint consensus; every new voter must be a learner. Leader only.",
         handle=change_voters,
         request=schema.VotersRequest,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("learner_not_found", "target_lagging", "empty_membership", *_CHANGES),
     ),
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/membership/addresses",
         role=Role.ADMIN,
         summary="Change the addresses of a voter or a learner. Leader only.",
         handle=set_address,
         request=schema.AddressRequest,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=_CHANGES,
     ),
-    Endpoint(
+    action_endpoint(
         method="DELETE",
         path="/v1/membership/{id}",
         role=Role.ADMIN,
         summary="Remove a voter or a learner. Leader only.",
         handle=remove_member,
         request=schema.Mutation,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("empty_membership", *_CHANGES),
     ),
 )

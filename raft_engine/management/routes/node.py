@@ -10,7 +10,7 @@ from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.context import Context
 from raft_engine.management.convert import log_id_of, metrics_of
-from raft_engine.management.endpoint import ACTED, Call, Endpoint, acted
+from raft_engine.management.endpoint import Call, Endpoint, acted, action_endpoint
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Reply, json_reply
 from raft_engine.types.outcomes import RefusalCode, TriggerOutcome
@@ -127,26 +127,20 @@ async def shutdown(call: Call) -> Reply:
 
 
 NODE_ENDPOINTS: Final = (
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/node/stop-raft",
         role=Role.ADMIN,
         summary="Stop the Raft engine; the endpoint stays up.",
         handle=stop_raft,
         request=schema.Mutation,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("precondition_failed",),
     ),
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/node/start-raft",
         role=Role.ADMIN,
         summary="Start the Raft engine again.",
         handle=start_raft,
         request=schema.Mutation,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("precondition_failed", "storage_failed", "start_failed", "fatal"),
     ),
     Endpoint(

@@ -10,8 +10,8 @@ import msgspec
 
 from raft_engine.management import schema
 from raft_engine.management.access import Role
-from raft_engine.management.convert import address_of, expectation_of, runtime_config_body
-from raft_engine.management.endpoint import ACTED, ANY_NODE, LEADER_ONLY, Call, Endpoint, acted, check_address
+from raft_engine.management.convert import address_of, runtime_config_body
+from raft_engine.management.endpoint import ANY_NODE, LEADER_ONLY, Call, acted, action_endpoint, check_address
 from raft_engine.management.problems import malformed
 from raft_engine.management.request_response import Reply
 from raft_engine.types.ids import LogIndex, NodeId
@@ -21,28 +21,24 @@ from raft_engine.types.outcomes import TriggerOutcome
 
 async def elect(call: Call) -> Reply:
     body: schema.ElectRequest = call.body
-    trigger = call.context.raft().trigger
-    outcome = await trigger.elect(body.pre_vote, wait_s=call.wait_s, expect=expectation_of(body.expect))
+    outcome = await call.context.raft().trigger.elect(body.pre_vote, wait_s=call.wait_s, expect=call.expect)
     return acted(call, "elect", {"pre_vote": body.pre_vote}, outcome)
 
 
 async def heartbeat(call: Call) -> Reply:
-    body: schema.Mutation = call.body
-    outcome = await call.context.raft().trigger.heartbeat(wait_s=call.wait_s, expect=expectation_of(body.expect))
+    outcome = await call.context.raft().trigger.heartbeat(wait_s=call.wait_s, expect=call.expect)
     return acted(call, "heartbeat", {}, outcome)
 
 
 async def snapshot(call: Call) -> Reply:
-    body: schema.Mutation = call.body
-    outcome = await call.context.raft().trigger.snapshot(wait_s=call.wait_s, expect=expectation_of(body.expect))
+    outcome = await call.context.raft().trigger.snapshot(wait_s=call.wait_s, expect=call.expect)
     return acted(call, "snapshot", {}, outcome)
 
 
 async def purge_log(call: Call) -> Reply:
     body: schema.PurgeLogRequest = call.body
-    trigger = call.context.raft().trigger
-    outcome = await trigger.purge_log(
-        LogIndex(body.upto), body.strict, wait_s=call.wait_s, expect=expectation_of(body.expect)
+    outcome = await call.context.raft().trigger.purge_log(
+        LogIndex(body.upto), body.strict, wait_s=call.wait_s, expect=call.expect
     )
     requested: dict[str, object] = {"upto": body.upto, "strict": True} if body.strict else {"upto": body.upto}
     return acted(call, "purge_log", requested, outcome)
@@ -50,16 +46,14 @@ async def purge_log(call: Call) -> Reply:
 
 async def transfer_leader(call: Call) -> Reply:
     body: schema.TransferLeaderRequest = call.body
-    trigger = call.context.raft().trigger
-    outcome = await trigger.transfer_leader(NodeId(body.to), wait_s=call.wait_s, expect=expectation_of(body.expect))
+    outcome = await call.context.raft().trigger.transfer_leader(NodeId(body.to), wait_s=call.wait_s, expect=call.expect)
     return acted(call, "transfer_leader", {"to": body.to}, outcome)
 
 
 async def allow_next_revert(call: Call) -> Reply:
     body: schema.AllowNextRevertRequest = call.body
-    trigger = call.context.raft().trigger
-    outcome = await trigger.allow_next_revert(
-        NodeId(body.to), body.allow, body.ttl_ms / 1000, expect=expectation_of(body.expect)
+    outcome = await call.context.raft().trigger.allow_next_revert(
+        NodeId(body.to), body.allow, body.ttl_ms / 1000, expect=call.expect
     )
     requested: dict[str, object] = {"to": body.to, "allow": body.allow, "ttl_ms": body.ttl_ms}
     return acted(call, "allow_next_revert", requested, outcome)
@@ -105,59 +99,44 @@ async def runtime_config(call: Call) -> Reply:
 
 
 TRIGGER_ENDPOINTS: Final = (
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/trigger/elect",
         role=Role.OPERATE,
         summary="Campaign now.",
         handle=elect,
         request=schema.ElectRequest,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("not_voter", "election_lost", "pre_vote_refused", "transfer_in_progress", *ANY_NODE),
     ),
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/trigger/heartbeat",
         role=Role.OPERATE,
         summary="Send a heartbeat to every member now; effective.acked_by lists the nodes that answered. Leader only.",
         handle=heartbeat,
         request=schema.Mutation,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("no_quorum", "leadership_lost", "timed_out", *LEADER_ONLY),
     ),
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/trigger/snapshot",
         role=Role.OPERATE,
         summary="Build a snapshot that covers everything applied now.",
         handle=snapshot,
         request=schema.Mutation,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("snapshot_deferred", *ANY_NODE),
     ),
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/trigger/purge-log",
         role=Role.ADMIN,
         summary="Purge log entries up to `upto`, inclusive, as far as the snapshot covers them; effective.upto is the result.",
         handle=purge_log,
         request=schema.PurgeLogRequest,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("no_snapshot", "beyond_snapshot", *ANY_NODE),
     ),
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/trigger/transfer-leader",
         role=Role.OPERATE,
         summary="Transfer leadership to another voter; the leader continues if that one does not take over. Leader only.",
         handle=transfer_leader,
         request=schema.TransferLeaderRequest,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=(
             "is_leader",
             "not_voter",
@@ -171,26 +150,20 @@ TRIGGER_ENDPOINTS: Final = (
             *LEADER_ONLY,
         ),
     ),
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/trigger/allow-next-revert",
         role=Role.ADMIN,
         summary="Allow a member to return once with less than it acknowledged, or withdraw the permission. Leader only.",
         handle=allow_next_revert,
         request=schema.AllowNextRevertRequest,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("node_not_found", "is_leader", *LEADER_ONLY),
     ),
-    Endpoint(
-        method="POST",
+    action_endpoint(
         path="/v1/init",
         role=Role.ADMIN,
         summary="Form the cluster with its first members. With abort: discard a preparation that was never started.",
         handle=init,
         request=schema.InitRequest,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=(
             "already_initialized",
             "not_in_members",
@@ -200,15 +173,13 @@ TRIGGER_ENDPOINTS: Final = (
             "shutting_down",
         ),
     ),
-    Endpoint(
+    action_endpoint(
         method="PATCH",
         path="/v1/runtime-config",
         role=Role.ADMIN,
         summary="Switch automatic elections, heartbeats or pre-vote on and off.",
         handle=runtime_config,
         request=schema.RuntimeConfigRequest,
-        query=("wait", "forward"),
-        replies=ACTED,
         codes=("precondition_failed", "raft_stopped", "shutting_down"),
     ),
 )
