@@ -223,11 +223,9 @@ def test_an_error_of_the_system_stops_the_node_as_the_others_may_not_have_it(tmp
 
 
 @pytest.fixture
-async def raft(tmp_path):
-    services = Services(tmp_path, 1, machine=Raises)
-    await services.start()
-    yield services.rafts[1]
-    await services.stop()
+async def raft(started):
+    services = await started(1, machine=Raises)
+    return services.rafts[1]
 
 
 async def test_no_reference_into_the_state_escapes(raft):

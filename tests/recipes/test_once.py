@@ -135,27 +135,23 @@ async def test_sessions_begin_when_every_member_knows_them(tmp_path, monkeypatch
     await services.stop()
 
 
-async def test_a_session_that_was_dropped_is_replaced(tmp_path, monkeypatch):
-    services = Services(tmp_path, 1, machine=Shared)
-    await services.start()
+async def test_a_session_that_was_dropped_is_replaced(started, monkeypatch):
+    services = await started(1, machine=Shared)
     shared = services.rafts[1].state_machine
     await shared.counter("hits").add()
     monkeypatch.setattr(shared.raft_state.sessions, "_sessions_max", 1)
     await services.rafts[1].session()
     assert 2 == await shared.counter("hits").add()
-    await services.stop()
 
 
-async def test_a_call_that_was_not_sent_in_time_is_refused(tmp_path, monkeypatch):
-    services = Services(tmp_path, 1, machine=Shared)
-    await services.start()
+async def test_a_call_that_was_not_sent_in_time_is_refused(started, monkeypatch):
+    services = await started(1, machine=Shared)
     shared = services.rafts[1].state_machine
     await shared.counter("hits").add()
     monkeypatch.setattr(once, "WITHIN_S", 0.0)
     with pytest.raises(Overloaded, match="nothing was accepted"):
         await shared.counter("hits").add()
     assert 1 == await shared.counter("hits").value()
-    await services.stop()
 
 
 async def test_callers_that_wait_for_the_first_session_share_one_deadline():
@@ -173,23 +169,19 @@ async def test_callers_that_wait_for_the_first_session_share_one_deadline():
 
 
 @pytest.mark.exhaustive
-async def test_thousands_of_calls_at_once_are_all_carried_out(tmp_path, monkeypatch):
+async def test_thousands_of_calls_at_once_are_all_carried_out(started, monkeypatch):
     monkeypatch.setattr(once, "WITHIN_S", 300.0)  # a busy machine takes its time
-    services = Services(tmp_path, 1, machine=Shared)
-    await services.start()
+    services = await started(1, machine=Shared)
     shared = services.rafts[1].state_machine
     sums = await asyncio.gather(*(shared.counter("hits").add() for _ in range(3000)))
     assert [*range(1, 3001)] == sorted(sums)
-    await services.stop()
 
 
-async def test_a_command_inside_exactly_once_fails_with_a_hint(tmp_path):
+async def test_a_command_inside_exactly_once_fails_with_a_hint(started):
     shared = Shared()
-    services = Services(tmp_path, 1, machine=lambda: ExactlyOnce(shared))
-    await services.start()
+    await started(1, machine=lambda: ExactlyOnce(shared))
     with pytest.raises(RuntimeError, match="carried out once anyway"):
         await shared.counter("hits").add()
-    await services.stop()
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -19,11 +19,8 @@ class Orders(Shared):
 
 
 @pytest.fixture
-async def services(tmp_path):
-    services = Services(tmp_path, 1, Orders)
-    await services.start()
-    yield services
-    await services.stop()
+async def services(started):
+    return await started(1, Orders)
 
 
 @pytest.fixture(params=["member", "client"])

@@ -122,9 +122,8 @@ class NewStock(Stock):
         return self.add(name, self.goods[name])
 
 
-async def test_a_command_that_fails_fails_for_its_caller_alone(tmp_path):
-    services = Services(tmp_path, 1, machine=Stock)
-    await services.start()
+async def test_a_command_that_fails_fails_for_its_caller_alone(started):
+    services = await started(1, machine=Stock)
     stock = services.rafts[1].state_machine
     assert 5 == await stock.add("apples", 5)
     with pytest.raises(ValueError, match="only 5"):
@@ -137,7 +136,6 @@ async def test_a_command_that_fails_fails_for_its_caller_alone(tmp_path):
     await services.stop()
     await services.start()
     assert {"apples": 6} == await services.rafts[1].state_machine.look(lambda stock: stock.goods)
-    await services.stop()
 
 
 class Shop(Shared):
@@ -153,15 +151,13 @@ class Shop(Shared):
         return sum(numbers)
 
 
-async def test_shared_data_and_commands_of_ones_own_live_in_one_class(tmp_path):
-    services = Services(tmp_path, 1, machine=Shop)
-    await services.start()
+async def test_shared_data_and_commands_of_ones_own_live_in_one_class(started):
+    services = await started(1, machine=Shop)
     shop = services.rafts[1].state_machine
     assert 1 == await shop.counter("hits").add()
     assert "new" == await shop.add("apples", note="new")
     assert 6 == await shop.sum(1, 2, 3)
     assert {"apples": 1} == await shop.look(lambda state: state.goods)
-    await services.stop()
 
 
 async def test_a_new_command_is_refused_until_every_member_knows_it(tmp_path):

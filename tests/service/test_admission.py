@@ -12,9 +12,8 @@ from raft_engine import ForwardToLeader, NotAdmitted
 from tests.service.services import Services
 
 
-async def test_a_blank_node_raises_not_admitted_and_can_wait_for_admission(tmp_path):
-    services = Services(tmp_path)
-    await services.start()
+async def test_a_blank_node_raises_not_admitted_and_can_wait_for_admission(started, tmp_path):
+    services = await started()
     leader = await services.leader()
     await leader.client_write(b"5")
     lost = leader.node_id % 3 + 1
@@ -39,7 +38,6 @@ async def test_a_blank_node_raises_not_admitted_and_can_wait_for_admission(tmp_p
         await admitted
         assert 6 == (await blank.client_write(b"1", forward=True)).result
         assert [] == (await client.get(services.url(lost, "/v1/status"))).json()["alarms"]
-    await services.stop()
 
 
 async def test_a_new_node_names_the_command_that_adds_it(tmp_path):

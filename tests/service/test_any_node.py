@@ -13,11 +13,8 @@ from tests.service.services import Counter, Services
 
 
 @pytest.fixture
-async def services(tmp_path):
-    made = Services(tmp_path)
-    await made.start()
-    yield made
-    await made.stop()
+async def services(started):
+    return await started()
 
 
 async def test_a_write_on_any_node_is_applied_there_when_it_returns(services):
@@ -76,13 +73,11 @@ async def test_a_read_on_any_node_sees_every_acknowledged_write(services):
         assert [number] * 3 == [await raft.read(lambda counter: counter.value) for raft in services.rafts.values()]
 
 
-async def test_a_session_works_on_any_node(tmp_path):
-    services = Services(tmp_path, machine=lambda: ExactlyOnce(Counter()))
-    await services.start()
+async def test_a_session_works_on_any_node(started):
+    services = await started(machine=lambda: ExactlyOnce(Counter()))
     leader = await services.leader()
     session = await services.rafts[leader.node_id % 3 + 1].session()
     assert [1, 2] == [(await session.write(b"1")).result for _ in range(2)]
-    await services.stop()
 
 
 async def test_the_error_of_a_write_names_the_missing_quorum(services):
@@ -99,11 +94,9 @@ async def test_the_error_of_a_write_names_the_missing_quorum(services):
         await leader.client_write(b"1", timeout_s=1.5, forward=True)
 
 
-async def test_exactly_once_lets_the_machine_inside_check_writes(tmp_path):
-    services = Services(tmp_path, 1, machine=lambda: ExactlyOnce(Counter()))
-    await services.start()
+async def test_exactly_once_lets_the_machine_inside_check_writes(started):
+    services = await started(1, machine=lambda: ExactlyOnce(Counter()))
     session = await services.rafts[1].session()
     with pytest.raises(Rejected):
         await session.write(b"five")
     assert 5 == (await session.write(b"5")).result
-    await services.stop()

@@ -22,12 +22,10 @@ LOCK = "/v1/kv/raftctl%2Flock"
 
 
 @pytest.fixture
-async def alone(tmp_path):
-    services = Services(tmp_path, 1)
-    await services.start()
+async def alone(started):
+    services = await started(1)
     await services.leader()
-    yield services
-    await services.stop()
+    return services
 
 
 @pytest.fixture
@@ -91,10 +89,9 @@ async def test_a_handle_outlives_a_wipe(tmp_path, http, make):
 
 
 @pytest.mark.parametrize("make", [lambda: Shared, Shared], ids=["class", "object"])
-async def test_the_state_of_a_recipe_is_never_encoded_on_the_event_loop(tmp_path, http, monkeypatch, make):
+async def test_the_state_of_a_recipe_is_never_encoded_on_the_event_loop(started, http, monkeypatch, make):
     """A large one takes longer than a heartbeat interval."""
-    services = Services(tmp_path, 1, machine=make())
-    await services.start()
+    services = await started(1, machine=make())
     raft = services.rafts[1]
     await raft.state_machine.counter("hits").add()
     threads, may_go_on = [], threading.Event()
@@ -118,7 +115,6 @@ async def test_the_state_of_a_recipe_is_never_encoded_on_the_event_loop(tmp_path
     await raft.trigger.snapshot()
     assert (3, marked["digest"]) == (len(threads), now["digest"])
     assert not {raft._home.thread, threading.get_ident()} & {*threads}
-    await services.stop()
 
 
 async def test_the_endpoint_can_be_mounted_below_any_path(alone):

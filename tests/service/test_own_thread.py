@@ -15,11 +15,8 @@ from tests.service.services import Counter, Services
 
 
 @pytest.fixture
-async def services(tmp_path):
-    made = Services(tmp_path)
-    await made.start()
-    yield made
-    await made.stop()
+async def services(started):
+    return await started()
 
 
 async def test_a_busy_application_costs_no_election(services):
@@ -64,21 +61,19 @@ async def test_callbacks_stay_on_the_loop_of_the_application(services):
     await started.wait()
 
 
-async def test_a_slow_state_machine_keeps_its_leader(tmp_path):
+async def test_a_slow_state_machine_keeps_its_leader(started):
     class Slow(Counter):
         def apply(self, entries):
             time.sleep(0.1)
             return super().apply(entries)
 
-    services = Services(tmp_path, machine=Slow)
-    await services.start()
+    services = await started(machine=Slow)
     leader = await services.leader()
     term = leader.metrics().term
     for _ in range(12):
         await leader.client_write(b"1")
     assert term == leader.metrics().term
     assert 12 == await leader.read(lambda counter: counter.value)
-    await services.stop()
 
 
 async def test_nothing_is_left_of_an_engine_that_was_shut_down(tmp_path):

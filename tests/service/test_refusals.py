@@ -49,20 +49,18 @@ async def test_an_endpoint_that_cannot_listen_gives_everything_back(tmp_path):
     await services.stop()
 
 
-async def test_without_a_token_only_the_probes_are_allowed(tmp_path):
+async def test_without_a_token_only_the_probes_are_allowed(started, tmp_path):
     tokens = tmp_path / "tokens"
     tokens.write_text(f"admin op sha256:{hashlib.sha256(b'secret').hexdigest()}\n")
     tokens.chmod(0o600)
-    services = Services(tmp_path, 1)
-    await services.start(tokens=tokens)
+    services = await started(1, tokens=tokens)
     async with httpx.AsyncClient(timeout=20) as client:
         asked = [("/livez", {}), ("/v1/status", {}), ("/v1/status", {"authorization": "Bearer secret"})]
         codes = [(await client.get(services.url(1, path), headers=headers)).status_code for path, headers in asked]
     assert [200, 401, 200] == codes
-    await services.stop()
 
 
-async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_soon(tmp_path, monkeypatch):
+async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_soon(started, tmp_path, monkeypatch):
     logged = threading.Event()
     monkeypatch.setattr(file_watch, "CHECK_INTERVAL_S", 0.01)
     for level in ("info", "warning"):
@@ -70,8 +68,7 @@ async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_soon(tmp_
     tokens = tmp_path / "tokens"
     tokens.write_text(f"monitor old {hash_token('old')}\n")
     tokens.chmod(0o600)
-    services = Services(tmp_path, 1)
-    await services.start(tokens=tokens)
+    services = await started(1, tokens=tokens)
     async with httpx.AsyncClient(timeout=20) as client:
 
         async def ask(token: str) -> int:
@@ -85,7 +82,6 @@ async def test_a_token_that_was_taken_out_of_its_file_is_worth_nothing_soon(tmp_
             (tmp_path / "next").replace(tokens)
             assert await asyncio.to_thread(logged.wait, 20)
             assert [401, 200] == [await ask("old"), await ask("new")]
-    await services.stop()
 
 
 async def test_other_addresses_than_the_cluster_has_are_named(tmp_path, caplog):
