@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import nullcontext
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import cast
 
 from raft_engine.api.backup import kind_of
 from raft_engine.errors import ConfigError
@@ -28,7 +30,7 @@ from raft_engine.lifecycle.new_cluster import (
     locked,
     opened,
 )
-from raft_engine.service.state_machine import MachineMaker
+from raft_engine.service.state_machine import MachineMaker, MachineSource, is_object
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.interface import StateMachine
@@ -43,7 +45,7 @@ def new_cluster(
     *,
     node_id: int,
     address: str,
-    state_machine: StateMachine,
+    state_machine: MachineSource,
     backup: str | Path | None = None,
     plan: str | Path | None = None,
     cluster: str = "raft",
@@ -57,6 +59,8 @@ def new_cluster(
         node_id: The id of this node.
         address: The `host:port` on which this node listens for other nodes.
         state_machine: An empty state machine that can load the state. Do not use it afterwards.
+            Or a class or function as in `open_raft`, which a `DurableStateMachine` needs for a
+            `plan`: it gets a directory with a copy of the node's files.
         backup: A file that `Raft.backup` has written.
         plan: A file that `raftctl recover plan` has written. Call this function with it on every
             remaining node; the others join the new cluster.
@@ -93,15 +97,16 @@ def new_cluster(
     return site.directory / retired if retired else None
 
 
-def state_kind_of(state_machine: StateMachine) -> StateKind:
+def state_kind_of(state_machine: MachineSource) -> StateKind:
     """Describe an application's state machine for a new cluster. In its snapshots, raftctl's keys
     come before the application's state.
     """
-    return StateKind(
-        kind_of(state_machine),
-        lambda scratch: nullcontext(MachineMaker(state_machine, scratch).make()),
-        _as_of,
-    )
+    if is_object(state_machine):
+        name = kind_of(cast("StateMachine", state_machine))
+    else:
+        with TemporaryDirectory() as empty:
+            name = kind_of(MachineMaker(state_machine, Path(empty)).make())
+    return StateKind(name, lambda scratch: nullcontext(MachineMaker(state_machine, scratch).make()), _as_of)
 
 
 def _as_of(last: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:

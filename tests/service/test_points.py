@@ -6,9 +6,12 @@ import asyncio
 import json
 
 from raft_engine import LogId
+from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.storage.backup_format import BackupReader
+from raft_engine.storage.directory.new_cluster import replay
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import DurableStateMachine
+from raft_engine.storage.log_reading import last_readable
 from tests.management.wire import until
 from tests.service.services import Counter, Services
 
@@ -43,7 +46,7 @@ async def add(leader, *numbers):
     return [(await leader.client_write(b"%d" % number)).log_id for number in numbers][-1]
 
 
-async def test_points_serve_for_restarts_lagging_nodes_and_backups(tmp_path):
+async def test_points_serve_for_restarts_lagging_nodes_backups_and_recoveries(tmp_path):
     services = Services(tmp_path, 3, SavedCounter)
     try:
         await services.start()
@@ -65,10 +68,17 @@ async def test_points_serve_for_restarts_lagging_nodes_and_backups(tmp_path):
             assert list(BackupReader(file.read, "backup").chunks()) == [b"7"]
 
         await services.start(behind)
-        await until(lambda: services.rafts[behind].state_machine.value == 7)
-        assert services.rafts[behind].metrics().snapshot.index >= last.index
+        await until(lambda: services.rafts[behind].metrics().snapshot.index >= last.index)
+        assert services.rafts[behind].state_machine.value == 7
+        for raft in services.rafts.values():
+            await raft.trigger.snapshot(wait_s=30)
         await services.stop()
         await services.start()
         await until(lambda: all(raft.state_machine.value == 7 for raft in services.rafts.values()))
+        survivor = await services.leader()
+        await add(survivor, 8)
     finally:
         await services.stop()
+    path = tmp_path / str(survivor.metrics().me.node_id)
+    source = replay(path, last_readable(path), state_kind_of(SavedCounter).open, Files())
+    assert list(source(tmp_path / "scratch")) == [b"15"]
