@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from raft_engine.common.run_record import RunSummary
 from raftctl.checks.findings import Finding
 from raftctl.checks.member_rules import config_settled
 from raftctl.checks.rejoin_rules import blank_rules, rejoin_rules
@@ -20,6 +21,7 @@ from raftctl.cluster.observation import Observation
 
 NOT_YET: Final = "that is refused at present"
 _OF_THE_NODE: Final = frozenset({"identity", "blank-target", "space", "no-lock"})
+_RUNBOOKS: Final = re.compile(r"raftctl (rejoin-node|replace-node|rolling-restart|drain) ")
 _RULES: Final[Mapping[str, Callable[[Observation, int], list[Finding]]]] = {
     r"rejoin-node (\d+) --blank": lambda observed, node: blank_rules(observed, node, None, starts=False),
     r"rejoin-node (\d+)\b(?! --blank)": lambda observed, node: rejoin_rules(observed, node, None),
@@ -32,10 +34,12 @@ _RULES: Final[Mapping[str, Callable[[Observation, int], list[Finding]]]] = {
 """By the words after `raftctl`, with the node that they name."""
 
 
-def workable(observed: Observation, advice: str) -> str:
+def workable(observed: Observation, advice: str, run: RunSummary | None = None) -> str:
     """Return the advice with the `--override` that its command needs now, or with what stands in
-    the way of that command.
+    the way of that command. `run`: the one that the cluster knows of.
     """
+    if run is not None and run.running and _RUNBOOKS.search(advice):
+        return f"{advice}; {NOT_YET}: {run.text}"
     for words, rules in () if observed.is_etcd or not observed.statuses else _RULES.items():
         found = re.search(f"raftctl {words}", advice)
         if found is None:

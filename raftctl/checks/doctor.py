@@ -48,7 +48,7 @@ def examine(facts: DoctorInput) -> Report:
     if facts.now.is_etcd:
         rules = etcd_rules.RULES
     found = [msgspec.structs.replace(one, rule=name) for name, rule in rules.items() for one in rule(facts)]
-    found = with_run(facts, [msgspec.structs.replace(one, fix=workable(facts.now, one.fix)) for one in found])
+    found = with_run(facts, [msgspec.structs.replace(one, fix=workable(facts.now, one.fix, facts.run)) for one in found])
     if _is_given_up(facts):
         found = [one for one in found if one.rule == "alarms"]
     order = list(Severity)

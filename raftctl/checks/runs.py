@@ -9,6 +9,7 @@ from raft_engine.common.run_record import RunSummary
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
 from raftctl.cluster.models import Alarm, NodeStatus
 from raftctl.cluster.observation import Absence, Observation
+from raftctl.text import node_list
 
 _OF_ITS_NODES: Final = frozenset(
     {"answers", "engine", "life", "links", "recovering", "lag", "needs-snapshot", "applying", "armed", "timers"}
@@ -51,7 +52,10 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
     else:
         severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
         evidence = f"{line}; its process has ended" if run.running else line
-        finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=", or: ".join(commands or [run.command]))
+        fix = ", or: ".join(commands or [run.command])
+        if silent := [one.node for one in own if one.rule == "answers" and one.node is not None]:
+            fix += f"; if the run's driver cannot, start {node_list(silent)} first"
+        finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)
     return [finding, *(one for one in found if one not in own)]
 
 

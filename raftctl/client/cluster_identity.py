@@ -117,6 +117,11 @@ class ClusterIdentity:
                 self._report(f"it began empty, without the data of cluster {self._known.lost[:8]}; see: raftctl doctor")
 
     @property
+    def former_members(self) -> Mapping[str, int]:
+        """The node at each URL at which the context has met its cluster."""
+        return self._known.nodes if self._known is not None else {}
+
+    @property
     def meant(self) -> tuple[str, str] | None:
         """Name and id of the cluster, None if it is not known. A context may name the id alone."""
         if not self.id:

@@ -255,7 +255,8 @@ class Discovery:
         asking = ParallelCalls(ask)
         asking.add(asked)
         answers: dict[str, Answer] = {}
-        homes: dict[str, int] = {}
+        homes: Mapping[str, int] = {}
+        members: Mapping[str, int] = {}
         found: set[int] = set()
 
         def matters(url: str) -> bool:
@@ -264,10 +265,12 @@ class Discovery:
         while any(matters(url) for url in asked if url not in answers) and (came := asking.next()) is not None:
             answers[came[0]] = self._answer(came[1], came[0])
             own = _reject_foreign(answers, self.identity.meant).values()
-            homes, found = _ids_by_url(_members(own)), _found(own)
+            members, found = _ids_by_url(_members(own)), _found(own)
+            homes = members or (self.identity.former_members if found else {})  # an empty node may have lost its disk
             more = [url for url in homes if url not in asked and matters(url)]
             asking.add(more)
             asked += more
+        homes = members
         of_members = [url for url in homes if url in answers and not isinstance(answers[url][0], CtlError)]
         return {url: answers[url] for url in asked if url in answers and (matters(url) or url in of_members)}
 

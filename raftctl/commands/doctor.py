@@ -33,7 +33,7 @@ from raftctl.credentials.tokens import TOKENS_FILE, read_lines
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
-from raftctl.runbook.journal import RESUMABLE, is_running, read_runs
+from raftctl.runbook.journal import unfinished_runs
 from raftctl.runbook.takeover import current_run
 from raftctl.session import Session
 from raftctl.text import printable
@@ -118,7 +118,7 @@ def _gather(session: Session) -> DoctorInput:
         version=__version__,
         is_local=entry is not None and bool(entry.sandbox),
         lost_cluster=known.lost if known is not None else "",
-        unfinished_runs=_unfinished(now.cluster),
+        unfinished_runs=_unfinished(now),
         etcd=vitals_of(session, now) if now.is_etcd else Vitals(),
         run=current_run(session, now),
         backup_problem=_backup_problem(session, now),
@@ -211,11 +211,10 @@ def _authorities(session: Session) -> Sequence[Certificate]:
     ]
 
 
-def _unfinished(cluster: str) -> dict[str, list[str]]:
-    runs = [run for run in read_runs() if run.records and run.outcome in RESUMABLE]
-    return {
-        run.run_id: run.next_commands for run in runs if run.began.get("cluster") == cluster and not is_running(run.path)
-    }
+def _unfinished(observed: Observation) -> dict[str, list[str]]:
+    """On etcd the run may be a restore, which changes the id."""
+    runs = unfinished_runs(observed.cluster, "" if observed.is_etcd else observed.cluster_id)
+    return {run.run_id: run.next_commands for run in runs}
 
 
 def _item(one: Diagnosis) -> dict[str, object]:

@@ -97,7 +97,11 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
         held = read_lock(session.client)  # also if it has expired: that run may be resumed
     except CtlError as error:
         return [up, unknown("no-run", error.message, "no unfinished run")]
-    run = held.holder.run if held is not None and not is_over(held.holder.run) else unfinished_run(observed.cluster)
+    run = (
+        held.holder.run
+        if held is not None and not is_over(held.holder.run)
+        else unfinished_run(observed.cluster, observed.cluster_id)
+    )
     hint = held.advice() if held is not None and held.left_s > 0 else "finish it first; see: raftctl doctor"
     measured = f"run {printable(run)} is not over" if run else "there is none"
     return [up, finding("no-run", run is None, measured, "no unfinished run", hint=hint)]

@@ -227,14 +227,21 @@ def _began_at(run: RunFile) -> str:
     return digits.ljust(len("20261126115027834"), "0")
 
 
-def unfinished_run(cluster: str) -> str | None:
-    """Return the latest unfinished run of this machine on this cluster that no process is
-    running.
+def unfinished_runs(cluster: str, cluster_id: str) -> list[RunFile]:
+    """Return the unfinished runs of this machine on this cluster that no process is running, the
+    latest first. Those of a cluster that this one has replaced cannot go on.
+
+    Args:
+        cluster_id: empty: any cluster of that name.
     """
-    for run in read_runs():
-        if run.began.get("cluster") == cluster and run.next_commands and not is_running(run.path):
-            return run.run_id
-    return None
+    runs = [run for run in read_runs() if run.began.get("cluster") == cluster and run.outcome in RESUMABLE]
+    runs = [run for run in runs if not cluster_id or run.began.get("cluster_id", "") in {"", cluster_id}]
+    return [run for run in runs if not is_running(run.path)]
+
+
+def unfinished_run(cluster: str, cluster_id: str) -> str | None:
+    """Return the latest of `unfinished_runs` that can go on."""
+    return next((run.run_id for run in unfinished_runs(cluster, cluster_id) if run.next_commands), None)
 
 
 def is_running(path: Path) -> bool:

@@ -66,9 +66,13 @@ class HeldLock(msgspec.Struct, frozen=True):
             f"run {holder.run} ({holder.command}) by {holder.operator} on {holder.host}, since {holder.since}, {ends}"
         )
 
-    def blocking(self) -> LockHolder | None:
-        """Return the run if it blocks a new one."""
-        if self.left_s <= 0 or is_over(self.holder.run):
+    def blocking(self, cluster_id: str) -> LockHolder | None:
+        """Return the run if it blocks a new one in this cluster. A lock that came with the data of
+        another cluster, by a restore or a recovery, does not.
+        """
+        stage = self.holder.stage
+        is_foreign = stage is not None and "" not in {stage.cluster_id, cluster_id} and stage.cluster_id != cluster_id
+        if self.left_s <= 0 or is_foreign or is_over(self.holder.run):
             return None
         return LockHolder(str(self), self.advice())
 
@@ -201,7 +205,8 @@ class ClusterLock:
         """The lock of the journal file guarantees that no other process of this machine is running
         this run.
         """
-        return held.left_s <= 0 or (resuming and self._is_leftover(held.holder)) or is_over(held.holder.run)
+        cluster_id = self._stage.cluster_id if self._stage is not None else ""
+        return held.blocking(cluster_id) is None or (resuming and self._is_leftover(held.holder))
 
     def _locked(self, held: HeldLock) -> CtlError:
         hint = f"{held.advice()}; to take the lock now: --override no-lock"

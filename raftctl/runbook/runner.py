@@ -51,7 +51,7 @@ def start(session: Session, runbook: Runbook) -> None:
         return
     stopped = current_run(session, observed) if earlier is None else None
     stopped = None if stopped is None or stopped.running else stopped
-    error = _naming_unfinished(refusal(findings, plan.what), plan, stopped)
+    error = _naming_unfinished(refusal(findings, plan.what), plan, observed, stopped)
     if error is None and stopped is not None:
         session.output.warn(printable(f"{stopped.text}; this run takes its place in the cluster's record"))
     if session.flags.dry_run:
@@ -149,11 +149,15 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
             is_noted = True
 
 
-def _naming_unfinished(error: CtlError | None, plan: Plan, stopped: RunSummary | None) -> CtlError | None:
+def _naming_unfinished(
+    error: CtlError | None, plan: Plan, observed: Observation, stopped: RunSummary | None
+) -> CtlError | None:
     """Add an unfinished run to the hint of a refusal, as its steps may be the cause."""
     if error is None:
         return None
-    if (run_id := unfinished_run(plan.cluster)) is not None and run_id not in error.hint:
+    if (
+        run_id := unfinished_run(plan.cluster, "" if observed.is_etcd else observed.cluster_id)
+    ) is not None and run_id not in error.hint:
         hint = f"run {run_id} is unfinished: raftctl runs resume {run_id}, or raftctl runs abort {run_id}"
     elif run_id is None and stopped is not None:
         hint = printable(f"{stopped.text}; to finish it: {stopped.command}")

@@ -64,7 +64,7 @@ class Takeover(msgspec.Struct, frozen=True):
 def plan_run(session: Session, runbook: Runbook, observed: Observation) -> tuple[Plan, Sequence[Finding], Takeover | None]:
     """Return the plan, its rules after `--override`, and the run that it finishes, if any."""
     held = _read(session, observed)
-    holder = held.blocking() if held is not None and observed.quorum.reached else None
+    holder = held.blocking(observed.cluster_id) if held is not None and observed.quorum.reached else None
     earlier = _earlier(session, runbook, observed, held)
     fresh = None
     try:

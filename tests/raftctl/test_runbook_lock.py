@@ -42,7 +42,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 def blocking_run(client):
     held = read_lock(client)
-    return held and held.blocking()
+    return held and held.blocking("")
 
 
 def held_by(client, run: str) -> ClusterLock:

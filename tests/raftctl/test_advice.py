@@ -1,0 +1,74 @@
+"""Is advice a command that works now, and does an error own up to what was changed before it?"""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.raftctl.fake_cluster import problem, url
+from tests.raftctl.rejoin_cluster import mocked
+
+SURE = "--yes --confirm demo"
+
+
+@pytest.fixture
+def cluster(monkeypatch, clock):
+    with mocked(monkeypatch) as fake:
+        yield fake
+
+
+def fixes(raftctl, rule):
+    return [one["fix"] for one in raftctl("doctor -o json", code=None).data["findings"] if one["rule"] == rule]
+
+
+def test_two_voters_without_data_can_rejoin_in_turn(monkeypatch, raftctl):
+    with mocked(monkeypatch, 5) as cluster:
+        cluster.lose(4)
+        cluster.lose(5)
+        fix = fixes(raftctl, "life")[0]
+        assert fix == "raftctl rejoin-node 4 --blank --override others-healthy"
+        raftctl(f"{fix.removeprefix('raftctl ')} --dry-run")
+
+
+def test_advice_says_what_stands_in_its_way(cluster, raftctl):
+    cluster.lose(3)
+    cluster.target(2).update(revert_armed=True)
+    assert fixes(raftctl, "life") == ["raftctl rejoin-node 3 --blank; that is refused at present: node 2 may revert"]
+
+
+def test_member_that_missed_a_change_can_be_given_an_address(cluster, raftctl):
+    cluster.target(3).update(state="unreachable")
+    cluster.nodes[3]["membership"] = {**cluster.nodes[3]["membership"], "log_id": None}
+    raftctl(f"member set-address 3=127.0.0.1:9303,{url(3)} --dry-run")
+
+
+def test_only_endpoint_without_data_does_not_hide_its_cluster(cluster, raftctl):
+    raftctl.config.write_text(f'current-context = "demo"\n[contexts.demo]\nendpoints = {json.dumps([url(3)])}\n')
+    raftctl("status")
+    cluster.lose(3)
+    cluster.nodes[3] |= {"membership": {"configs": [], "nodes": {}, "log_id": None}, "leader": None, "cluster_id": ""}
+    assert fixes(raftctl, "life") == ["raftctl rejoin-node 3 --blank"]
+
+
+def test_run_that_is_refused_after_a_transfer_does_not_exit_with_5(cluster, raftctl):
+    def spoil(request):
+        if cluster.leader != 1:
+            cluster.nodes[1]["free_bytes"] = 1
+
+    cluster.hooks.append(spoil)
+    assert "nothing more was changed" in raftctl(f"rejoin-node 1 {SURE}", code=8).err
+
+
+def test_transfer_is_repeated_after_a_change_of_the_term(cluster, raftctl):
+    cluster.answers("/v1/trigger/transfer-leader", problem(412, "precondition_failed"))
+    raftctl(f"rejoin-node 1 {SURE}")
+
+
+@pytest.mark.parametrize(("cluster_id", "code"), [("c" * 32, 5), ("d" * 32, 0)])
+def test_lock_that_came_with_another_clusters_data_blocks_nothing(cluster, raftctl, cluster_id, code):
+    stage = {"cluster_id": cluster_id, "what": "drain", "command": "raftctl drain 2", "goal": "", "titles": {}, "nodes": []}
+    holder = dict.fromkeys(("run", "command", "operator", "host", "since", "token"), "x")
+    holder |= {"pid": 1, "expires_at": "2999-01-01T00:00:00Z", "stage": stage | {"progress": {}}}
+    cluster.keys[b"raftctl/lock"] = (json.dumps(holder).encode(), 5)
+    raftctl(f"rejoin-node 3 {SURE}", code=code)
