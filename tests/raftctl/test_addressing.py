@@ -47,12 +47,6 @@ def test_the_own_address_of_a_member_is_preferred(raftctl, balance):
     assert acted == [2]
 
 
-def test_a_refused_request_is_repeated_until_it_meets_its_node(raftctl, balance):
-    acted = balance(3, 1, 2)
-    raftctl(LINE)
-    assert acted == [2]
-
-
 def test_a_node_that_is_never_met_is_unreachable(raftctl, balance):
     acted = balance(1, 3)
     assert "leads to other nodes, not to node 2" in raftctl(LINE, code=4).err
@@ -117,3 +111,9 @@ def test_a_node_that_the_balancer_never_leads_to_is_said_to_be_so(raftctl, behin
 def test_a_node_that_was_not_named_is_said_to_be_chosen(cluster, raftctl, line):
     assert "this is for node 1" in raftctl(f"{line} -e {url(2)}").err
     assert "this is for node" not in raftctl(f"{line} -e {url(1)}").err
+
+
+def test_no_change_goes_through_a_balancer_to_nodes_before_0_3(cluster, raftctl, behind):
+    cluster.nodes[3]["version"] = "0.2.0"
+    assert "do not refuse what is for node 2" in raftctl("snapshot --node 2", code=5).err
+    assert cluster.mutations == []

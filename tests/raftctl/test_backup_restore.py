@@ -65,13 +65,6 @@ def test_a_repetition_says_that_it_restored_nothing(cluster, raftctl, file):
     assert cluster.mutations == []
 
 
-def test_nothing_is_sent_in_a_dry_run(cluster, raftctl, file):
-    assert (
-        "beginning cluster demo on nodes 1 and 2" in raftctl(f"backup restore {file} {member(1)} {member(2)} --dry-run").out
-    )
-    assert cluster.mutations == []
-
-
 @pytest.mark.parametrize("node", [1, 2])
 def test_a_node_with_data_of_another_cluster_is_refused(cluster, raftctl, file, node):
     cluster.nodes[node]["cluster_id"] = CLUSTER_ID

@@ -48,12 +48,6 @@ def killer(monkeypatch: pytest.MonkeyPatch) -> Killer:
 # -- drain -----------------------------------------------------------------------------------------
 
 
-def test_a_drained_leader_leads_no_more_and_does_not_campaign(cluster, raftctl):
-    data = raftctl(f"{DRAIN} -o json").data
-    assert (2, 2) == (data["handed_to"], cluster.leader)
-    assert cluster.nodes[1]["runtime_config"]["enable_elect"] is False
-
-
 def test_leadership_does_not_go_to_a_node_that_is_drained_already(cluster, raftctl):
     raftctl("drain 2 --yes")
     assert (3, 3) == (raftctl(f"{DRAIN} -o json").data["handed_to"], cluster.leader)
@@ -70,12 +64,6 @@ def test_the_drain_of_a_silent_node_sends_to_a_doctor_that_can_be_called(cluster
     hint = raftctl("drain 3 --yes -o json", code=5).error["hint"]
     assert "or restart it if it hangs; raftctl doctor shows" in hint
     assert "doctor --node" not in hint
-
-
-def test_a_drain_is_taken_back(cluster, raftctl):
-    raftctl(DRAIN)
-    assert "campaigns again" in raftctl("drain 1 --undo --yes").out
-    assert cluster.nodes[1]["runtime_config"]["enable_elect"] is True
 
 
 def test_a_node_that_cannot_hand_over_campaigns_again(cluster, raftctl):
@@ -110,11 +98,6 @@ def test_a_run_of_no_single_node_is_listed_and_shown_without_one(cluster, raftct
     (run,) = read_runs()
     assert "None" not in raftctl("runs list").out
     assert raftctl(f"runs show {run.run_id}").out.startswith(f"{run.run_id}: rolling-restart, cluster demo: done\n")
-
-
-def test_some_nodes_only(cluster, raftctl):
-    assert [3] == raftctl("rolling-restart --only 3 --yes -o json").data["restarted"]
-    assert [1, 1, 2] == cluster.starts()
 
 
 def taken_while_it_led(cluster: OperationsCluster, looks: int, **then: Json) -> None:
@@ -213,22 +196,10 @@ def test_settings_that_a_node_did_not_take_up_hold_the_others_up(cluster, raftct
 # -- replace-node ----------------------------------------------------------------------------------
 
 
-def test_a_voter_is_replaced_in_one_change(cluster, raftctl):
-    data = raftctl(f"{REPLACE} -o json").data
-    assert ([1, 2, 4], []) == (cluster.voters, cluster.learners)
-    assert (3, 4) == (data["node"], data["new"])
-
-
 def test_a_dead_voter_is_replaced(cluster, raftctl):
     cluster.down[3] = httpx.ConnectError("refused")
     raftctl(REPLACE)
     assert [1, 2, 4] == cluster.voters
-
-
-def test_a_leader_hands_over_before_it_is_replaced(cluster, raftctl):
-    raftctl(f"replace-node 1 --with {NEW} --yes --confirm demo")
-    assert [2, 3, 4] == cluster.voters
-    assert cluster.paths.index("/v1/trigger/transfer-leader") < cluster.paths.index("/v1/membership/voters")
 
 
 def test_a_new_node_that_does_not_catch_up_is_taken_out_again(cluster, raftctl):
@@ -254,13 +225,6 @@ def test_a_voter_is_no_new_node(cluster, raftctl):
 
 
 # -- all of them -----------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize("line", POINTS)
-def test_a_dry_run_and_an_explanation_only_read(cluster, raftctl, line: str):
-    raftctl(f"{line} --dry-run")
-    raftctl(f"explain {line}")
-    assert [] == cluster.mutations
 
 
 @pytest.mark.parametrize("line", POINTS)

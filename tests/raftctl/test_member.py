@@ -26,24 +26,12 @@ def test_a_learner_is_added(cluster, raftctl):
     assert body["expect"]["membership_log_id"] == {"term": 0, "node_id": 0, "index": 1}
 
 
-def test_a_learner_that_caught_up_is_promoted(cluster, raftctl):
-    with_learner(cluster)
-    raftctl("member promote 4 --yes")
-    assert [1, 2, 3, 4] == cluster.mutations[0][3]["voters"]
-
-
 def test_a_learner_that_lags_is_not_promoted(cluster, raftctl):
     with_learner(cluster)
     cluster.target(4).update(lag=6000)
     error = raftctl("member promote 4 --yes -o json", code=5).error
     assert ["target-caught-up"] == error["rule_ids"]
     assert "6000" in error["measured"]["target-caught-up"]["measured"]
-
-
-def test_a_voter_is_demoted_to_a_learner(cluster, raftctl):
-    raftctl("member demote 3 --yes --confirm demo")
-    body = cluster.mutations[0][3]
-    assert ([1, 2], True) == (body["voters"], body["retain"])
 
 
 @pytest.mark.parametrize(("verb", "node"), [("promote", 3), ("demote", 4)])

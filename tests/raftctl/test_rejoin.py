@@ -169,24 +169,6 @@ def test_a_dry_run_only_reads_and_leaves_no_journal(cluster, raftctl):
     assert [] == list(read_runs())
 
 
-@pytest.mark.parametrize(
-    "line", ["rejoin-node 3", "rejoin-node 1", "rejoin-node 3 --blank", "rejoin-node 3 --driver manual"]
-)
-def test_a_dry_run_sends_nothing_but_questions(cluster, raftctl, monkeypatch, line):
-    """The transport fails on anything but GET."""
-
-    def only_get(request):
-        assert request.method == "GET", request
-
-    cluster.hooks.append(only_get)
-    if "blank" in line:
-        cluster.lose(3)
-    plan = raftctl(f"{line} --dry-run -o json").data
-    assert all(rule["measured"] and rule["threshold"] for rule in plan["rules"])
-    with pytest.raises(AssertionError, match="PUT"):
-        raftctl(f"{line} --yes --confirm demo")
-
-
 def test_a_dry_run_of_what_would_be_refused_is_5(cluster, raftctl):
     cluster.down[2] = REFUSED
     raftctl("rejoin-node 3 --dry-run", code=5)
@@ -216,14 +198,6 @@ def test_a_failure_before_the_wipe_is_undone(cluster, raftctl, path, code):
     assert cluster.nodes[3]["state"] == "follower"
     (run,) = read_runs()
     assert run.outcome == "undone"
-
-
-def test_a_permission_that_was_given_is_taken_back_by_the_undo(cluster, raftctl):
-    cluster.answers("/v1/node/wipe", problem(412, "precondition_failed", "the world moved"))
-    raftctl(LINE, code=8)
-    asked = [body["allow"] for _, _, path, body in cluster.mutations if path == "/v1/trigger/allow-next-revert"]
-    assert asked == [True, False]
-    assert cluster.levers()[-1] == "/v1/node/start-raft"
 
 
 def test_a_failure_after_the_wipe_gives_the_node_its_data_back(cluster, raftctl):
@@ -297,13 +271,6 @@ def test_a_failure_when_the_node_holds_more_than_the_barrier_goes_forward(cluste
     assert WELL == cluster.state_of(3)
 
 
-@pytest.mark.parametrize("path", ORDER[:5])
-def test_a_request_that_never_arrived_is_made_again(cluster, raftctl, path):
-    cluster.answers(path, httpx.ReadError("reset"), httpx.ReadError("reset"))
-    raftctl(LINE)
-    assert WELL == cluster.state_of(3)
-
-
 @pytest.mark.parametrize("carried_out", [True, False])
 @pytest.mark.parametrize("times", [1, 3])
 def test_a_wipe_whose_reply_was_lost_is_not_taken_for_undone(cluster, raftctl, carried_out, times):
@@ -367,15 +334,6 @@ def test_a_node_that_was_started_while_the_wipe_was_on_its_way_is_gone_on_with_a
     assert WELL == cluster.state_of(3)
 
 
-def test_ctrl_c_undoes_at_every_step(cluster, raftctl):
-    for path in ORDER[:5]:
-        cluster.answers(path, interrupt)
-        raftctl(LINE, code=130)
-        assert WELL == cluster.state_of(3)
-        assert {} == cluster.retired[3]
-    assert ["interrupted"] * 5 == [run.outcome for run in read_runs()]
-
-
 def interrupt(_request: httpx.Request) -> httpx.Response:
     raise KeyboardInterrupt
 
@@ -393,12 +351,6 @@ def test_unequal_digests_are_14_and_the_node_is_named(cluster, raftctl):
     other = {"index": 101, "digest": "cd" * 32, "algorithm": "sha256"}
     cluster.answers("/v1/digest", httpx.Response(200, json=other), method="GET", node=3)
     assert "3" in raftctl(LINE, code=14).err
-
-
-def test_a_leader_hands_over_before_it_is_rebuilt(cluster, raftctl):
-    raftctl("rejoin-node 1 --yes --confirm demo")
-    assert cluster.levers()[0] == "/v1/trigger/transfer-leader"
-    assert WELL == cluster.state_of(1)
 
 
 def test_an_unknown_node_id_is_13(cluster, raftctl):

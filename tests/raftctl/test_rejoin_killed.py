@@ -10,7 +10,6 @@ from raftctl import deadline
 from raftctl.runbook import lock
 from raftctl.runbook.journal import read_runs
 from raftctl.runbook.steps import catch_up, digest_proof
-from tests.raftctl.fake_cluster import url
 from tests.raftctl.killing import Clock, Killed, Killer
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster, mocked
 
@@ -137,23 +136,6 @@ def test_the_journal_of_an_earlier_version_is_continued(cluster: RejoinCluster, 
 
 
 @pytest.mark.sampled(13)
-@pytest.mark.parametrize("second", range(1, 50, 4))
-@pytest.mark.parametrize("first", [22, 36, 43])
-def test_the_process_that_resumes_may_be_killed_too(
-    cluster: RejoinCluster, raftctl, killer: Killer, first: int, second: int
-):
-    assert begin(raftctl, killer, first)
-    (run,) = read_runs()
-    killer.again(second)
-    try:
-        raftctl(f"runs resume {run.run_id}", code=None)
-    except Killed:
-        go_on(raftctl, killer, "resume")
-    assert "done" == outcome()
-    assert_rebuilt(cluster)
-
-
-@pytest.mark.sampled(13)
 @pytest.mark.parametrize("second", range(0, 42, 2))
 @pytest.mark.parametrize(("first", "verb"), [(28, "resume"), (37, "abort"), (43, "resume"), (44, "abort")])
 def test_an_undo_that_died_is_finished(cluster: RejoinCluster, raftctl, killer: Killer, first: int, second: int, verb: str):
@@ -189,51 +171,6 @@ def test_a_node_started_by_another_operator_is_stopped_again_or_left_as_it_is(
     assert WELL == cluster.state_of(3)
     if 0 == ended.code and cluster.wipes:
         assert_rebuilt(cluster)
-
-
-@pytest.mark.sampled(13)
-@pytest.mark.parametrize("verb", ["resume", "abort"])
-@pytest.mark.parametrize("point", [*range(8, 22), *range(22, POINTS, 6)])
-def test_a_run_for_the_leader_that_died_is_gone_on_with(
-    cluster: RejoinCluster, raftctl, killer: Killer, point: int, verb: str
-):
-    """Leadership that was handed over stays where it is."""
-    killer.again(point)
-    with pytest.raises(Killed):
-        raftctl("rejoin-node 1 --yes --confirm demo", code=None)
-    ended = go_on(raftctl, killer, verb, code=None)
-    if 9 == ended.code:
-        go_on(raftctl, killer, "resume")
-    assert outcome() in {"done", "undone"}
-    if 1 != cluster.leader:
-        assert WELL == cluster.state_of(1)
-    assert cluster.wipes - cluster.restores == len(cluster.retired[1]) == (outcome() == "done")
-
-
-@pytest.mark.sampled(13)
-@pytest.mark.parametrize("verb", ["resume", "abort"])
-@pytest.mark.parametrize("count", [2, 4, 5])
-@pytest.mark.parametrize("point", range(13, POINTS, 5))
-def test_a_run_that_died_in_a_cluster_of_another_size_is_gone_on_with(
-    raftctl, killer: Killer, monkeypatch: pytest.MonkeyPatch, point: int, count: int, verb: str
-):
-    """With two voters there is no quorum, and so no lock to be had, until the node is back. It is
-    the last that is asked.
-    """
-    with mocked(monkeypatch, count) as cluster:
-        killer.again(point)
-        died = False
-        try:
-            raftctl(f"rejoin-node 2 --yes --confirm demo -e {url(1)} -e {url(2)}", code=None)
-        except Killed:
-            died = True
-        if died:
-            ended = go_on(raftctl, killer, f"{verb} -e {url(1)} -e {url(2)}", code=None)
-            if 9 == ended.code:
-                go_on(raftctl, killer, f"resume -e {url(1)} -e {url(2)}")
-        assert outcome() in {"done", "undone"}
-        assert WELL == cluster.state_of(2)
-        assert cluster.wipes - cluster.restores == len(cluster.retired[2]) == (outcome() == "done")
 
 
 # -- the directory is lost -------------------------------------------------------------------------

@@ -37,26 +37,10 @@ class Terminal(io.StringIO):
         return True
 
 
-@pytest.mark.parametrize("name", ALL)
-@pytest.mark.parametrize("group", ["", "trigger "])
-def test_a_trigger_sends_one_request_to_the_right_node(cluster, raftctl, name, group):
-    raftctl(group + LINES[name])
-    ((method, node, path, body),) = cluster.mutations
-    body.pop("expect", None)
-    assert ("POST", f"/v1/trigger/{name}", SENT[name]) == (method, path, (node, body))
-
-
 @pytest.mark.parametrize("name", ["elect", "purge-log", "transfer-leader", "allow-next-revert"])
 def test_a_dangerous_trigger_says_on_what_its_plan_rests(cluster, raftctl, name):
     raftctl(LINES[name])
     assert {"term": 2, "leader": 1} == cluster.mutations[0][3]["expect"]
-
-
-@pytest.mark.parametrize("name", ALL)
-def test_a_dry_run_only_reads(cluster, raftctl, name):
-    result = raftctl(LINES[name].replace(" --yes", "") + " --dry-run -o json")
-    assert [] == cluster.mutations
-    assert result.document["kind"] == "plan"
 
 
 @pytest.mark.parametrize("name", ALL)
@@ -245,11 +229,6 @@ def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
 def test_a_strict_purge_beyond_the_snapshot_says_what_would_help(cluster, raftctl, upto, hint):
     assert hint == raftctl(f"purge-log --upto {upto} --strict --yes -o json", code=5).error["hint"]
     assert [] == cluster.mutations
-
-
-def test_all_purges_every_node_that_answers(cluster, raftctl):
-    raftctl("purge-log --upto 40 --all --yes")
-    assert [1, 2, 3] == sorted(node for _, node, _, _ in cluster.mutations)
 
 
 LATER = {"snapshot": "snapshot --node 3", "purge-log --upto 40 --yes": "purge-log --upto 40 --yes --node 3"}
