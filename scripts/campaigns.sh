@@ -60,5 +60,5 @@ export MARKS="exhaustive or hypothesis"
 side_by_side test-plain "${others}simulate-rejoins BUILD=$build"
 # Real processes leave the processors idle most, so the longer campaigns run beside them.
 # `-o compiled` leaves the copy alone while it is in use.
-side_by_side "-o compiled acceptance BUILD=$build" "-o compiled simulate-slice $traces BUILD=$build"
+side_by_side "-o compiled acceptance BUILD=$build" "-o compiled simulate-slice simulate-operator COMMANDS=2000 FIRST=1 JOBS=1 $traces BUILD=$build"
 [ -z "$left_out" ] || printf '\nleft out:%s\n' "$left_out"

@@ -20,6 +20,7 @@ import pickle
 import pkgutil
 import random
 import select
+import shlex
 import shutil
 import signal
 import sys
@@ -130,6 +131,10 @@ class Job:
         self.outcome()
 
 
+def _profile(options):
+    return {"is_rough": options.rough, "focus": options.focus}
+
+
 def shortest(seed, outcome, options):
     """Return the outcome of the fewest steps and events found that violate the same oracle."""
     size, replays = max(1, len(outcome.labels) // 2), 0
@@ -137,7 +142,7 @@ def shortest(seed, outcome, options):
         start = 0
         while start < len(outcome.labels) and replays < _REPLAYS_MAX:
             labels, replays = outcome.labels, replays + 1
-            shorter = Job(seed, is_rough=options.rough, only={*labels[:start], *labels[start + size :]}).outcome()
+            shorter = Job(seed, **_profile(options), only={*labels[:start], *labels[start + size :]}).outcome()
             if shorter.kind == outcome.kind:
                 outcome = shorter
             else:
@@ -151,6 +156,7 @@ def report(seed, outcome, options):
     if outcome.kind:
         print(f"\nseed {seed} fails: {outcome.text}")
         more = " --rough" * options.rough + f" --fault {options.fault}" * bool(options.fault)
+        more += "".join(f" --focus {shlex.quote(name)}" for name in options.focus)
         print(f"again: python -m tests.operator --seed {seed} --only {','.join(outcome.labels) or 'none'}{more} --trace")
 
 
@@ -161,7 +167,7 @@ def summary(counts, events):
     print(f"\n{'COMMAND':22}{'RUNS':>7}  EXIT CODES")
     for name, codes in sorted(by_command.items(), key=lambda item: -item[1].total()):
         print(f"{name:22}{codes.total():7}  {', '.join(f'{code}: {count}' for code, count in codes.most_common())}")
-    print("\nevents:", ", ".join(f"{name.strip('_').replace('_', ' ')} {count}" for name, count in events.most_common()))
+    print("\nevents:", ", ".join(f"{name} {count}" for name, count in events.most_common()))
 
 
 def campaign(options):
@@ -180,7 +186,7 @@ def campaign(options):
     try:
         while True:
             while len(jobs) < options.jobs and counts.total() < options.commands and done + len(jobs) != options.seeds:
-                jobs.append(Job(next(seeds), is_rough=options.rough, is_traced=options.trace))
+                jobs.append(Job(next(seeds), **_profile(options), is_traced=options.trace))
             if not jobs:
                 break
             job = select.select(jobs, [], [])[0][0]
@@ -214,6 +220,7 @@ def main():
     parser.add_argument("--first", type=lambda text: int(time.time() if text == "new" else text), default=1, help="or: new")
     parser.add_argument("--jobs", type=int, default=1, help="seeds at a time")
     parser.add_argument("--rough", action="store_true", help="mostly runbooks, and faults in every command")
+    parser.add_argument("--focus", action="append", default=[], help="only this command, event or procedure; repeatable")
     parser.add_argument("--keep-going", action="store_true", help="list the seeds that fail, and shorten none")
     parser.add_argument("--seed", type=int, help="print all that happens with this seed")
     parser.add_argument("--only", type=lambda text: set(text.split(",")), help="with --seed: these steps and events")
@@ -230,7 +237,7 @@ def main():
     load()
     if options.seed is None:
         return 1 if campaign(options) else 0
-    outcome = Job(options.seed, only=options.only, is_traced=options.trace, is_rough=options.rough).outcome()
+    outcome = Job(options.seed, only=options.only, is_traced=options.trace, **_profile(options)).outcome()
     report(options.seed, shortest(options.seed, outcome, options) if options.shorten and outcome.kind else outcome, options)
     return 1 if outcome.kind else 0
 

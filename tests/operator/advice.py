@@ -7,14 +7,13 @@ import re
 import shlex
 
 from tests.operator import events, procedures
-from tests.operator.kernel import kernel, sleep
+from tests.operator.kernel import sleep
 from tests.operator.machine import ELECTION_S
 from tests.operator.oracles import perform
 from tests.operator.procedures import SURE
 
 COMMANDS_MAX = 10
 ROUNDS_MAX = 16
-LOCK_S = 150.0
 _COMMAND = re.compile(r"raftctl ((?:[a-z][\w-]*)(?: (?:--?[\w-]+|[\w./:=,'-]*\w'?))*)")
 _PROSE = re.compile(r",? (?:or|unless|continues|finishes|undoes|writes|shows|starts|adds|lists|then|as|and) .*")
 _ONLY_LOOKS = ("status", "doctor", "watch", "top", "nodes", "runs list", "runs show", "context show", "context list")
@@ -41,9 +40,8 @@ class Operator:
                 return
             if not any(self._follow(one["fix"] or "", one["node"], desk) for desk, one in findings):
                 sleep(ELECTION_S)
-                if world.has_open_run:
-                    world.note("  the operator waits for the lock to expire")
-                    kernel.epoch += LOCK_S
+                if world.let_lock_expire():
+                    self._tried.clear()
             if len(self.typed) > COMMANDS_MAX:
                 break
         if not world.violations:
@@ -154,7 +152,7 @@ class Operator:
 
 BY_HAND = {
     r"(?:start|bring back) nodes? [\d, and]*\d": Operator.start,
-    r"^start its process": Operator.start,
+    r"(?:^|first: )start its process": Operator.start,
     r"^start its process(?=,)": Operator.start_empty,
     r"^stop its process": Operator.stop,
     r"move its data directory away": Operator.empty,

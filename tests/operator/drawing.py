@@ -261,10 +261,11 @@ def draw_line(world, rng, names=None):
     """Return a command with its own arguments."""
     names = names or list(DRAWS)
     weights = [DRAWS[name][0] for name in names]
-    while True:
+    for _ in range(100):
         (name,) = rng.choices(names, weights)
         if (words := DRAWS[name][1](world, rng)) is not None:
             return [*name.split(), *map(str, words)]
+    return ["status"]
 
 
 def draw_manner(world, rng, line):
@@ -297,7 +298,7 @@ def draw_manner(world, rng, line):
         words += [word for url in chosen for word in ("-e", url)]
         words += maybe(rng, 0.9 * world.has_tokens, "--token-file", str(world.root / "admin.token"))
         manner["reaches_only_balancer"] = BALANCER in chosen[0] and rng.random() < 0.7
-    elif way > 0.9 and world.way == "balancer":
+    elif way > 1 - world.hidden_share and world.way == "balancer":
         manner["reaches_only_balancer"] = True
     return words, manner
 

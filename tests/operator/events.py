@@ -192,13 +192,17 @@ WEIGHTS = {
 }
 
 
+def name_of(event):
+    return event.__name__.strip("_").replace("_", " ")
+
+
 def happen(world, event, rng, command=None, moment=""):
     """Let an event happen; return it if it is the fate of a request."""
     at, place = kernel.now, len(world.log)
     text = event(world, rng, command)
     if text:
         world.disturbances += 1
-        world.events[event.__name__] += 1
+        world.events[name_of(event)] += 1
         if command is not None and event in {move_leadership, client_writes} and "is tried" not in text:
             command.everyday_events += 1
         world.log.insert(place, f"{at - 1000:8.2f}    * {moment}{': ' * bool(moment)}{text}")

@@ -41,6 +41,7 @@ def _repeat(world, words, manner):
             if machine.id in command.nodes:
                 machine.start()
         world.settle(world.leader)
+        world.let_lock_expire()
         for run, first in list(world.runs.items()):
             if first is command and not first.has_ended:
                 perform(world, ["runs", "resume", run, *SURE])

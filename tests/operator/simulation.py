@@ -13,12 +13,14 @@ from dataclasses import dataclass, field
 
 from tests.operator import drawing, events, procedures
 from tests.operator.advice import Operator
+from tests.operator.events import name_of
 from tests.operator.kernel import kernel, sleep
 from tests.operator.oracles import perform, raise_violations
 from tests.operator.procedures import SURE
 from tests.operator.world import KEYS, Violation, World
 
 STEPS = 120
+_PROCEDURES = {"restore": procedures.restore, "recovery": procedures.lose_majority}
 _ILL_STEPS_MAX = 5
 """Steps in a row that an unhealthy cluster has to bear."""
 _CHANGING = [
@@ -43,17 +45,28 @@ class Simulation:
     Args:
         only: The labels of the steps and events to carry out; None: all.
         is_rough: Draw only commands that change something, most of them runbooks, and let each meet faults.
+        focus: Draw only these commands, events or procedures ("recovery", "restore"), in a third of
+            the steps; "balancer": mostly nothing else is reachable.
     """
 
-    def __init__(self, root, seed, *, steps=STEPS, only=None, is_traced=False, is_rough=False):
+    def __init__(self, root, seed, *, steps=STEPS, only=None, is_traced=False, is_rough=False, focus=()):
         self.seed, self.steps, self.only, self.labels = seed, steps, only, []
         random.seed(seed)
         self.rng = rng = random.Random(f"{seed}")
         self.world = World(root, rng, is_traced=is_traced)
         self.fault_share = max(rng.choice((0.1, 0.2, 0.2, 0.4)), is_rough)
         self.names = [*_CHANGING, *[name for name in _CHANGING if drawing.is_long(name.split())] * 3] if is_rough else None
+        self.procedures, self.procedure_share = [procedures.restore, *[procedures.lose_majority] * 2], 0.007
+        if focus:
+            self.steps //= 3
+            self.names = [name for name in focus if name in drawing.DRAWS] or self.names
+            self.procedures = [_PROCEDURES[name] for name in focus if name in _PROCEDURES]
+            self.procedure_share = 0.3 * bool(self.procedures)
         weights = events.WEIGHTS | {self._second_operator: 8}
         self.weights = {event: weight * rng.choice((0.1, 1, 1, 3)) for event, weight in weights.items()}
+        self.weights = {event: 1 for event in weights if name_of(event) in focus} or self.weights
+        if "balancer" in focus:
+            self.world.way, self.world.hidden_share = "balancer", 0.8
         self._ill_steps = 0
         drawing.write_runbooks(root)
 
@@ -118,8 +131,8 @@ class Simulation:
             events.happen(world, events.client_writes, rng)
         elif kind < 0.1 + min(self.fault_share, 0.5) / 5:
             events.happen(world, self._draw_event(rng), rng)
-        elif kind > 0.993:
-            procedure = rng.choice((procedures.restore, procedures.lose_majority, procedures.lose_majority))
+        elif kind > 1 - self.procedure_share:
+            procedure = rng.choice(self.procedures)
             procedure(world, rng, {"events": self._draw_events(label, rng, is_long=True)})
         else:
             repeats = kind > 0.95 and world.last_words is not None and world.last_words[:2] != ["backup", "save"]
@@ -151,7 +164,7 @@ class Simulation:
         """Begin another command beside the first, which goes on at once, or after it."""
         if command is None:
             return None
-        line = drawing.draw_line(world, rng, _CHANGING)
+        line = drawing.draw_line(world, rng, self.names or _CHANGING)
         desk = world.runs[line[-1]].desk if line[-1] in world.runs else world.desks[1]
         helper = world.chance.spawn(lambda: perform(world, [*line, *SURE, "--timeout", "10s"], desk=desk))
         command.helpers.append(helper)

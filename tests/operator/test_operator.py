@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from raftctl.cli.command_table import COMMANDS
 from tests.operator.drawing import DRAWS, IN_PROCEDURES, NOT_SIMULATED
+from tests.operator.known_faults import FAULTS
+from tests.simulation.mutants import fits
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -24,5 +29,24 @@ def test_every_command_is_simulated_or_excused():
 
 
 def test_slice_of_seeds_passes():
-    ended = simulate("--seeds", 2)
+    ended = simulate("--seeds", 1)
     assert ended.returncode == 0, ended.stdout + ended.stderr
+
+
+@pytest.mark.exhaustive
+def test_seed_gives_the_same_run_twice():
+    first, second = (simulate("--seed", 3, "--rough", "--focus", "rejoin-node") for _ in range(2))
+    assert "rejoin-node" in first.stdout
+    assert first.stdout == second.stdout
+
+
+@pytest.mark.exhaustive
+def test_failure_prints_seed_and_shortest_sequence():
+    ended = simulate("--seed", 1, "--fault", "dry_run_acts", "--rough", "--focus", "snapshot", "--shorten")
+    assert ended.returncode == 1
+    assert re.search(r"again: python -m tests.operator --seed 1 --only \d+ ", ended.stdout)
+
+
+@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
+def test_known_fault_fits_the_code(fault):
+    assert fits(fault) == ""

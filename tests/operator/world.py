@@ -64,6 +64,8 @@ class World:
         self.store = rng.choice(["memory"] * 5 + ["disk"] * 2 + ["application"] * 2)
         self.has_tokens = rng.random() < 0.4
         self.way = rng.choice(["all"] * 5 + ["one", "balancer", "balancer", "dead", "foreign"])
+        self.hidden_share = 0.1
+        """Of the commands through a balancer, those that reach nothing else."""
         self.old_share = rng.choice([0.0, 0.0, 0.0, 0.5, 1.0])
         self._old = {node for node in NODE_IDS if rng.random() < self.old_share}
         self.desks = [Desk(root, "laptop", "127.5.0.1"), Desk(root, "runner", "127.5.0.2")]
@@ -152,6 +154,13 @@ class World:
         """Whether a run may hold the lock of the cluster."""
         leader = self.leader()
         return leader is None or self.machines[leader.me.node_id].node.store.get(b"raftctl/lock") is not None
+
+    def let_lock_expire(self):
+        """Move all wall clocks on, which costs less than waiting; return whether there is a lock."""
+        if self.has_open_run:
+            self.note("  the operator waits for the lock to expire")
+            kernel.epoch += 150.0
+        return self.has_open_run
 
     def adopt(self, cluster_id):
         """Make another cluster the one that the oracles judge."""

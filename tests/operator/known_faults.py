@@ -1,0 +1,220 @@
+"""Faults that raftctl has had, each as a small change of its source: what the operator simulator
+must find.
+
+    python -m tests.operator.known_faults [NAME…]      hunt them, and print their rows of the table
+
+A change must fit exactly once. docs/operator-simulator.md has the table.
+"""
+
+# ruff: noqa: T201 (this is a command, and printing is what it does)
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from dataclasses import dataclass
+
+from tests.simulation.known_bugs import Edit, Mutant
+from tests.simulation.mutants import ROOT, put_in
+
+SEEDS_MAX = 15
+
+
+@dataclass(frozen=True)
+class Fault(Mutant):
+    """`by`: the commands and events that the simulator draws to find it. `rule`: the one of the six that it breaks."""
+
+    rule: int
+
+
+def fault(name, rule, focus, breaks, *changes):
+    """Return a fault. Each change is a module below raftctl, its old text, and the new one."""
+    return Fault(name, breaks, tuple(Edit(f"raftctl.{module}", old, new) for module, old, new in changes), focus, rule)
+
+
+_NO_NODE_NAMED = (
+    "client.addressing",
+    '    named = {**(headers or {}), "x-raft-node": str(node)}\n    for _ in range(TRIES_MAX):\n',
+    "    return http.send(method, url, body=body, headers=headers, wait_s=wait_s, within_s=within_s)\n    for _ in ():\n",
+)
+FAULTS = (
+    fault(
+        "request_names_no_node",
+        1,
+        "snapshot, balancer, client writes",
+        "behind a balancer another node is purged or stopped",
+        _NO_NODE_NAMED,
+    ),
+    fault(
+        "old_nodes_behind_a_balancer",
+        1,
+        "snapshot, balancer, client writes",
+        "a node of 0.2 carries out what is meant for another",
+        ("client.discovery", "if self._has_old_nodes and url", "if False and url"),
+    ),
+    fault(
+        "any_cluster_will_do",
+        1,
+        "snapshot, client writes",
+        "a command changes another cluster that answers at an endpoint",
+        ("output.prompt", "if named is not None and named != cluster:", "if False:"),
+    ),
+    fault(
+        "rejected_token_is_silence",
+        2,
+        "recovery",
+        "`recover plan` gives up nodes that answer 401",
+        ("checks.recovery", "    if signs.unidentified:\n        return not_identified(rule, required, signs)\n", ""),
+    ),
+    fault(
+        "accepted_is_done",
+        2,
+        "transfer-leader, meet fate",
+        "a change whose reply was lost counts as done",
+        ("actions.perform", "        if sent.reply.observed:\n", "        if True:\n"),
+    ),
+    fault(
+        "empty_node_belongs_to_nobody",
+        2,
+        "backup save, backup restore, lose disk",
+        "`backup restore` makes a second cluster of a member that lost its disk",
+        ("checks.restore_rules", "if not any(shares_address(address, member) for member in members.values()):", "if True:"),
+    ),
+    fault(
+        "keys_change_beyond_the_plan",
+        3,
+        "backup save, backup restore-keys, client writes",
+        "`restore-keys` overwrites what a client wrote while the question was open",
+        ("actions.key_changes", 'return [check, {"op": "put"', 'return [{"op": "put"'),
+        ("actions.key_changes", 'return [check, {"op": "delete"', 'return [{"op": "delete"'),
+    ),
+    fault(
+        "empty_prefix_needs_no_name",
+        3,
+        "backup save, backup restore-keys, lose disk, kv put",
+        '`--prefix "" --yes` rolls back the whole store',
+        ("actions.action", "if self.deleted or (self.replaced and self.is_cluster_wide):", "if False:"),
+    ),
+    fault(
+        "stale_plan_sets_the_voters",
+        3,
+        "member add, member promote, member demote, second operator",
+        "a change of members undoes one that was made since its plan",
+        ("actions.membership", "send=lambda: send(_expectation(leader)),", "send=lambda: send(None),"),
+    ),
+    fault(
+        "dry_run_acts",
+        3,
+        "snapshot",
+        "`--dry-run` carries out the plan",
+        ("actions.perform", "        _show_plans(session, judged)\n        return False\n", "        return True\n"),
+        ("client.http", 'if self._read_only and method != "GET":', "if False:"),
+    ),
+    fault(
+        "refused_after_a_change",
+        3,
+        "member add, member remove, kill node",
+        "a command that has changed the cluster says that nothing was changed",
+        ("client.unconfirmed_changes", "self.has_changed |= 200", "self.has_changed &= 200"),
+    ),
+    fault(
+        "repetition_removes_voters",
+        4,
+        "recovery",
+        "a second `recover finish` removes the voter that the first one added",
+        ("runbook.builtin.recover_finish", ", *observed.membership.voters})", "})"),
+    ),
+    fault(
+        "rebuilt_node_may_not_lead",
+        4,
+        "rejoin-node, move leadership",
+        "`rejoin-node` cannot finish if the rebuilt node is elected",
+        ("runbook.steps.catch_up", "return status.leads and index_of(status.applied) >= until.index", "return False"),
+    ),
+    fault(
+        "step_fails_with_its_leader",
+        4,
+        "rejoin-node, move leadership",
+        "a run fails if the leader changes between a poll and a request",
+        ("runbook.steps.goal", "if error.code not in _PASSING and not (", "if not ("),
+    ),
+    fault(
+        "undo_leaves_the_engine_stopped",
+        4,
+        "rejoin-node, press ctrl c",
+        '`rejoin-node` says "undone", and the node stays down',
+        ("runbook.builtin.rejoin", "                undo=self._start_again,\n", "                undo=lambda run: None,\n"),
+    ),
+    fault(
+        "first_members_count",
+        5,
+        "recovery",
+        "`recover plan` counts the first members, not the newest",
+        (
+            "checks.recovery",
+            "return max(known, key=lambda one: (one.log_id",
+            "return min(known, key=lambda one: (one.log_id",
+        ),
+    ),
+    fault(
+        "lock_outlives_its_cluster",
+        5,
+        "recovery, drain, kill raftctl",
+        "the lock of a lost cluster blocks its recovery",
+        ("runbook.lock", "self.left_s <= 0 or is_foreign or", "self.left_s <= 0 or"),
+    ),
+    fault(
+        "advice_that_a_rule_refuses",
+        6,
+        "member set-address",
+        "`doctor` prints a `member set-address` that is refused",
+        ("checks.member_rules", " - {target} - unreached\n", " - {target}\n"),
+    ),
+    fault(
+        "empty_nodes_block_each_other",
+        6,
+        "snapshot, lose disk",
+        "of two voters without data neither may rejoin",
+        ("checks.rejoin_rules", "may_be_blank=True", "may_be_blank=False"),
+    ),
+    fault(
+        "empty_node_hides_the_cluster",
+        6,
+        "snapshot, lose disk",
+        "`doctor` advises `init`, as it has met only a node that lost its disk",
+        ("client.discovery", "homes = members or (self.identity.former_members if found else {})", "homes = members"),
+        ("client.discovery", "        self._ask_for_informed_node(answers)\n", ""),
+    ),
+)
+
+
+def put_back(name):
+    """Have the modules that are loaded from now on contain the fault."""
+    put_in({one.name: one for one in FAULTS}[name])
+
+
+def hunt(fault, *options):
+    """Return the first rough seed that fails with a fault, and its oracle; None if there is none."""
+    line = [
+        sys.executable,
+        "-m",
+        "tests.operator",
+        "--rough",
+        "--commands",
+        "1000000",
+        "--fault",
+        fault.name,
+        *map(str, options),
+    ]
+    line += [word for name in fault.by.split(", ") for word in ("--focus", name)]
+    ended = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, check=False)
+    found = re.search(r"^seed (\d+) fails: ([\w ]+):", ended.stdout, re.MULTILINE)
+    assert found or ended.returncode == 0, ended.stdout + ended.stderr
+    return found and (int(found[1]), found[2])
+
+
+if __name__ == "__main__":
+    for one in FAULTS:
+        if one.name in sys.argv[1:] or not sys.argv[1:]:
+            seed, oracle = hunt(one, "--seeds", SEEDS_MAX) or (f"over {SEEDS_MAX}", "-")
+            print(f"| `{one.name}` | {one.rule} | {one.breaks} | {one.by} | {oracle} | {seed} |", flush=True)
