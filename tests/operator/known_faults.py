@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from tests.simulation.known_bugs import Edit, Mutant
 from tests.simulation.mutants import ROOT, put_in
 
-SEEDS_MAX = 15
+SEEDS_MAX = 40
 
 
 @dataclass(frozen=True)
@@ -41,21 +41,21 @@ FAULTS = (
     fault(
         "request_names_no_node",
         1,
-        "snapshot, balancer, client writes",
+        "purge-log, snapshot",
         "behind a balancer another node is purged or stopped",
         _NO_NODE_NAMED,
     ),
     fault(
         "old_nodes_behind_a_balancer",
         1,
-        "snapshot, balancer, client writes",
+        "purge-log, snapshot",
         "a node of 0.2 carries out what is meant for another",
         ("client.discovery", "if self._has_old_nodes and url", "if False and url"),
     ),
     fault(
         "any_cluster_will_do",
         1,
-        "snapshot, client writes",
+        "snapshot, kv put",
         "a command changes another cluster that answers at an endpoint",
         ("output.prompt", "if named is not None and named != cluster:", "if False:"),
     ),
@@ -69,7 +69,7 @@ FAULTS = (
     fault(
         "accepted_is_done",
         2,
-        "transfer-leader, meet fate",
+        "transfer-leader, kv put",
         "a change whose reply was lost counts as done",
         ("actions.perform", "        if sent.reply.observed:\n", "        if True:\n"),
     ),
@@ -83,7 +83,7 @@ FAULTS = (
     fault(
         "keys_change_beyond_the_plan",
         3,
-        "backup save, backup restore-keys, client writes",
+        "backup save, backup restore-keys, kv put",
         "`restore-keys` overwrites what a client wrote while the question was open",
         ("actions.key_changes", 'return [check, {"op": "put"', 'return [{"op": "put"'),
         ("actions.key_changes", 'return [check, {"op": "delete"', 'return [{"op": "delete"'),
@@ -91,7 +91,7 @@ FAULTS = (
     fault(
         "empty_prefix_needs_no_name",
         3,
-        "backup save, backup restore-keys, lose disk, kv put",
+        "backup save, backup restore-keys, kv put",
         '`--prefix "" --yes` rolls back the whole store',
         ("actions.action", "if self.deleted or (self.replaced and self.is_cluster_wide):", "if False:"),
     ),
@@ -113,7 +113,7 @@ FAULTS = (
     fault(
         "refused_after_a_change",
         3,
-        "member add, member remove, kill node",
+        "member add, member remove",
         "a command that has changed the cluster says that nothing was changed",
         ("client.unconfirmed_changes", "self.has_changed |= 200", "self.has_changed &= 200"),
     ),
@@ -127,7 +127,7 @@ FAULTS = (
     fault(
         "rebuilt_node_may_not_lead",
         4,
-        "rejoin-node, move leadership",
+        "rejoin-node",
         "`rejoin-node` cannot finish if the rebuilt node is elected",
         ("runbook.steps.catch_up", "return status.leads and index_of(status.applied) >= until.index", "return False"),
     ),
@@ -141,7 +141,7 @@ FAULTS = (
     fault(
         "undo_leaves_the_engine_stopped",
         4,
-        "rejoin-node, press ctrl c",
+        "rejoin-node",
         '`rejoin-node` says "undone", and the node stays down',
         ("runbook.builtin.rejoin", "                undo=self._start_again,\n", "                undo=lambda run: None,\n"),
     ),
