@@ -287,6 +287,12 @@ def test_a_log_that_comes_by_replication_is_noted_before_its_first_segment_is_ma
         open_dir(tmp_path / "n1")
 
 
+def test_a_node_that_got_only_a_snapshot_is_not_blank(tmp_path):
+    with closing(open_dir(tmp_path / "n1")) as directory:
+        directory.log.reset(log_id(1, 9))
+        assert directory.identity.log_created
+
+
 def test_what_was_promised_for_good_is_not_taken_back_by_an_older_identity(tmp_path):
     directory = open_dir(tmp_path / "n1")
     older = directory.identity

@@ -135,8 +135,8 @@ class SegmentLog:
             prepare_ahead: prepare the next segment, verify old ones and remove purged ones in
                 threads; False: everything runs in the caller's thread.
             verified_bytes: how many bytes of the full segments are verified now, the newest first.
-            before_first_segment: called before the first segment is created; from then on a missing
-                log is a loss.
+            before_first_segment: called before the first segment is created, and when a snapshot
+                takes the place of the log; from then on a missing log is a loss.
 
         Raises:
             Damaged: An acknowledged entry may be missing or altered.
@@ -420,6 +420,7 @@ class SegmentLog:
         self._sync()
         self._index_writer.wait()
         self._mark(purged=upto, newest=LogIndex(0), truncate_after=None, durable=upto.index)
+        self._before_first_segment()
         with self._reader.cutting():
             removed = self._segments[:]
             self._segments.clear()
