@@ -26,6 +26,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from setuptools import build_meta
 from setuptools.build_meta import build_editable, get_requires_for_build_editable, prepare_metadata_for_build_editable
@@ -71,17 +72,17 @@ class NotCompiled(Exception):
 
 
 def get_requires_for_build_sdist(config_settings: Settings = None) -> list[str]:
-    with environment(**{SWITCH: "0"}):
+    with patch.dict(os.environ, {SWITCH: "0"}):
         return build_meta.get_requires_for_build_sdist(config_settings)
 
 
 def build_sdist(sdist_directory: str, config_settings: Settings = None) -> str:
-    with environment(**{SWITCH: "0"}):
+    with patch.dict(os.environ, {SWITCH: "0"}):
         return build_meta.build_sdist(sdist_directory, config_settings)
 
 
 def get_requires_for_build_wheel(config_settings: Settings = None) -> list[str]:
-    with environment(**{SWITCH: "0"}):
+    with patch.dict(os.environ, {SWITCH: "0"}):
         required = build_meta.get_requires_for_build_wheel(config_settings)
     if obstacle():
         return required
@@ -90,7 +91,7 @@ def get_requires_for_build_wheel(config_settings: Settings = None) -> list[str]:
 
 
 def prepare_metadata_for_build_wheel(metadata_directory: str, config_settings: Settings = None) -> str:
-    with environment(**{SWITCH: "0"}):
+    with patch.dict(os.environ, {SWITCH: "0"}):
         return build_meta.prepare_metadata_for_build_wheel(metadata_directory, config_settings)
 
 
@@ -189,22 +190,8 @@ def building_in(directory: Path, **variables: str) -> Iterator[None]:
     directory.mkdir()
     settings = directory / "setup.cfg"
     settings.write_text(f"[build]\nbuild_base = {directory}\n", "utf-8")
-    with environment(DIST_EXTRA_CONFIG=str(settings), **{DIRECTORY: str(directory)}, **variables):
+    with patch.dict(os.environ, {"DIST_EXTRA_CONFIG": str(settings), DIRECTORY: str(directory), **variables}):
         yield
-
-
-@contextmanager
-def environment(**variables: str) -> Iterator[None]:
-    before = {name: os.environ.get(name) for name in variables}
-    os.environ.update(variables)
-    try:
-        yield
-    finally:
-        for name, value in before.items():
-            if value is None:
-                del os.environ[name]
-            else:
-                os.environ[name] = value
 
 
 if __name__ == "__main__":

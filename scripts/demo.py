@@ -21,10 +21,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from http.client import HTTPConnection, HTTPException
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Self
-from urllib.parse import urlsplit
+from typing import Any, Self, TypeVar
+
+import httpx
 
 ROOT = Path(__file__).resolve().parent.parent
 RAFTCTL = Path(sys.executable).parent / "raftctl"
@@ -33,6 +35,8 @@ DEADLINE_S = 120.0
 """For anything that is awaited, on a busy machine too."""
 ELECTIONS_MAX = 10
 FIRST_PORT = 9101
+HTTP = httpx.Client(trust_env=False)
+T = TypeVar("T")
 ENVIRONMENT = {
     **{key: value for key, value in os.environ.items() if not key.startswith("RAFTCTL_")},
     "RAFTCTL_CONFIG": str(PLACE / "config.toml"),
@@ -192,14 +196,7 @@ def leader() -> int | None:
 
 def present_leader() -> int:
     """Return who leads; waits for the end of an election."""
-    found: list[int] = []
-
-    def is_there() -> bool:
-        found[:] = [node for node in (leader(),) if node is not None]
-        return bool(found)
-
-    wait_until(is_there, "a leader")
-    return found[0]
+    return wait_until(leader, "a leader")
 
 
 def follower(but: int | None = None) -> int:
@@ -212,11 +209,14 @@ def urls() -> list[str]:
     return [node["management"] for node in ask("dev status")["items"]]
 
 
-def wait_until(condition: Callable[[], bool], what: str) -> None:
+def wait_until(attempt: Callable[[], T | None], what: str) -> T:
+    """Return the first result of `attempt` that is true."""
     end = time.monotonic() + DEADLINE_S
-    while not condition():
+    while not (result := attempt()):
         if time.monotonic() > end:
             raise DemoError(f"waited {DEADLINE_S:g} s in vain for {what}")
+        time.sleep(0.1)
+    return result
 
 
 # -- ports -----------------------------------------------------------------------------------------
@@ -234,13 +234,9 @@ def port_option() -> list[str]:
 
 
 def is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
+    with suppress(OSError), socket.create_server(("127.0.0.1", port)):
         return True
+    return False
 
 
 # -- the writer ------------------------------------------------------------------------------------
@@ -275,28 +271,18 @@ class Writer:
         at = 0
         while not self._stop.is_set():
             key, value = f"load/{len(self.acknowledged):06}", os.urandom(64)
-            try:
-                status, body = request("PUT", self._urls[at % len(self._urls)], f"/v1/kv/{key}", value)
-            except (OSError, HTTPException):
-                status, body = 0, b""
-            if status == 200:
-                with self._changed:
-                    self.acknowledged[key] = value
-                    self._changed.notify_all()
-                continue
-            named = (json.loads(body).get("leader") or {}).get("management") if status == 421 else None
+            named = None
+            with suppress(httpx.HTTPError):
+                reply = HTTP.put(f"{self._urls[at % len(self._urls)]}/v1/kv/{key}", content=value)
+                if reply.status_code == 200:
+                    with self._changed:
+                        self.acknowledged[key] = value
+                        self._changed.notify_all()
+                    continue
+                if reply.status_code == 421:
+                    named = (reply.json().get("leader") or {}).get("management")
             at = self._urls.index(named) if named in self._urls else at + 1
             self._stop.wait(0.02)
-
-
-def request(method: str, url: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
-    connection = HTTPConnection(urlsplit(url).netloc, timeout=5)
-    try:
-        connection.request(method, path, body)
-        reply = connection.getresponse()
-        return reply.status, reply.read()
-    finally:
-        connection.close()
 
 
 def check(acknowledged: dict[str, bytes], url: str) -> None:
@@ -304,7 +290,7 @@ def check(acknowledged: dict[str, bytes], url: str) -> None:
     found: dict[str, bytes] = {}
     after = "load/"
     while after:
-        page = read_page(url, after)
+        page = wait_until(partial(read_page, url, after), f"the keys on {url}")
         found |= {item["key"]: base64.b64decode(item["value_base64"]) for item in page["items"]}
         after = page["next"]
     missing = [key for key, value in acknowledged.items() if found.get(key) != value]
@@ -314,20 +300,14 @@ def check(acknowledged: dict[str, bytes], url: str) -> None:
 
 
 def read_page(url: str, after: str) -> Any:
-    """Return a page of keys; repeated while there is no leader or the node is too busy to
-    answer.
-    """
-    end = time.monotonic() + DEADLINE_S
-    while True:
-        try:
-            status, body = request("GET", url, f"/v1/kv?prefix=load/&limit=500&after={after}")
-        except (OSError, HTTPException) as error:
-            status, body = 0, str(error).encode()
-        if status == 200:
-            return json.loads(body)
-        if status not in {0, 503, 504} or time.monotonic() > end:
-            raise DemoError(f"{url} answers {status}: {body.decode()}")
-        time.sleep(0.1)
+    """Return a page of keys; None while there is no leader or the node is too busy to answer."""
+    try:
+        reply = HTTP.get(f"{url}/v1/kv", params={"prefix": "load/", "limit": 500, "after": after})
+    except httpx.HTTPError:
+        return None
+    if reply.status_code not in {200, 503, 504}:
+        raise DemoError(f"{url} answers {reply.status_code}: {reply.text}")
+    return reply.json() if reply.is_success else None
 
 
 # -- the end ---------------------------------------------------------------------------------------
