@@ -13,7 +13,6 @@ import json
 import os
 import random
 import signal
-import subprocess
 import sys
 import time
 from collections import Counter
@@ -25,7 +24,7 @@ from typing import Any, Final
 
 import httpx
 
-from tests.acceptance.cluster import QUICK, ROOT, Cluster, Node
+from tests.acceptance.cluster import QUICK, Cluster, Node, engine
 from tests.acceptance.ledger import Ledger
 from tests.acceptance.mounts import failing_calls, injected, may_inject, mounted
 
@@ -302,8 +301,7 @@ class Campaign:
 
     def _inspect(self, node: Node) -> None:
         """Look into a directory whose process has ended: nothing in it may be damaged."""
-        command: Sequence[str] = [sys.executable, "-m", "raft_engine", "inspect", str(node.data), "-o", "json"]
-        ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+        ran = engine("inspect", node.data, "-o", "json")
         self.figures.inspections += 1
         if ran.returncode not in {0, 14}:
             self.figures.failures.append(f"inspect of node {node.node_id} ended with {ran.returncode}: {ran.stderr}")

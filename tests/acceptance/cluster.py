@@ -746,3 +746,9 @@ def missing(load: Load, node: Node) -> list[str]:
     acknowledged = dict(load.acknowledged)
     found = read_all(node, load.prefix)
     return [key for key, value in acknowledged.items() if found.get(key) != base64.b64encode(value).decode()]
+
+
+def engine(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
+    """Run a command of the nodes' program."""
+    command = [sys.executable, "-m", "raft_engine", *arguments]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=2 * DEADLINE_S, check=False)

@@ -5,22 +5,27 @@ left.
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from pathlib import Path
 
-from tests.acceptance.cluster import QUICK, ROOT, Cluster, Load, Node, missing, wait_until
+import pytest
+
+from tests.acceptance.cluster import QUICK, Cluster, Load, Node, engine, missing, wait_until
 from tests.acceptance.conftest import ClusterMaker
 
 SHORT_TIMEOUTS = {"RAFTCTL_REQUEST_TIMEOUT": "1s", "RAFTCTL_TIMEOUT": "5s"}
 """A paused node does not answer, however long one waits."""
 
 
+@pytest.fixture
+def cluster(make_cluster: ClusterMaker) -> Cluster:
+    cluster = make_cluster(**QUICK)
+    cluster.begin()
+    return cluster
+
+
 def raft_engine(*arguments: str | Path, code: int = 0) -> str:
     """Run the program on the nodes' machine; return its stdout."""
-    done = subprocess.run(
-        [sys.executable, "-m", "raft_engine", *map(str, arguments)], cwd=ROOT, capture_output=True, text=True, check=False
-    )
+    done = engine(*arguments)
     assert done.returncode == code, done.stderr
     return done.stdout
 
@@ -73,9 +78,7 @@ def take_writes(nodes: list[Node]) -> bool:
     return any(node.put("old", b"x", timeout="2s").status_code == 200 for node in nodes)
 
 
-def test_what_the_plan_promises_is_there_and_the_dead_stay_dead(make_cluster: ClusterMaker):
-    cluster = make_cluster(**QUICK)
-    cluster.begin()
+def test_what_the_plan_promises_is_there_and_the_dead_stay_dead(cluster: Cluster):
     cluster.put("config/a", b"1")
     with Load(cluster, "load/") as load:
         load.more(100)
@@ -119,9 +122,7 @@ def test_what_the_plan_promises_is_there_and_the_dead_stay_dead(make_cluster: Cl
     assert min(later.revisions.values()) > plan["base"]["index"] > max(load.revisions.values())
 
 
-def test_lost_nodes_that_take_writes_again_stop_when_they_meet_the_new_cluster(make_cluster: ClusterMaker):
-    cluster = make_cluster(**QUICK)
-    cluster.begin()
+def test_lost_nodes_that_take_writes_again_stop_when_they_meet_the_new_cluster(cluster: Cluster):
     survivor, lost = lose(cluster)
     end = make_plan(cluster, survivor, lost)["survivors"][0]["last"]["index"]
     for node in lost:
@@ -143,9 +144,7 @@ def test_lost_nodes_that_take_writes_again_stop_when_they_meet_the_new_cluster(m
     assert survivor.read("old") == b"x"
 
 
-def test_lost_nodes_that_never_stopped_raise_an_alarm_everywhere(make_cluster: ClusterMaker):
-    cluster = make_cluster(**QUICK)
-    cluster.begin()
+def test_lost_nodes_that_never_stopped_raise_an_alarm_everywhere(cluster: Cluster):
     survivor = cluster.followers()[0]
     lost = [node for node in cluster if node is not survivor]
     survivor.kill()
@@ -161,9 +160,7 @@ def test_lost_nodes_that_never_stopped_raise_an_alarm_everywhere(make_cluster: C
     wait_until(lambda: take_writes(lost), "neither was stopped")
 
 
-def test_everything_is_destroyed_and_a_backup_is_left(make_cluster: ClusterMaker):
-    cluster = make_cluster(**QUICK)
-    cluster.begin()
+def test_everything_is_destroyed_and_a_backup_is_left(cluster: Cluster):
     with Load(cluster, "load/") as load:
         load.more(100)
     cluster.raftctl("backup", "save", "last.raftbackup")
@@ -188,9 +185,7 @@ def test_everything_is_destroyed_and_a_backup_is_left(make_cluster: ClusterMaker
     assert again["restored_earlier"]
 
 
-def test_a_member_that_lost_its_disk_is_not_restored_beside_its_cluster(make_cluster: ClusterMaker):
-    cluster = make_cluster(**QUICK)
-    cluster.begin()
+def test_a_member_that_lost_its_disk_is_not_restored_beside_its_cluster(cluster: Cluster):
     cluster.raftctl("backup", "save", "last.raftbackup")
     node = cluster.followers()[0]
     node.kill()

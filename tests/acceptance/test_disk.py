@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import resource
-import subprocess
-import sys
 
 import pytest
 
-from tests.acceptance.cluster import QUICK, ROOT, Cluster, Load, Node, missing
+from tests.acceptance.cluster import QUICK, Cluster, Load, Node, engine, missing
 from tests.acceptance.conftest import ClusterMaker
 from tests.ports import free_ports
+from tests.storage.logs import flip
 
 MIB = 1024 * 1024
 
@@ -22,11 +21,6 @@ def no_more_than(node: Node, size_bytes: int) -> None:
     """
     assert node.process is not None
     resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (size_bytes, size_bytes))
-
-
-def engine(*arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "raft_engine", *arguments]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=240, check=False)
 
 
 def test_a_follower_whose_disk_is_full_stops_with_a_reason_and_the_others_go_on(cluster: Cluster):
@@ -139,11 +133,7 @@ def test_inspect_and_start_both_notice_a_flipped_bit(cluster: Cluster):
     node = cluster.followers()[0]
     node.terminate()
     segment = min((node.data / "log").glob("*.seg"))
-    with segment.open("r+b") as file:
-        file.seek(600)
-        byte = file.read(1)[0]
-        file.seek(600)
-        file.write(bytes([byte ^ 0x10]))
+    flip(segment, 600)
     ran = engine("inspect", str(node.data), "-o", "json")
     assert ran.returncode == 14
     assert json.loads(ran.stdout)["problems"] != []

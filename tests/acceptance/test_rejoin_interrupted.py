@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.acceptance.cluster import DEADLINE_S, QUICK, Load, missing
+from tests.acceptance.cluster import DEADLINE_S, QUICK, Cluster, Load, Node, missing
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.gated import LONG_TIMEOUT, STEPS, SURE, Gated, gated_cluster
 from tests.acceptance.test_rejoin import assert_whole, files, fill
@@ -21,6 +21,17 @@ from tests.acceptance.test_rejoin import assert_whole, files, fill
 def gated(make_cluster: ClusterMaker) -> Iterator[Gated]:
     with gated_cluster(make_cluster) as gated:
         yield gated
+
+
+@pytest.fixture
+def cluster(gated: Gated) -> Cluster:
+    fill(gated.cluster, 30)
+    return gated.cluster
+
+
+@pytest.fixture
+def node(cluster: Cluster) -> Node:
+    return cluster.followers()[0]
 
 
 def elsewhere(gated: Gated) -> dict[str, str]:
@@ -37,10 +48,9 @@ def assert_nothing_lost(gated: Gated, load: Load) -> None:
 
 
 @pytest.mark.parametrize(("request_", "sent"), [("barrier", signal.SIGINT), ("start-raft", signal.SIGTERM)])
-def test_ctrl_c_or_a_polite_end_undoes_everything(gated: Gated, request_: str, sent: signal.Signals):
-    cluster = gated.cluster
-    fill(cluster, 30)
-    node = cluster.followers()[0]
+def test_ctrl_c_or_a_polite_end_undoes_everything(
+    cluster: Cluster, node: Node, gated: Gated, request_: str, sent: signal.Signals
+):
     before = files(node)
     with Load(cluster, "load/") as load:
         running = gated.begin(node, request_)
@@ -57,12 +67,9 @@ def test_ctrl_c_or_a_polite_end_undoes_everything(gated: Gated, request_: str, s
 
 @pytest.mark.parametrize(("sent", "code", "outcome"), [(None, 0, "done"), (signal.SIGINT, -signal.SIGINT, "interrupted")])
 def test_a_rejoin_whose_reader_goes_away_goes_on_as_if_it_had_stayed(
-    gated: Gated, sent: signal.Signals | None, code: int, outcome: str
+    cluster: Cluster, node: Node, gated: Gated, sent: signal.Signals | None, code: int, outcome: str
 ):
     """As with `| head`; and as with `| tee`, which Ctrl-C ends too."""
-    cluster = gated.cluster
-    fill(cluster, 30)
-    node = cluster.followers()[0]
     with Load(cluster, "load/") as load:
         running = gated.held_at("wipe", "rejoin-node", str(node.node_id), *SURE, *LONG_TIMEOUT)
         for stream in (running.stdout, running.stderr):
@@ -84,10 +91,7 @@ def test_a_rejoin_whose_reader_goes_away_goes_on_as_if_it_had_stayed(
 
 
 @pytest.mark.parametrize("request_", STEPS)
-def test_a_run_whose_raftctl_was_killed_is_resumed(gated: Gated, request_: str):
-    cluster = gated.cluster
-    fill(cluster, 30)
-    node = cluster.followers()[0]
+def test_a_run_whose_raftctl_was_killed_is_resumed(cluster: Cluster, node: Node, gated: Gated, request_: str):
     with Load(cluster, "load/") as load:
         load.more(20)
         gated.kill_at(node, request_)
@@ -103,10 +107,7 @@ def test_a_run_whose_raftctl_was_killed_is_resumed(gated: Gated, request_: str):
 
 
 @pytest.mark.parametrize("request_", STEPS)
-def test_a_run_whose_raftctl_was_killed_is_undone(gated: Gated, request_: str):
-    cluster = gated.cluster
-    fill(cluster, 30)
-    node = cluster.followers()[0]
+def test_a_run_whose_raftctl_was_killed_is_undone(cluster: Cluster, node: Node, gated: Gated, request_: str):
     with Load(cluster, "load/") as load:
         load.more(20)
         gated.kill_at(node, request_)
@@ -118,10 +119,9 @@ def test_a_run_whose_raftctl_was_killed_is_undone(gated: Gated, request_: str):
 
 
 @pytest.mark.parametrize("verb", ["resume", "abort"])
-def test_a_run_of_a_lost_directory_whose_raftctl_was_killed_is_gone_on_with(gated: Gated, verb: str):
-    cluster = gated.cluster
-    fill(cluster, 30)
-    node = cluster.followers()[0]
+def test_a_run_of_a_lost_directory_whose_raftctl_was_killed_is_gone_on_with(
+    cluster: Cluster, node: Node, gated: Gated, verb: str
+):
     node.kill()
     shutil.rmtree(node.data)
     node.start()
@@ -141,10 +141,7 @@ def test_a_run_of_a_lost_directory_whose_raftctl_was_killed_is_gone_on_with(gate
     assert membership["incarnations"][str(node.node_id)] == [node.status()["incarnation"]]
 
 
-def test_a_journal_copied_to_another_machine_is_resumed_there(gated: Gated):
-    cluster = gated.cluster
-    fill(cluster, 30)
-    node = cluster.followers()[0]
+def test_a_journal_copied_to_another_machine_is_resumed_there(cluster: Cluster, node: Node, gated: Gated):
     gated.kill_at(node, "wipe")
     copy = cluster.directory / "copied.jsonl"
     cluster.raftctl("runs", "export", gated.run()["run"], "--to", str(copy))
@@ -190,10 +187,7 @@ def dies_while_a_request_is_on_its_way(gated: Gated, request_: str, victim_is: s
 
 
 @pytest.mark.parametrize("request_", STEPS)
-def test_a_connection_that_is_cut_is_made_again(gated: Gated, request_: str):
-    cluster = gated.cluster
-    fill(cluster, 30)
-    node = cluster.followers()[0]
+def test_a_connection_that_is_cut_is_made_again(cluster: Cluster, node: Node, gated: Gated, request_: str):
     with Load(cluster, "load/") as load:
         running = gated.begin(node, request_)
         gated.drop()

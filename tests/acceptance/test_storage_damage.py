@@ -9,22 +9,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.acceptance.cluster import ROOT, Cluster, Load, Node, missing
+from tests.acceptance.cluster import ROOT, Cluster, Load, Node, engine, missing
 from tests.acceptance.mounts import failing_calls
-
-
-def engine(*arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "raft_engine", *arguments]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=240, check=False)
-
-
-def flip(path: Path, offset: int) -> None:
-    """Alter one bit of a file."""
-    with path.open("r+b") as file:
-        file.seek(offset)
-        byte = file.read(1)[0]
-        file.seek(offset)
-        file.write(bytes([byte ^ 0x10]))
+from tests.storage.logs import flip
 
 
 def damaged_follower(cluster: Cluster) -> Node:

@@ -240,9 +240,7 @@ def test_status_needs_no_leader_and_shows_the_missing_as_errors(lonely):
 # -- in the middle of things -----------------------------------------------------------------------
 
 
-def test_every_trigger_under_load_loses_no_acknowledged_write(make_cluster: ClusterMaker):
-    cluster = make_cluster()
-    cluster.begin()
+def test_every_trigger_under_load_loses_no_acknowledged_write(cluster: Cluster):
     with Load(cluster, "load/") as load:
         for _ in range(2):
             load.more(20)
