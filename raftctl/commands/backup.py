@@ -25,8 +25,8 @@ from raftctl.actions.etcd.snapshot import is_snapshot
 from raftctl.actions.perform import approve
 from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
-from raftctl.commands.completers import complete_nodes
 from raftctl.commands.etcd import verify_snapshot
+from raftctl.commands.options import node_option
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine, OutputFormat
@@ -44,16 +44,7 @@ _ONLY_FOR_FILES: Final = "raftctl backup save DIR --keep N"
 def save(
     session: Session,
     target: Annotated[str, typer.Argument(metavar="FILE|DIR|-", help="File, or directory for dated files; -: stdout.")],
-    node: Annotated[
-        int | None,
-        typer.Option(
-            "--node",
-            min=1,
-            metavar="N",
-            help="Node that makes it; default: an up-to-date follower.",
-            autocompletion=complete_nodes,
-        ),
-    ] = None,
+    node: Annotated[int | None, node_option("Node that makes it; default: an up-to-date follower.")] = None,
     keep: Annotated[
         int | None, typer.Option("--keep", min=1, metavar="N", help="Keep only the latest N backups in DIR.")
     ] = None,
@@ -302,12 +293,8 @@ def status(
         "max_age_s": limit_s,
         "age_s": None if record is None else round(age_s(record, now())),
         "dated_ahead": record is not None and dated_ahead(record, now()),
-        "backup": None if record is None else _record_data(record),
+        "backup": msgspec.to_builtins(record),
     }
     names = [] if record is None else [record.path]
     session.output.show("backup-status", data, [session.output.prose(f"backup: {check.measured}")], names=names)
     session.exit_code = EXIT_OF[check.condition]
-
-
-def _record_data(record: object) -> Any:
-    return msgspec.to_builtins(record)

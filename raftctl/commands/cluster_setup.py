@@ -12,9 +12,8 @@ from raftctl.actions.perform import by_default, perform
 from raftctl.actions.triggers import leader_of, reachable_status
 from raftctl.cluster.models import ActionReply, Address
 from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
-from raftctl.commands.completers import complete_nodes
 from raftctl.commands.member_addresses import ask_members
-from raftctl.commands.options import NodeOption
+from raftctl.commands.options import NodeOption, OnlyNodeOption
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -121,10 +120,7 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
 
 def runtime_config_get(
     session: Session,
-    node: Annotated[
-        int | None,
-        typer.Option("--node", min=1, metavar="N", help="Only this node; default: all.", autocompletion=complete_nodes),
-    ] = None,
+    node: OnlyNodeOption = None,
 ) -> None:
     """Show which automatic actions are switched on."""
     observed = session.observe(full_timeout_for=() if node is None else [node])

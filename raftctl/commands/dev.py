@@ -18,7 +18,7 @@ from raftctl.errors import CtlError
 from raftctl.local_cluster import BASE_PORT, CONTEXT, Sandbox, sandbox_path
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
-from raftctl.text import for_shell, node_list, printable
+from raftctl.text import counted, for_shell, node_list, printable
 from raftctl.views.cluster import cluster_data, headline, status_table
 
 
@@ -91,7 +91,7 @@ def _not_current() -> str:
 
 def _started(numbers: list[int], nodes: int) -> str:
     if len(numbers) == nodes:
-        return f"started {nodes} node{'s' if nodes > 1 else ''}"
+        return f"started {counted(nodes, 'node')}"
     return f"started {node_list(numbers)}, the others were running," if numbers else "all nodes were running"
 
 
@@ -194,7 +194,7 @@ def down(
         session.output.warn(
             f"{node_list(killed, 'did not end by itself and was', 'did not end by themselves and were')} killed; see the log"
         )
-    text = f"stopped {len(running)} node{'s' if len(running) > 1 else ''}" if running else "no node was running"
+    text = f"stopped {counted(len(running), 'node')}" if running else "no node was running"
     if purge:
         sandbox.purge()
         entry = read_config().contexts.get(CONTEXT)

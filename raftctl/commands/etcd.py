@@ -11,7 +11,7 @@ from raftctl.actions.etcd.snapshot import save, snapshot_path, source_of, verify
 from raftctl.actions.perform import perform
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import ALL_NODES
-from raftctl.commands.completers import complete_nodes
+from raftctl.commands.options import node_option
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
@@ -44,10 +44,7 @@ def compact(
 @timeout_means(_REWRITTEN_WITHIN_S)
 def defragment(
     session: Session,
-    node: Annotated[
-        int | None,
-        typer.Option("--node", min=1, metavar="N", help="Only this member; default: all.", autocompletion=complete_nodes),
-    ] = None,
+    node: Annotated[int | None, node_option("Only this member; default: all.")] = None,
     threshold: Annotated[
         str | None,
         typer.Option("--threshold", metavar="SHARE|SIZE", help="Only members with this much unused: 30% or 200MiB."),
@@ -82,12 +79,7 @@ def clear_alarms(session: Session) -> None:
 def save_snapshot(
     session: Session,
     file: Annotated[str, typer.Argument(metavar="FILE", help="File to write.")],
-    node: Annotated[
-        int | None,
-        typer.Option(
-            "--node", min=1, metavar="N", help="Member that makes it; default: a follower.", autocompletion=complete_nodes
-        ),
-    ] = None,
+    node: Annotated[int | None, node_option("Member that makes it; default: a follower.")] = None,
 ) -> None:
     """Save and verify an etcd snapshot, by default from a follower."""
     client = client_of(session, "raftctl backup save FILE")

@@ -79,8 +79,7 @@ def rolling_restart(
         return
     nodes = [_node_id(text) for text in only or []]
     drivers = {node: driver_name(session, node, driver) for node in restart_order(session.observe(), nodes)}
-    timeout_s = session.timeout_s
-    start(session, RollingRestart(RestartParams(only=nodes, drivers=drivers, timeout_s=timeout_s)))
+    start(session, RollingRestart(RestartParams(only=nodes, drivers=drivers, timeout_s=session.timeout_s)))
 
 
 def _node_id(text: str) -> int:
@@ -103,5 +102,4 @@ def replace_node(
         start(session, EtcdReplace(EtcdReplaceParams(old=old, new=new, timeout_s=session.timeout_s)))
         return
     node, address = ask_member(session, new)
-    timeout_s = session.timeout_s
-    start(session, ReplaceNode(ReplaceParams(old=old, new=node, address=address, timeout_s=timeout_s)))
+    start(session, ReplaceNode(ReplaceParams(old=old, new=node, address=address, timeout_s=session.timeout_s)))

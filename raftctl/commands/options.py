@@ -27,24 +27,19 @@ GLOBAL_PANEL: Final = "Common options"
 NODE_OPTION: Final = "--node"
 _OTHER_FORM: Final = "node_in_other_form"
 
-NodeOption = Annotated[
-    int | None,
-    typer.Option("--node", min=1, metavar="N", help="Node id; default: the leader.", autocompletion=complete_nodes),
-]
+
+def node_option(text: str, name: str = NODE_OPTION) -> Any:
+    """Return the declaration of an option that names a node, with the help `text`."""
+    return typer.Option(name, min=1, metavar="N", help=text, autocompletion=complete_nodes)
+
+
+OnlyNodeOption = Annotated[int | None, node_option("Only this node; default: all.")]
+NodeOption = Annotated[int | None, node_option("Node id; default: the leader.")]
 NodeArgument = Annotated[
     int,
     typer.Argument(min=1, metavar="NODE", help="Node id, or the name of an etcd member.", autocompletion=complete_nodes),
 ]
-ToOption = Annotated[
-    int | None,
-    typer.Option(
-        "--to",
-        min=1,
-        metavar="N",
-        help="Id of the new leader; default: the voter that lags least.",
-        autocompletion=complete_nodes,
-    ),
-]
+ToOption = Annotated[int | None, node_option("Id of the new leader; default: the voter that lags least.", "--to")]
 ContextArgument = Annotated[str, typer.Argument(metavar="NAME", autocompletion=complete_contexts)]
 AllOption = Annotated[bool, typer.Option("--all", help="Every node that answers; exit 10 if a member does not answer.")]
 AllContextsOption = Annotated[

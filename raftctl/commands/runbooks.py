@@ -18,10 +18,12 @@ from raftctl.runbook.runner import start
 from raftctl.runbook.toml.format import RunbookFile, digest_of, parse, read_text, values_of, warnings_of
 from raftctl.runbook.toml.runbook import FileParams, FileRunbook
 from raftctl.session import Session
+from raftctl.text import counted
 
 _TIMEOUT_S: Final = 120.0
 """For each step without a time limit of its own."""
 _BUILT_IN: Final = ("rejoin-node", "replace-node", "rolling-restart", "drain")
+_FileArgument = Annotated[str, typer.Argument(metavar="FILE", help="TOML file, or a name from `raftctl runbook list`.")]
 
 
 def list_runbooks(session: Session) -> None:
@@ -39,10 +41,7 @@ def list_runbooks(session: Session) -> None:
     session.output.show("runbook-list", {"runbooks": rows}, view, names=[row["name"] for row in rows])
 
 
-def show(
-    session: Session,
-    file: Annotated[str, typer.Argument(metavar="FILE", help="TOML file, or a name from `raftctl runbook list`.")],
-) -> None:
+def show(session: Session, file: _FileArgument) -> None:
     """Show the parameters and steps of a runbook."""
     path, text, book = _load(session, file)
     view = [f"{book.name}: {book.about or 'no description'}", ""]
@@ -52,23 +51,18 @@ def show(
     session.output.show("runbook", data, view, names=[book.name])
 
 
-def validate(
-    session: Session,
-    file: Annotated[str, typer.Argument(metavar="FILE", help="TOML file, or a name from `raftctl runbook list`.")],
-) -> None:
+def validate(session: Session, file: _FileArgument) -> None:
     """Check a runbook without a cluster."""
     path, _, book = _load(session, file)
     data = {"name": book.name, "path": str(path), "steps": len(book.steps), "parameters": list(book.parameters)}
-    count = len(book.steps)
-    session.output.show(
-        "runbook-valid", data, [f"{path}: {book.name} is valid, {count} step{'s' if count != 1 else ''}"], names=[book.name]
-    )
+    line = f"{path}: {book.name} is valid, {counted(len(book.steps), 'step')}"
+    session.output.show("runbook-valid", data, [line], names=[book.name])
 
 
 @timeout_means(_TIMEOUT_S, "Time for planning, and for each step without a limit of its own")
 def run(
     session: Session,
-    file: Annotated[str, typer.Argument(metavar="FILE", help="TOML file, or a name from `raftctl runbook list`.")],
+    file: _FileArgument,
     values: Annotated[
         list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="Value of a parameter; repeatable.")
     ] = None,

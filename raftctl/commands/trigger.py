@@ -10,8 +10,7 @@ import typer
 from raftctl.actions import triggers
 from raftctl.actions.perform import by_default, perform
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.commands.completers import complete_nodes
-from raftctl.commands.options import AllOption, NodeOption, ToOption, parse_number
+from raftctl.commands.options import AllOption, NodeOption, ToOption, node_option, parse_number
 from raftctl.config.durations import parse_duration
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
@@ -20,14 +19,7 @@ from raftctl.session import Session
 def elect(
     session: Session,
     node: Annotated[
-        int | None,
-        typer.Option(
-            "--node",
-            min=1,
-            metavar="N",
-            help="Voter that campaigns. Default, if there is no leader: the one with the longest log.",
-            autocompletion=complete_nodes,
-        ),
+        int | None, node_option("Voter that campaigns. Default, if there is no leader: the one with the longest log.")
     ] = None,
     pre_vote: Annotated[
         bool,
@@ -99,9 +91,7 @@ def transfer_leader(session: Session, to: ToOption = None) -> None:
 
 def allow_next_revert(
     session: Session,
-    to: Annotated[
-        int, typer.Option("--to", min=1, metavar="N", help="Id of the node that lost data.", autocompletion=complete_nodes)
-    ],
+    to: Annotated[int, node_option("Id of the node that lost data.", "--to")],
     allow: Annotated[bool, typer.Option("--allow/--no-allow", help="Grant or revoke the permission.")] = True,
     ttl: Annotated[str, typer.Option("--ttl", metavar="TIME", help="Expiry of the permission; 0: none.")] = "10m",
 ) -> None:
@@ -150,10 +140,4 @@ def _leader_or_best(observed: Observation) -> int:
     voters = [status for status in observed.statuses if status.node_id in observed.membership.voters and not status.stopped]
     if not voters:
         return _leader(observed)
-
-    def log_end(node_id: int) -> tuple[int, int]:
-        status = observed.status(node_id)
-        last = status.last_log if status is not None else None
-        return (last.term, last.index) if last is not None else (0, 0)
-
-    return max((status.node_id for status in voters), key=log_end)
+    return max(voters, key=lambda one: (one.last_log.term, one.last_log.index) if one.last_log else (0, 0)).node_id

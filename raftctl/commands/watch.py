@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from raftctl.client.event_watch import KINDS, Event, Watch, sentence
-from raftctl.commands.completers import complete_nodes
+from raftctl.commands.options import OnlyNodeOption
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
@@ -20,10 +20,7 @@ from raftctl.session import Session
 @timeout_means(None)
 def watch(
     session: Session,
-    node: Annotated[
-        int | None,
-        typer.Option("--node", min=1, metavar="N", help="Only this node; default: all.", autocompletion=complete_nodes),
-    ] = None,
+    node: OnlyNodeOption = None,
     kind: Annotated[
         list[str] | None,
         typer.Option(
