@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from raftctl.client import transport
 from raftctl.client.http import NoTimeLeftError
 from raftctl.cluster.models import KeyPage
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ExitCode
 from raftctl.session import Session
 
 T = TypeVar("T")
@@ -40,7 +40,8 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
         try:
             return attempt()
         except CtlError as error:
-            if not (error.is_transient or error.code in _RESTARTING):
+            is_open = unknown is not None and error.exit_code in {ExitCode.REFUSED, ExitCode.AUTH}
+            if not (error.is_transient or error.code in _RESTARTING or is_open):  # a refusal decides no earlier attempt
                 raise
             unknown = error if error.outcome_unknown else unknown
             if last is None or not isinstance(error, NoTimeLeftError):  # that would say nothing about the cluster

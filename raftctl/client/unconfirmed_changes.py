@@ -35,7 +35,7 @@ class UnconfirmedChanges:
         self.check_with = "raftctl status"
         self.reason = self.run = self.command = ""
         self.has_changed = False
-        """Whether a node has accepted a change."""
+        """Whether a node has accepted a change, or may have."""
         self._on_change = on_change
         self._open: dict[str, None] = {}
         """Requests with an unknown outcome, in order."""
@@ -50,6 +50,7 @@ class UnconfirmedChanges:
             return
         self._on_change()
         what = f"{method} {url}"
+        is_change = not _BOOKKEEPING.search(url)
         was_open = what in self._open  # a repetition does not settle the first request
 
         def decided() -> None:
@@ -57,7 +58,7 @@ class UnconfirmedChanges:
                 self._open.pop(what, None)
 
         def answered(status: int) -> None:
-            self.has_changed |= 200 <= status < 300 and not _BOOKKEEPING.search(url)
+            self.has_changed |= is_change and (200 <= status < 300 or status in _OPEN)
             if status not in _OPEN:
                 decided()
 
@@ -65,6 +66,7 @@ class UnconfirmedChanges:
         try:
             yield answered
         except CtlError as error:
+            self.has_changed |= is_change and error.outcome_unknown
             if not error.outcome_unknown:
                 decided()
             raise

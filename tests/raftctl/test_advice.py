@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import httpx
 import pytest
 
 from tests.raftctl.fake_cluster import problem, url
@@ -63,6 +64,11 @@ def test_run_that_is_refused_after_a_transfer_does_not_exit_with_5(cluster, raft
 def test_transfer_is_repeated_after_a_change_of_the_term(cluster, raftctl):
     cluster.answers("/v1/trigger/transfer-leader", problem(412, "precondition_failed"))
     raftctl(f"rejoin-node 1 {SURE}")
+
+
+def test_write_whose_reply_was_lost_is_not_reported_as_refused(cluster, raftctl):
+    cluster.answers("/v1/kv/k", httpx.ReadError("reset"), *[problem(409, "recovering")] * 200, method="PUT")
+    raftctl("kv put k v --timeout 1s", code=7)
 
 
 @pytest.mark.parametrize(("cluster_id", "code"), [("c" * 32, 5), ("d" * 32, 0)])

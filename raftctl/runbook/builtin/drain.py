@@ -117,9 +117,11 @@ class Drain(Runbook):
         reach(run, is_set, switch, f"node {node} still does not have enable_elect = {str(campaigns).lower()}")
 
     def _hand_over(self, run: Run) -> Facts:
-        """A restart since the last step has switched its elections on again."""
+        """A restart before or during the transfer switches its elections on again."""
         self._set(run, campaigns=False)
-        return hand_over(run, self._node)
+        facts = hand_over(run, self._node)
+        self._set(run, campaigns=False)
+        return facts
 
     def receipt(self, run: Run) -> Facts:
         return {"undo": self.params.undo, "handed_to": run.facts.get("handed_to")}
