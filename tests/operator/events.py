@@ -33,6 +33,8 @@ def _later(world, rng, action):
         sleep(seconds)
         if world.era == era:
             world.disturbances += 1
+            for first in world.runs.values():
+                first.is_overtaken = True
             world.note(f"  * {action()}")
 
     if seconds is not None:
@@ -207,7 +209,7 @@ def happen(world, event, rng, command=None, moment=""):
             command.everyday_events += 1
         world.log.insert(place, f"{at - 1000:8.2f}    * {moment}{': ' * bool(moment)}{text}")
         for first in world.runs.values():
-            first.is_overtaken |= command is None or command.origin is not first or first.code is not None
+            first.is_overtaken |= event not in {kill_raftctl, press_ctrl_c, meet_fate, client_writes}
     return text if text in FATES else None
 
 

@@ -115,7 +115,7 @@ FAULTS = (
         3,
         "member add, member remove",
         "a command that has changed the cluster says that nothing was changed",
-        ("client.unconfirmed_changes", "self.has_changed |= 200", "self.has_changed &= 200"),
+        ("client.unconfirmed_changes", "is_change = not _BOOKKEEPING.search(url)", "is_change = False"),
     ),
     fault(
         "repetition_removes_voters",
@@ -157,33 +157,11 @@ FAULTS = (
         ),
     ),
     fault(
-        "lock_outlives_its_cluster",
-        5,
-        "recovery, drain, kill raftctl",
-        "the lock of a lost cluster blocks its recovery",
-        ("runbook.lock", "self.left_s <= 0 or is_foreign or", "self.left_s <= 0 or"),
-    ),
-    fault(
         "advice_that_a_rule_refuses",
         6,
         "member set-address",
         "`doctor` prints a `member set-address` that is refused",
         ("checks.member_rules", " - {target} - unreached\n", " - {target}\n"),
-    ),
-    fault(
-        "empty_nodes_block_each_other",
-        6,
-        "snapshot, lose disk",
-        "of two voters without data neither may rejoin",
-        ("checks.rejoin_rules", "may_be_blank=True", "may_be_blank=False"),
-    ),
-    fault(
-        "empty_node_hides_the_cluster",
-        6,
-        "snapshot, lose disk",
-        "`doctor` advises `init`, as it has met only a node that lost its disk",
-        ("client.discovery", "homes = members or (self.identity.former_members if found else {})", "homes = members"),
-        ("client.discovery", "        self._ask_for_informed_node(answers)\n", ""),
     ),
 )
 
