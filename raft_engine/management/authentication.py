@@ -22,6 +22,8 @@ from raft_engine.management.access import Role, Security, Token
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import AFTER_REDIRECT
 
+_MISSING_HINT: Final = f"send it as: Authorization: Bearer TOKEN; after a redirect, {AFTER_REDIRECT}"
+_UNKNOWN_HINT: Final = "if the token is new, copy the tokens file to every node"
 FREE_GUESSES: Final = 10
 SECONDS_PER_GUESS: Final = 2.0
 """After the free ones."""
@@ -132,7 +134,7 @@ def check_again(security: Security, authorization: bytes | None, needed: Role, c
 
 def _admit_token(known: Token | None, needed: Role) -> Caller:
     if known is None:
-        raise _unauthorized("the request has a token that this node does not know")
+        raise _unauthorized("the request has a token that this node does not know", _UNKNOWN_HINT)
     if known.role < needed:
         raise ProblemError("forbidden", f"the role of token {known.name} is {known.role}, this request needs {needed}")
     return Caller(known.name, "token")
@@ -158,6 +160,5 @@ def digest_of(authorization: bytes | None) -> bytes | None:
     return hashlib.sha256(token.strip()).digest() if scheme.lower() == b"bearer" else None
 
 
-def _unauthorized(detail: str) -> ProblemError:
-    hint = f"send it as: Authorization: Bearer TOKEN; after a redirect, {AFTER_REDIRECT}"
+def _unauthorized(detail: str, hint: str = _MISSING_HINT) -> ProblemError:
     return ProblemError("unauthorized", detail, hint=hint, headers=((b"www-authenticate", b"Bearer"),))

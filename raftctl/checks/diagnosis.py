@@ -10,7 +10,7 @@ import msgspec
 
 from raft_engine.common.run_record import RunSummary
 from raftctl.cluster.etcd_vitals import Vitals
-from raftctl.cluster.models import Certificate, NodeSettings, RetiredList
+from raftctl.cluster.models import Certificate, Client, NodeSettings, RetiredList
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import FOLDER
 
@@ -82,6 +82,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """Those of each node that answers; None: its version does not report them."""
     has_tokens_file: Mapping[int, bool] = {}
     """Whether a node uses the tokens in `certificate_folder`, as far as that is known."""
+    own_clients: Sequence[Client] = ()
+    """Those in that file."""
     retired: Mapping[int, RetiredList] = {}
 
 

@@ -11,7 +11,7 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.cluster.models import NodeSettings
 from raftctl.credentials.renewal import FOLDER
 from raftctl.credentials.tokens import TOKENS_FILE
-from raftctl.text import listed, node_list
+from raftctl.text import by_count, listed, node_list
 
 _OF_ACCESS: Final = ("tls.refuse", "tls.accept_expired", "tls.domain")
 """Settings that decide who is admitted."""
@@ -35,9 +35,11 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
     others = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
     if others and not lacking:
-        severity = Severity.WARN if any(facts.has_tokens_file.values()) else Severity.INFO
+        is_for_nodes = any(facts.has_tokens_file.values()) or any(one.role == "admin" for one in facts.own_clients)
         evidence = f"{node_list(others, 'has', 'have')} other tokens than {facts.certificate_folder / TOKENS_FILE}"
-        yield Diagnosis(severity=severity, evidence=evidence, fix=fix)
+        if is_for_nodes and (revoked := sorted({one.name for one in everyone - {*facts.own_clients}})):
+            evidence += f", and still {by_count(len(others), 'admits', 'admit')} {listed(revoked)}"
+        yield Diagnosis(severity=Severity.WARN if is_for_nodes else Severity.INFO, evidence=evidence, fix=fix)
 
 
 def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:

@@ -1,4 +1,4 @@
-"""Values that the Tab key offers: node ids, contexts, runs.
+"""Values that the Tab key offers: node ids, contexts, roles, runs.
 
 A completion prints no errors and gives up early.
 """
@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import typer
 
+from raft_engine.common.token_lines import ROLES
 from raftctl.config.environment import is_on
 from raftctl.config.file import read_config
 from raftctl.config.settings import Engine, Flags
@@ -58,3 +59,8 @@ def complete_runs(incomplete: str) -> list[str]:
     folder = runs_path()
     names = [path.stem for path in folder.glob("*.jsonl")] if folder.is_dir() else []
     return sorted((name for name in names if name.startswith(incomplete)), reverse=True)
+
+
+def complete_roles(incomplete: str) -> list[str]:
+    """Return roles of a token."""
+    return [role for role in ROLES if role.startswith(incomplete)]

@@ -11,7 +11,7 @@ import msgspec
 
 from raft_engine.common.certificates import utc
 from raft_engine.common.tls import read_credentials
-from raft_engine.common.token_lines import tag_of
+from raft_engine.common.token_lines import TokenLine, tag_of
 from raftctl import __version__
 from raftctl.actions import backup_save
 from raftctl.actions.etcd.vitals import vitals_of
@@ -23,7 +23,7 @@ from raftctl.checks.health import EXIT_OF, Check, Condition, Health
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import ending
 from raftctl.cluster.etcd_vitals import Vitals
-from raftctl.cluster.models import Certificate, NodeSettings
+from raftctl.cluster.models import Certificate, Client, NodeSettings
 from raftctl.cluster.observation import Observation
 from raftctl.commands.all_contexts import show_all
 from raftctl.commands.options import AllContextsOption
@@ -103,6 +103,7 @@ def _gather(session: Session) -> DoctorInput:
     settings = _settings(session, now)
     entry = session.settings.context_or_none
     known = recall(session.settings.context_name or "") if session.settings.endpoints_are_of_context else None
+    tokens = _own_tokens(session)
     return DoctorInput(
         before=before,
         now=now,
@@ -123,7 +124,8 @@ def _gather(session: Session) -> DoctorInput:
         run=current_run(session, now),
         backup_problem=_backup_problem(session, now),
         settings=settings,
-        has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None]),
+        has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None], tokens),
+        own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
     )
 
 
@@ -138,16 +140,20 @@ def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings
     return found
 
 
-def _has_tokens_file(session: Session, nodes: Sequence[int]) -> dict[int, bool]:
-    """Return whether each node uses the tokens file beside the authority's key; only an admin may ask."""
+def _own_tokens(session: Session) -> list[TokenLine] | None:
+    """Return the lines of the tokens file beside the authority's key, if there is one."""
     authority = session.settings.cacert
     if authority is None or authority.parent != folder_of(authority):
-        return {}
+        return None
     try:
-        clients = [client for _text, client in read_lines(authority.parent / TOKENS_FILE) if client is not None]
+        return [client for _text, client in read_lines(authority.parent / TOKENS_FILE) if client is not None]
     except CtlError:
-        return {}
-    answers = session.client.settings(nodes, tag_of(clients))
+        return None
+
+
+def _has_tokens_file(session: Session, nodes: Sequence[int], lines: Sequence[TokenLine] | None) -> dict[int, bool]:
+    """Return whether each node uses these tokens; only an admin may ask."""
+    answers = {} if lines is None else session.client.settings(nodes, tag_of(lines))
     codes = {node: one.code if isinstance(one, CtlError) else "" for node, one in answers.items()}
     return {node: not code for node, code in codes.items() if code in {"", "precondition_failed"}}
 

@@ -9,11 +9,13 @@ from typing import Annotated
 
 import typer
 
+from raft_engine.common.token_lines import ROLES
 from raftctl.actions.action import Plan
 from raftctl.actions.perform import approve
 from raftctl.checks.findings import finding
 from raftctl.cluster.models import Client, NodeSettings
 from raftctl.commands.cert import folder_at, report_tokens
+from raftctl.commands.completers import complete_roles
 from raftctl.commands.options import CertDirOption
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT
@@ -25,13 +27,15 @@ from raftctl.output.folding import Verbatim
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table
 from raftctl.session import Session
-from raftctl.text import listed, printable
+from raftctl.text import for_shell, listed, printable
 
 
 @timeout_means(None)
 def create(
     session: Session,
-    role: Annotated[str, typer.Argument(metavar="ROLE", help="monitor, read, write, operate or admin.")],
+    role: Annotated[
+        str, typer.Argument(metavar="ROLE", help="monitor, read, write, operate or admin.", autocompletion=complete_roles)
+    ],
     name: Annotated[str, typer.Argument(metavar="NAME", help="Owner: a person or a program.")],
     to: Annotated[
         Path | None, typer.Option("--to", metavar="FILE", help="New file for the token; default: NAME.token; -: stdout.")
@@ -43,6 +47,8 @@ def create(
     The token itself is written to a file that only you can read. Nodes store only its hash: that
     line is printed, and added to the tokens file if its directory exists.
     """
+    if name in ROLES and role not in ROLES:
+        raise usage("the role comes first", f"raftctl token create {name} {for_shell(role)}")
     created = new_token(role, name)
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
     folder = folder_at(session, directory)
@@ -98,6 +104,8 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
         rows.append([one.name, one.role, credential, *([", ".join(map(str, nodes))] if asks else [])])
     view: list[Table | str] = [Table(columns, rows) if rows else "no tokens are known"]
     session.output.show("tokens", {"items": items}, view, items=items, names=list(dict.fromkeys(one.name for one in found)))
+    if not asks:
+        session.output.note(f"from {folder.tokens_file}; raftctl doctor says whether the nodes have it")
 
 
 def _of_nodes(session: Session) -> dict[Client, list[int]]:

@@ -86,9 +86,14 @@ def test_a_secure_cluster_is_formed_and_grown(page):
     assert "leadership transferred" in page.type("raftctl transfer-leader").stdout
 
     page.type("raftctl token create write shop")
+    assert "copy the tokens file" in page.type("raftctl kv put a b --token-file shop.token", code=12).stderr
     for node in range(1, 6):
         page.type(f"scp certs/tokens 10.0.0.{node}:orders-{node}/")
-    page.type("raftctl token revoke shop && raftctl token create write shop --to new.token")
+    page.type("raftctl token revoke shop")
+    stale = f"nodes 1, 2, 3, 4 and 5 have other tokens than {page._cluster.directory}/certs/tokens, and still admit shop"
+    page.until_doctor_finds({"tokens": stale})
+    page.type("raftctl doctor", code=10)
+    page.type("raftctl token create write shop --to new.token")
     for node in range(1, 5):
         page.type(f"scp certs/tokens 10.0.0.{node}:orders-{node}/")
     page.until_doctor_finds({"tokens": f"node 5 has other tokens than {page._cluster.directory}/certs/tokens"})

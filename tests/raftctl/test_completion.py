@@ -34,6 +34,7 @@ def _narrow(monkeypatch):
         ("completion ", ["bash", "zsh", "fish", "powershell"]),
         ("explain member re", ["remove"]),
         ("kv get ", []),
+        ("token create w", ["write"]),
         ("help kv p", ["put"]),
         ("status --watch --w", []),
         ("-e http://127.0.0.1:9102 elect --node 3", ["3"]),

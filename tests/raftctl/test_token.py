@@ -118,3 +118,11 @@ def test_the_last_admin_is_revoked_only_with_an_override(raftctl, tokens):
     raftctl("token create write shop")
     assert "no admin would be left" in raftctl("token revoke ann", code=5).err
     assert "has no admin" in raftctl("token revoke ann --override admin-left").err
+
+
+def test_the_list_says_that_it_is_not_that_of_the_nodes(raftctl, tokens):
+    assert "from certs/tokens" in raftctl("token list").err
+
+
+def test_a_name_before_the_role_gets_the_right_command(raftctl, here):
+    assert "raftctl token create write shop" in raftctl("token create shop write", code=2).err
