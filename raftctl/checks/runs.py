@@ -48,7 +48,8 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
     commands = facts.unfinished_runs.get(run.id)
     line = run_line(run, facts.now)
     if run.running and commands is None:
-        finding = Diagnosis(rule=_RULE, severity=Severity.INFO, evidence=f"{line}; nothing to do")
+        evidence = f"{line}; nothing to do, unless it was killed: that shows within about 2 minutes"
+        finding = Diagnosis(rule=_RULE, severity=Severity.INFO, evidence=evidence)
     else:
         severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
         evidence = f"{line}; its process has ended" if run.running else line

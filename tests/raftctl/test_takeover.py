@@ -12,6 +12,7 @@ from raft_engine.common.run_record import LOCK_KEY, decode_holder
 from raftctl import deadline
 from raftctl.runbook import lock
 from raftctl.runbook.journal import read_runs, runs_path
+from raftctl.runbook.lock import TTL_S
 from raftctl.runbook.steps import catch_up, digest_proof
 from raftctl.session import Session
 from tests.raftctl.fake_cluster import problem
@@ -112,7 +113,8 @@ def test_status_and_doctor_name_a_run_in_place_of_its_steps(cluster, raftctl, ki
     assert said in " ".join(raftctl("status").out.split())
     assert raftctl("status -o json").data["run"]["step"] == 4
     (finding,) = raftctl("doctor -o json").data["findings"]
-    assert (finding["evidence"], finding["fix"]) == (f"{said}; node 3 is down; nothing to do", None)
+    advice = f"nothing to do, unless it was killed: that shows within about {TTL_S / 60:g} minutes"
+    assert (finding["evidence"], finding["fix"]) == (f"{said}; node 3 is down; {advice}", None)
     expire(cluster)
     (finding,) = raftctl("doctor -o json", code=10).data["findings"]
     assert (finding["severity"], finding["fix"]) == ("bad", "raftctl rejoin-node 3")
