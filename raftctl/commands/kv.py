@@ -71,6 +71,8 @@ def delete_one(session: Session, key: str, if_revision: int | None) -> None:
     if if_revision is None and not _exists(session, key):
         data = {"key": key, "revision": None, "log_id": None, "changed": False, "observed": True}
         session.output.show("kv-write", data, [f"nothing to delete: there is no key {printable(key)}"], names=[key])
+        if key.endswith(("/", "*")) and (prefix := key.removesuffix("*")):
+            session.output.note(f"for all keys that begin so: raftctl kv delete --prefix {for_shell(prefix)}")
         return
     reply = _written(
         session, key, lambda: session.client.kv_delete(_bytes(key), revision=if_revision, request_id=request_id)

@@ -112,6 +112,8 @@ def export(
             finally:
                 part.remove()
     line = f"{'would export' if session.flags.dry_run else 'exported:'} {counted(data['keys'], 'key')}"
+    if prefix and not data["keys"] and path is None:
+        output.warn(f"no key begins with {printable(prefix)}; to write a file: raftctl kv export --to FILE")
     if path is not None:
         output.show("kv-export", {"file": str(path), **data}, [f"{line} to {printable(str(path))}"], names=[path])
     elif not output.is_unread:

@@ -151,3 +151,14 @@ def test_a_damaged_line_is_read_or_refused(place, damage):
         list(read_sorted(stream_of(GOOD[:place] + damage + GOOD[place + 1 :]), "file"))
     except CtlError as error:
         assert "usage" == error.code  # noqa: PT017 (either outcome is right)
+
+
+def test_a_file_that_is_taken_for_a_prefix_is_pointed_out(keys, raftctl):
+    assert "no key begins with out.jsonl" in raftctl("kv export out.jsonl").err
+    assert "no key begins" not in raftctl("kv export a/").err
+
+
+@pytest.mark.parametrize("key", ["a/", "a/*"])
+def test_a_prefix_that_is_taken_for_a_key_is_pointed_out(keys, raftctl, key):
+    assert "raftctl kv delete --prefix a/" in raftctl("kv delete", key).err
+    assert b"a/1" in keys
