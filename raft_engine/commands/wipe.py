@@ -33,7 +33,7 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.identity import load_identity
 from raft_engine.storage.inspect.lock_holder import holder_of
 from raft_engine.types.ids import LogIndex, NodeId, Term
-from raft_engine.types.log_id import LogId
+from raft_engine.types.log_id import LogId, entry_text
 
 SUMMARY: Final = "Move a stopped node's log and snapshots aside. It keeps its vote and catches up from the leader."
 RESTORE_SUMMARY: Final = "Undo wipe or new-cluster on a stopped node, using the data they moved aside."
@@ -129,7 +129,7 @@ def run(options: argparse.Namespace) -> int:
         assert recovery is not None, "a wipe leaves a recovery behind"
     print(path / retired)
     say(
-        f"node {node_id} keeps its vote and recovers until its log holds {recovery.until}; "
+        f"node {node_id} keeps its vote and recovers until its log holds {entry_text(recovery.until)}; "
         f"allow it to come back (raftctl allow-next-revert --to {node_id}), then start it"
     )
     return DONE
@@ -240,9 +240,6 @@ def _rehearse(path: Path, cluster: str, node_id: NodeId, until: LogId, options: 
     print(
         f"node {node_id} of cluster {cluster!r}: would move {', '.join(PARTS)} to {path}/retired-…, and keep vote and identity"
     )
-    print(
-        f"it would recover until its log holds {until}; its log ends with {known}"
-        if known
-        else f"it would recover until {until}"
-    )
+    ends = f"; its log ends with {entry_text(known)}" if known else ""
+    print(f"it would recover until its log holds {entry_text(until)}{ends}")
     return DONE

@@ -34,3 +34,8 @@ class LogId(msgspec.Struct, frozen=True, order=True, gc=False):
 
 BEFORE_LOG = LogId(Term(0), NOBODY, LogIndex(0))
 """The `LogId` before the first entry, with index 0. In JSON it is null."""
+
+
+def entry_text(log_id: LogId) -> str:
+    """Return a log id in words, for messages to operators."""
+    return f"entry {log_id.index} of term {log_id.term}" if log_id.index else "no entry"

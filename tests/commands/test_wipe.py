@@ -71,7 +71,7 @@ def test_the_vote_is_kept_and_the_rest_retired(directory, capsys):
     assert read_hard_state(directory, Files())[0] == HardState(
         VOTED.vote, Recovery(LogId(Term(5), NodeId(2), LogIndex(60)), "a bad disk")
     )
-    assert "node 1 keeps its vote and recovers until its log holds T5-N2.60" in err
+    assert "node 1 keeps its vote and recovers until its log holds entry 60 of term 5" in err
     assert "raftctl allow-next-revert --to 1" in err
 
 
@@ -79,7 +79,7 @@ def test_a_second_wipe_names_the_later_of_both_barriers_as_that_is_what_it_waits
     assert main(["wipe", str(directory), *UNTIL, *NAMED]) == 0
     capsys.readouterr()
     assert main(["wipe", str(directory), "--recover-until", "T5-N2.12", *NAMED]) == 0
-    assert f"recovers until its log holds {BARRIER}" in capsys.readouterr().err
+    assert "recovers until its log holds entry 60 of term 5" in capsys.readouterr().err
 
 
 def test_the_boot_counter_stays_as_it_is(directory):
@@ -139,14 +139,14 @@ def test_without_a_barrier_it_says_what_one_is_and_how_to_get_it(directory, caps
 @pytest.mark.parametrize("barrier", ["T1-N1.9", "T1-N1.8", "T0-N1.100"])
 def test_a_barrier_from_before_the_stop_is_refused(barrier, directory, capsys):
     message = untouched(directory, capsys, "wipe", str(directory), "--recover-until", barrier, *NAMED, code=5)
-    assert "this node's log holds T1-N1.9" in message
+    assert "this node's log holds entry 9 of term 1" in message
 
 
 def test_an_old_barrier_is_found_from_the_snapshot_alone_too(directory, capsys):
     damage(directory / "log" / "marks", 8)
     damage(directory / "log" / "marks", 4104)
     message = untouched(directory, capsys, "wipe", str(directory), "--recover-until", "T1-N1.5", *NAMED, code=5)
-    assert "holds T1-N1.5" in message
+    assert "holds entry 5 of term 1" in message
 
 
 def test_the_entry_just_after_the_log_will_do(directory):
@@ -237,7 +237,7 @@ def test_a_rehearsal_says_what_would_be_done_and_touches_nothing(directory, caps
     assert contents(directory) == before
     out = capsys.readouterr().out
     assert f"would move log, snapshots, sm to {directory}/retired-" in out
-    assert "its log ends with T1-N1.9" in out
+    assert "its log ends with entry 9 of term 1" in out
 
 
 def test_a_rehearsal_refuses_what_the_wipe_would(directory, capsys):

@@ -55,7 +55,7 @@ from raft_engine.storage.log.segment_log import LOG_DIRECTORY, SegmentLog
 from raft_engine.storage.log_reading import last_log_id, read_marks
 from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, read_snapshot_metas, received_path
 from raft_engine.types.hard_state import HardState, Recovery
-from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.log_id import BEFORE_LOG, LogId, entry_text
 from raft_engine.types.snapshot import NO_SNAPSHOT
 
 
@@ -72,8 +72,8 @@ def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | Non
     known = max(_readable_ends(path, files), default=None)
     if known is not None and known >= recover_until:
         raise WouldLose(
-            f"nothing was wiped: this node's log holds {known}, so the barrier {recover_until} was made before the node "
-            "stopped, or is another cluster's",
+            f"nothing was wiped: this node's log holds {entry_text(known)}, so the barrier, {entry_text(recover_until)}, "
+            "was made before the node stopped, or is another cluster's",
             path=str(path),
             hint="while the node is stopped, let the leader write another barrier, then use that one",
         )
