@@ -14,6 +14,7 @@ import typer
 from raftctl import signals
 from raftctl.cli import completion
 from raftctl.cli.app import root
+from raftctl.cli.command_table import COMMANDS
 from raftctl.cli.other_tools import EQUIVALENTS
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
@@ -104,7 +105,8 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
             sys.stderr.write(message + "\n")
             return ExitCode.USAGE
         message = f"{context.command_path}: a command is missing"
-    hint = f"see: {context.command_path} --help" if context is not None else "see: raftctl --help"
+    typed = max((path for path in COMMANDS if f" {path} " in f" {' '.join(arguments)} "), key=len, default="")
+    hint = f"see: {context.command_path if context is not None else f'raftctl {typed}'.strip()} --help"
     if context is not None and (wanted := _NO_SUCH.search(message)) is not None:
         meant = EQUIVALENTS.get(f"{context.command_path} {wanted[1]}".removeprefix("raftctl "))
         if meant is not None:  # Typer's guess goes by spelling, and may name the opposite

@@ -51,6 +51,8 @@ def new(
     Also creates the certificate authority, the admin's certificate and the context. Run it again in
     the same directory for further machines. It contacts no machine, and overwrites no folder.
     """
+    if {".", ":"} & {*name}:
+        raise usage(f"{name!r} is no name for a cluster", "the name comes before the hosts: raftctl cluster new orders HOST")
     if not is_domain(check_name(name)):
         raise usage(f"the name {name!r} cannot be a part of a DNS name", "use letters, digits and -, as in orders")
     if renew == bool(hosts):
@@ -59,7 +61,11 @@ def new(
     folder = folder_at(session, directory)
     if folder.certificate("ca").exists() and folder.domain != name.lower():
         message = f"{folder.path} belongs to cluster {folder.domain}; nothing was written"
-        raise CtlError("refused", message, hint="work in another directory, or name one with --dir")
+        raise CtlError(
+            "refused",
+            message,
+            hint="correct the name; for another cluster, work in another directory or name one with --dir",
+        )
     if renew:
         _renew(session, folder, days)
     else:

@@ -118,7 +118,9 @@ def _await_status(session: Session, client: ClusterClient, url: str) -> NodeStat
     while isinstance(status := client.statuses_at([url])[url], CtlError):
         if not may_be_starting(status) or starting.is_over or not session.deadline.again(every_s=0.5):
             message = f"the node cannot be asked for its addresses: {status.message}"
-            raise CtlError(status.code, message, hint=f"{status.hint or 'start it'}; or {_OTHERWISE}")
+            raise CtlError(
+                status.code, message, hint=f"{status.hint or 'start it'}; or {_OTHERWISE}".replace("?; or", "? Or")
+            )
         if not is_noted:
             session.output.note(f"waiting up to {STARTED_WITHIN_S:g} s for {url}")
             is_noted = True

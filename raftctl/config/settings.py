@@ -177,7 +177,8 @@ class Settings:
             raise CtlError(
                 "config",
                 "no cluster was chosen: there is no current context and no endpoint",
-                hint="raftctl context add NAME --endpoint URL adds yours; raftctl dev up starts a local one",
+                hint="raftctl context add NAME --endpoint URL adds yours; raftctl cluster new NAME HOST sets one up; "
+                "raftctl dev up starts a local one",
             )
         scheme = "https" if self.always_tls or any(self._written(name) for name in _TLS_FILES) else "http"
         urls = [endpoint_url(url, where, scheme) for url in chosen]

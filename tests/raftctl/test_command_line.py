@@ -119,3 +119,7 @@ def test_a_number_is_whole_or_refused(cluster, raftctl, line, typed, expected):
 def test_digits_may_be_grouped_by_underscores(cluster, raftctl):
     raftctl("purge-log --yes --upto 1_000")
     assert 1000 == cluster.mutations[0][3]["upto"]
+
+
+def test_an_option_without_its_value_points_to_the_help_of_its_command(raftctl):
+    assert "see: raftctl kv delete --help" in raftctl("kv delete a/ --prefix", code=2).err
