@@ -46,6 +46,7 @@ from raft_engine.service.served_node import check_same_kind, state_kind_named
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.transport.credentials import NodeTls
+from raft_engine.types.log_id import entry_text
 
 if TYPE_CHECKING:
     from raft_engine.common.recovery_plan import RecoveryPlan
@@ -164,7 +165,7 @@ def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None
     with nullcontext(sys.stdin.buffer.read) if backup == "-" else opened(Path(backup)) as read:
         begun = begin_with_backup(site, kind, read, backup, identity, replaces=replaces, check=check)
     found = begun.description
-    say(f"node {site.node_id} holds what {found.cluster!r} held at {found.last_log_id} ({found.taken_at})")
+    say(f"node {site.node_id} holds what {found.cluster!r} held at {entry_text(found.last_log_id)} ({found.taken_at})")
     say(f"start it; it leads cluster {begun.cluster_id} alone")
     say(f"on each other machine: raft-engine new-cluster --config node.toml --join {begun.cluster_id}")
     return begun.retired
