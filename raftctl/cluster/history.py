@@ -153,7 +153,8 @@ def _members(line: _Line) -> Event:
     changes = {
         "added as learner": set(line.learners) - before,
         "promoted": set(line.voters) - set(line.voters_before),
-        "demoted": set(line.learners) & set(line.voters_before),
+        "demoted": set(line.learners) & set(line.voters_before) - set(line.voters),
+        "began to catch up with a new data directory": set(line.learners) & set(line.voters) - set(line.learners_before),
         "removed": before - now,
         "given a new address": line.moved,
         "admitted with a new data directory": line.readmitted,

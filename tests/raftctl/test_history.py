@@ -115,3 +115,9 @@ def test_a_bundle_is_written_when_no_node_answers(cluster, raftctl, clock, tmp_p
     assert 3 == len(json.loads(files[0])["missing"])
     assert b"planted" not in b"".join(files)
     raftctl("support-bundle", str(tmp_path / "b.tar.gz"), code=5)
+
+
+def test_a_voter_that_returns_blank_is_not_called_demoted():
+    facts = {"term": 2, "index": 9, "voters": [1, 2, 3], "voters_before": [1, 2, 3], "learners": [3]}
+    [event] = merged([[line(3, 1, "membership_committed", **facts)]])
+    assert event.what == "node 3 began to catch up with a new data directory; voters are 1, 2 and 3"
