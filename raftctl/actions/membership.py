@@ -61,15 +61,18 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
     if as_voters:
         findings += [_quorum("quorum-before", observed, before), *_even(after)]
     then = "votes once it has caught up" if as_voters else "does not vote"
+    new = {node: address for node, address in members.items() if node not in before}
     return replace(
         actions[0],
+        tier=actions[0].tier if new else Tier.MILD,
         what=f"adding {node_list(members)} to cluster {observed.cluster} as {by_count(len(members), 'a ', '')}"
         f"{'voter' if as_voters else 'learner'}{by_count(len(members), '', 's')}",
         findings=findings,
         steps=[
             f"before: {_words(_arithmetic(observed, before))}",
             f"after:  {_words(_arithmetic(observed, after, joining=after - {*before}))}",
-            *(f"node {node} ({address.raft}) receives all data, and {then}" for node, address in members.items()),
+            *(f"node {node} ({address.raft}) receives all data, and {then}" for node, address in new.items()),
+            *(f"node {node} is a voter already" for node in members if node not in new),
         ],
         details={"members": [action.requested for action in actions], "voters": sorted(after)},
     )

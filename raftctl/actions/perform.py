@@ -120,7 +120,7 @@ def _ask(session: Session, plans: Sequence[Plan]) -> None:
     """Ask once for all plans; they are of the same kind."""
     first = max(plans, key=lambda plan: list(Tier).index(plan.tier))
     findings = [item for plan in plans for item in plan.findings]
-    question = first.what if len(plans) == 1 else f"{first.what}, and {len(plans) - 1} more"
+    question = first.what if len(plans) == 1 else f"{first.what}, and the same for {len(plans) - 1} more"
     asks = first.tier is not Tier.MILD and not session.flags.yes
     if asks:
         session.output.say(session.output.tone(f"Plan: {question}", Tone.STRONG))
@@ -248,7 +248,7 @@ def _show_results(
     session.output.show(
         "action" if len(data) == 1 else "actions",
         data[0] if len(data) == 1 else {"items": data},
-        lines,
+        list(dict.fromkeys(lines)),
         items=data,
         names=[row.node for row in rows if row not in not_done],
     )

@@ -148,3 +148,11 @@ def test_several_learners_are_promoted_together_or_not_at_all(cluster, raftctl, 
     cluster.target(5).update(lag=lag)
     raftctl("member promote 4 5 --yes", code=code)
     assert cluster.voters == voters
+
+
+def test_adding_voters_again_asks_nothing_and_says_so_once(cluster, raftctl):
+    line = f"member add {with_new_nodes(cluster)} --voter"
+    raftctl(f"{line} --yes")
+    assert "receives all data" not in raftctl(f"{line} --dry-run").out
+    lines = raftctl(line).out.splitlines()
+    assert len(lines) == len({*lines})
