@@ -53,7 +53,7 @@ asyncio.run(main(*sys.argv[1:]))
 """The example of README 0.1.0, with a line that prints and one that ends it."""
 
 
-@pytest.fixture(params=RELEASED)
+@pytest.fixture(params=["0.1.0"])
 def released(request, tmp_path) -> Path:
     """The source of a released version."""
     return source_of(RELEASED[request.param], tmp_path)
@@ -80,6 +80,7 @@ def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:
     return done.stdout
 
 
+@pytest.mark.parametrize("released", RELEASED, indirect=True)
 def test_a_cluster_is_upgraded_node_by_node_and_loses_nothing(make_cluster, released: Path):
     cluster = make_cluster()
     for node in cluster:
@@ -94,7 +95,8 @@ def test_a_cluster_is_upgraded_node_by_node_and_loses_nothing(make_cluster, rele
             load.more(50)
             node.source = ROOT
             node.start()
-            cluster.settled()
+            upto = cluster.leader().status()["committed"]["index"]  # beside writers the nodes may never be at rest
+            node.wait(lambda status, upto=upto: (status["applied"] or {"index": 0})["index"] >= upto, "it has caught up")
             load.more(50)
             assert cluster.raftctl("nodes", "-o", "json").data
             old_raftctl(cluster, released, "kv", "put", "by-an-old-tool", "value")
