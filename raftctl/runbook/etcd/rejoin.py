@@ -171,11 +171,16 @@ class EtcdRejoin(Runbook):
             f"move the data directory of node {self._node} ({run.facts['name']}) away, and that of --wal-dir, if it has one; "
             "the next step continues at once"
         )
-        self._driver(run).act("wipe", _values(run), request)
+        if not self._is_typed(run):
+            self._driver(run).act("wipe", _values(run), request)
         again = run.poll(_NEW_ID_S)
         while again():
             pass
-        return {}
+        return {"wipes_at_start": True, "summary": "you do that when you start it"} if self._is_typed(run) else {}
+
+    def _is_typed(self, run: Run) -> bool:
+        """Whether a person types printed commands. Nobody sees a wipe, so it is printed with the start."""
+        return self.params.driver == "kubeadm" and self._driver(run).asks
 
     def _start(self, run: Run) -> Facts:
         client, facts = client_of(run), run.facts
@@ -185,7 +190,12 @@ class EtcdRejoin(Runbook):
         )
         seen = functools.partial(client.answers_as, facts["client_url"], int(facts["new_id"], 16))
         if not seen():  # a resumed run may have started it
-            self._driver(run).act("start", _values(run), request, seen)
+            verbs = "start"
+            if facts.get("wipes_at_start"):
+                is_new = any(f"{member.id:x}" == facts["new_id"] and not member.name for member in client.members())
+                verbs = "wipe start" if is_new else verbs  # what it holds under the new id must stay
+                request = f"go to node {self._node} ({facts['name']}): {'empty its directory, and ' * is_new}start it"
+            self._driver(run).act(verbs, _values(run), request, seen)
         return {"summary": f"node {self._node} answers as {facts['new_id']}"}
 
     def _catch_up(self, run: Run) -> Facts:
