@@ -114,4 +114,4 @@ def _hints(failed: Sequence[Finding]) -> str:
     hints = list(dict.fromkeys(item.hint for item in failed if item.hint and (enough or not item.overridable)))
     if not hints and enough:
         return "to continue anyway: " + " ".join(f"--override {item.rule}" for item in failed)
-    return "; ".join(hints)
+    return "; ".join(hint for hint in hints if not any(other.startswith(f"{hint};") for other in hints))

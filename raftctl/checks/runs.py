@@ -54,7 +54,7 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
         severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
         evidence = f"{line}; its process has ended" if run.running else line
         fix = ", or: ".join(commands or [run.command])
-        if silent := [one.node for one in own if one.rule == "answers" and one.node is not None]:
+        if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
             fix += f"; if the run's driver cannot, start {node_list(silent)} first"
         finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)
     return [finding, *(one for one in found if one not in own)]
@@ -63,6 +63,8 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
 def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
     if one.rule in _OF_THE_CLUSTER:
         return facts.now.absences.keys() <= {*run.nodes}
+    if any(node.node_id == one.node and node.error and node.error.code == "not_started" for node in facts.now.nodes):
+        return one.rule == "answers"  # a member of etcd that the run has added has no name yet, so it has another number
     status = facts.now.status(one.node or 0)
     if one.node not in run.nodes or (status is not None and status.fatal is not None):
         return False

@@ -141,6 +141,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return view.cluster if view is not None else ""
 
     @property
+    def lasting_id(self) -> str:
+        """The id by which runs are found; none on etcd, where a run may be a restore, which changes it."""
+        return "" if self.is_etcd else self.cluster_id
+
+    @property
     def cluster_id(self) -> str:
         return self.view.cluster_id if self.view is not None else ""
 

@@ -122,7 +122,8 @@ def _compare(session: Session) -> None:
 
 def _save_to_pipe(session: Session, saver: Saver) -> None:
     node, about, sha256 = saver.to_stdout()
-    session.output.note(f"node {node}: entry {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}")
+    unit = "revision" if session.settings.engine is Engine.ETCD else "entry"
+    session.output.note(f"node {node}: {unit} {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}")
     session.output.note("it is not recorded; after an upload: raftctl backup verify - --record")
 
 
@@ -134,7 +135,8 @@ def _save_to_file(session: Session, saver: Saver, target: Target, plan: SavePlan
             "an interrupted backup was resumed, so it may lack writes since it began; repeat the command for a new one"
         )
     if saved.recording.failure:
-        session.output.warn(f"the backup is saved, but not recorded in the cluster: {saved.recording.failure}")
+        kept = ", so no older one is deleted" if plan.keep.is_limited and not saved.removed else ""
+        session.output.warn(f"the backup is saved, but not recorded in the cluster{kept}: {saved.recording.failure}")
         if target.is_directory or not is_etcd:  # one file of etcd is often saved without a quorum, before a restore
             session.exit_code = ExitCode.DEGRADED
     view = [

@@ -119,7 +119,7 @@ def _gather(session: Session) -> DoctorInput:
         version=__version__,
         is_local=entry is not None and bool(entry.sandbox),
         lost_cluster=known.lost if known is not None else "",
-        unfinished_runs=_unfinished(now),
+        unfinished_runs=_unfinished(session, now),
         etcd=vitals_of(session, now) if now.is_etcd else Vitals(),
         run=current_run(session, now),
         backup_problem=_backup_problem(session, now),
@@ -217,9 +217,8 @@ def _authorities(session: Session) -> Sequence[Certificate]:
     ]
 
 
-def _unfinished(observed: Observation) -> dict[str, list[str]]:
-    """On etcd the run may be a restore, which changes the id."""
-    runs = unfinished_runs(observed.cluster, "" if observed.is_etcd else observed.cluster_id)
+def _unfinished(session: Session, observed: Observation) -> dict[str, list[str]]:
+    runs = unfinished_runs(observed.cluster or session.settings.context_name or "", observed.lasting_id)
     return {run.run_id: run.next_commands for run in runs}
 
 

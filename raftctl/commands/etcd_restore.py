@@ -29,6 +29,7 @@ from raftctl.runbook.etcd.driver import member_driver
 from raftctl.runbook.etcd.etcdutl import Etcdutl, find_etcdutl
 from raftctl.runbook.etcd.restore import EtcdRestore, EtcdRestoreParams, SnapshotFile
 from raftctl.runbook.etcd.static_pod import manifest_of, options_of_pod
+from raftctl.runbook.journal import naming_unfinished
 from raftctl.runbook.runner import start
 from raftctl.session import Session, no_answer_error
 from raftctl.text import for_shell
@@ -58,7 +59,8 @@ def restore_etcd(
         if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:  # the new cluster could not be seen either
             raise error
         if snapshot is None:
-            raise CtlError(error.code, f"there is no survivor to save: {error.message}", hint=FROM_A_DATABASE)
+            error = CtlError(error.code, f"there is no survivor to save: {error.message}", hint=FROM_A_DATABASE)
+            raise naming_unfinished(error, session.settings.context_name or "")
     numbers = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
     listed = client.listed_members()
     numbering = Numbering(numbers | {member.name: number for number, member in listed.items()}, lambda _new: None)

@@ -187,6 +187,7 @@ def _go_on(session: Session, run: str, how: Callable[[Session, str], None]) -> N
     its = _its_session(session, run_id)
     try:
         how(its, run_id)
+        session.exit_code = its.exit_code
     except KeyboardInterrupt as interrupt:
         raise its.changes.interrupted() from interrupt
     finally:

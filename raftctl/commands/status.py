@@ -20,6 +20,7 @@ from raftctl.config.durations import parse_duration
 from raftctl.config.settings import OutputFormat
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.tables import Table
+from raftctl.runbook.journal import naming_unfinished, unfinished_run
 from raftctl.runbook.takeover import current_run
 from raftctl.session import CREDENTIALS_HINT, Session, no_answer_error
 from raftctl.views import cluster
@@ -43,7 +44,7 @@ def status(
         observed = session.client.observe()
         _show_status(session, observed)
         if not observed.statuses:
-            raise no_answer_error(observed)
+            raise naming_unfinished(no_answer_error(observed), session.settings.context_name or "")
         return
     if session.settings.output is OutputFormat.JSON:
         raise usage("-o json writes one document, and --watch does not end", "use -o jsonl: one document per line")
@@ -86,7 +87,8 @@ def _show_status(session: Session, observed: Observation) -> None:
     view: list[Table | str] = []
     if output.for_people:
         if observed.statuses:
-            view += [*map(output.prose, [cluster.headline(observed), *cluster.run_lines(run, observed)]), ""]
+            runs = cluster.run_lines(run, observed, unfinished_run(observed.cluster, observed.lasting_id))
+            view += [*map(output.prose, [cluster.headline(observed), *runs]), ""]
         view += [cluster.status_table(observed, wide=output.wide), *map(output.prose, cluster.alarm_lines(observed, run))]
     output.show(
         "status", data, view, items=data["nodes"] if not observed.statuses else [data], names=cluster.node_names(observed)

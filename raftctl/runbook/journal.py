@@ -244,6 +244,20 @@ def unfinished_run(cluster: str, cluster_id: str) -> str | None:
     return next((run.run_id for run in unfinished_runs(cluster, cluster_id) if run.next_commands), None)
 
 
+def naming_unfinished(error: CtlError, cluster: str, cluster_id: str = "", stopped: str = "") -> CtlError:
+    """Put an unfinished run first in the hint of an error, as its steps may be the cause.
+
+    Args:
+        stopped: what to say of a run that only the cluster knows of.
+    """
+    run = next((run for run in unfinished_runs(cluster, cluster_id) if run.next_commands), None)
+    hint = stopped if run is None else f"run {run.run_id} is unfinished: {', or '.join(run.next_commands)}"
+    if not hint or (run is not None and run.run_id in error.hint):
+        return error
+    whole = f"{hint}; otherwise: {error.hint}" if error.hint else hint
+    return CtlError(error.code, error.message, hint=whole, rule_ids=error.rule_ids, measured=error.measured)
+
+
 def is_running(path: Path) -> bool:
     """Whether a process of this machine is running it."""
     with path.open("rb") as file:

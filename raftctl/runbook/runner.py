@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.run_record import RunProgress, RunSummary
+from raft_engine.common.run_record import RunProgress
 from raftctl import __version__, signals
 from raftctl.actions.perform import show_rules, warn_of
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal
@@ -25,7 +25,7 @@ from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import Plan, Run, Runbook
-from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, unfinished_run
+from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, naming_unfinished
 from raftctl.runbook.lock import ClusterLock, NoLock
 from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, write_receipt
 from raftctl.runbook.registry import runbook_of
@@ -51,7 +51,7 @@ def start(session: Session, runbook: Runbook) -> None:
         return
     stopped = current_run(session, observed) if earlier is None else None
     stopped = None if stopped is None or stopped.running else stopped
-    error = _naming_unfinished(refusal(findings, plan.what), plan, observed, stopped)
+    error = refusal(findings, plan.what)
     if error is None and stopped is not None:
         session.output.warn(printable(f"{stopped.text}; this run takes its place in the cluster's record"))
     if session.flags.dry_run:
@@ -59,7 +59,8 @@ def start(session: Session, runbook: Runbook) -> None:
     else:
         _announce_plan(session, plan, findings)
     if error is not None:
-        raise _brief_refusal(session, error, plan)
+        to_finish = "" if stopped is None else printable(f"{stopped.text}; to finish it: {stopped.command}")
+        raise naming_unfinished(_brief_refusal(session, error, plan), plan.cluster, observed.lasting_id, to_finish)
     if session.flags.dry_run:
         return
     warn_of(session, findings)
@@ -127,7 +128,10 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
             continue
         seen = None
         session.check_name(observed.cluster or session.settings.context_name or "")
-        plan, findings, earlier = plan_run(session, runbook, observed)
+        try:
+            plan, findings, earlier = plan_run(session, runbook, observed)
+        except CtlError as error:
+            raise naming_unfinished(error, observed.cluster, observed.lasting_id) from error
         failed = {item.rule for item in findings if item.verdict.refuses}
         if (
             failed
@@ -147,24 +151,6 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
             missing = "; ".join(item.measured for item in findings if item.verdict.refuses)
             session.output.note(f"waiting up to {STARTED_WITHIN_S:g} s: {missing}")
             is_noted = True
-
-
-def _naming_unfinished(
-    error: CtlError | None, plan: Plan, observed: Observation, stopped: RunSummary | None
-) -> CtlError | None:
-    """Add an unfinished run to the hint of a refusal, as its steps may be the cause."""
-    if error is None:
-        return None
-    if (
-        run_id := unfinished_run(plan.cluster, "" if observed.is_etcd else observed.cluster_id)
-    ) is not None and run_id not in error.hint:
-        hint = f"run {run_id} is unfinished: raftctl runs resume {run_id}, or raftctl runs abort {run_id}"
-    elif run_id is None and stopped is not None:
-        hint = printable(f"{stopped.text}; to finish it: {stopped.command}")
-    else:
-        return error
-    whole = f"{hint}; otherwise: {error.hint}" if error.hint else hint
-    return CtlError(error.code, error.message, hint=whole, rule_ids=error.rule_ids, measured=error.measured)
 
 
 def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:

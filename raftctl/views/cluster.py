@@ -197,11 +197,13 @@ def _tolerance(quorum: Quorum) -> str:
     return f"{spare} ({not_asked})" if quorum.unknown else spare
 
 
-def run_lines(run: RunSummary | None, observed: Observation) -> list[str]:
-    """One line if a runbook is at work or has stopped."""
+def run_lines(run: RunSummary | None, observed: Observation, own: str | None = None) -> list[str]:
+    """One line if a runbook is at work or has stopped. `own`: an unfinished run of this machine."""
+    resume = f"raftctl runs resume {own}"
     if run is None:
-        return []
-    return [printable(run_line(run, observed) + ("" if run.running else f"; to finish it: {run.command}"))]
+        return [f"a run of this machine is unfinished; to finish it: {resume}"] if own else []
+    command = resume if run.id == own else run.command
+    return [printable(run_line(run, observed) + ("" if run.running else f"; to finish it: {command}"))]
 
 
 def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[str]:

@@ -102,11 +102,12 @@ class ControlPlane(EtcdCluster):
         assert all(found), printed
         return [one[0] for one in found]
 
-    def follow(self, line: str, *, code: int = 0, types: bool = True) -> str:
+    def follow(self, line: str, *, code: int = 0, types: bool = True, until: str | None = None) -> str:
         """Run a command of raftctl, and type the commands that it prints; return all of its output.
 
         Args:
             types: if false, Ctrl-C is pressed when the first member is to be started.
+            until: Ctrl-C is pressed at the line that begins so, and nothing more is typed.
         """
         words = [sys.executable, "-m", *shlex.split(line), "--yes", "--confirm", "cp"]
         printed = ""
@@ -118,7 +119,8 @@ class ControlPlane(EtcdCluster):
                     printed += text
                     if text.startswith("  $ ") and types:
                         subprocess.run(text[4:], shell=True, env=self._environment, check=True, timeout=60)
-                    elif not types and text.startswith("waiting"):
+                    elif (not types and text.startswith("waiting")) or (until and text.startswith(until)):
+                        types = False
                         run.send_signal(signal.SIGINT)
                 run.wait()
             finally:

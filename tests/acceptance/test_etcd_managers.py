@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.acceptance.cluster import ROOT
-from tests.acceptance.etcd_cluster import CURRENT, needs_etcd
+from tests.acceptance.etcd_cluster import CURRENT, needs_etcd, needs_etcdutl
+from tests.acceptance.etcd_control_plane import ControlPlane
 from tests.acceptance.etcd_managers import COMMANDS, ManagedCluster
 
 
@@ -35,6 +37,22 @@ def test_a_member_is_rebuilt_and_all_are_restored_by_the_script_of_its_service_m
             etcdutl = str(CURRENT.with_name("etcdutl"))
             restored = cluster.data("backup", "restore", receipt["backup"], "--etcdutl", etcdutl, "--yes", "--confirm", "cp")
             assert len([*tmp_path.glob(f"m?/{restored['retired']}/snap/db")]) == 3
+
+
+@pytest.mark.exhaustive
+@needs_etcdutl
+def test_an_interrupted_rebuild_of_another_machine_is_finished_by_what_is_printed(tmp_path: Path):
+    with ControlPlane(tmp_path) as plane:
+        plane.form()
+        stopped = plane.follow("raftctl rejoin-node cp2", code=9, until="[6/8]")
+        resume = re.search(r"raftctl runs resume \S+", stopped)[0]
+        for command in ("status", "doctor", "rejoin-node cp2"):
+            done = plane.raftctl(*command.split())
+            assert resume in done.stdout + done.stderr
+            assert "member remove" not in done.stdout
+        assert (tmp_path / "cp2/data/member").exists()
+        plane.follow(resume)
+        assert len([*tmp_path.glob("cp2/data/retired-*")]) == 1
 
 
 _MANIFEST = """\

@@ -35,9 +35,13 @@ def test_a_lost_quorum_is_restored_from_one_node_with_the_commands_that_are_prin
         plane.destroy(2)
         plane.destroy(3)
         (line,) = plane.advice("backup restore")
+        assert "rejoin-node" not in plane.raftctl("doctor").stdout  # it needs a quorum
 
         run = re.search(r"raftctl runs resume (\S+)", plane.follow(line, code=9, types=False))[1]
-        plane.follow(f"raftctl runs abort {run}")
+        for command in (["status"], ["doctor"], [*RESTORE, "--from-survivor"]):  # no member answers
+            done = plane.raftctl(*command, "--request-timeout", "1s")
+            assert f"raftctl runs resume {run}" in done.stdout + done.stderr
+        plane.follow(f"raftctl runs abort {run}", code=10)  # what was typed for cp2 and cp3 is not seen
         assert [path.name for path in (tmp_path / "cp1/data").glob("[mr]*")] == ["member"]
         assert plane.manifest(1).exists()
 

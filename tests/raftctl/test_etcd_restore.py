@@ -9,10 +9,12 @@ import struct
 import subprocess
 import tarfile
 
+import msgspec
 import pytest
 
 from raftctl.actions.etcd.snapshot_members import members_in
 from raftctl.checks.etcd.restore import etcdutl_rules, liveness_rules, same_cluster
+from raftctl.checks.findings import refusal
 from raftctl.client.etcd.messages import Member
 from raftctl.cluster.observation import Observation
 from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, static_pod
@@ -75,7 +77,8 @@ def test_what_runs_and_does_not_answer_is_not_taken_for_dead():
 
 
 def test_a_version_that_cannot_bump_says_what_happens():
-    _fits, bumped = etcdutl_rules(NOBODY, "3.4.23", bumps=False, hint="")
+    fits, bumped = etcdutl_rules(NOBODY, "3.4.23", bumps=False, hint="get another")
+    assert refusal([msgspec.structs.replace(fits, verdict=bumped.verdict), bumped], "it").hint == bumped.hint
     assert (bumped.verdict, bumped.overridable) == ("fail", True)
     assert "keys that no longer exist" in bumped.measured
 

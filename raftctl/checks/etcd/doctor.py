@@ -67,7 +67,8 @@ def _to_free_space(facts: DoctorInput) -> str:
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
         if node.error is not None and not node.is_misplaced and not is_retired(facts.now, node):
-            start = f"start it with its old data directory; if that is lost: raftctl rejoin-node {node.node_id}"
+            start = "start it with its old data directory"
+            start += "" if facts.now.quorum.is_lost else f"; if that is lost: raftctl rejoin-node {node.node_id}"
             fix = start if node.error.code == "unreachable" and node.node_id is not None else ""
             yield Diagnosis(
                 severity=Severity.WARN if node.is_unknown else Severity.BAD,

@@ -29,7 +29,7 @@ from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import call_all
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.editing import add_context
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ExitCode
 from raftctl.runbook.builtin.rolling_restart import NO_NODE
 from raftctl.runbook.drivers.command import SEEN_S
 from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts, how_driven
@@ -291,15 +291,18 @@ class EtcdRestore(Runbook):
         for node in touched:
             self._act(run, node, "stop restore", "stop it, and put its old data back")
         running = self._listening(self.params.members)
-        for node in ran:
-            if node in touched or node not in running:
-                self._act(run, node, "start", "start it with its old data", as_before=True)
+        stopped = [node for node in ran if node in touched or node not in running]
+        for node in stopped:
+            self._act(run, node, "start", "start it with its old data", as_before=True)
         again = run.poll(SEEN_S)
         while down := sorted({*ran} & {*driven} - {*self._listening(self.params.members)}):
             if not again():
                 raise CtlError("not_observed", f"{node_list(down, 'does', 'do')} not run")
         if "backup" in run.facts:  # without a quorum, a member that was started again sends no other
             run.note(f"the snapshot stays: raftctl backup restore {for_shell(run.facts['backup'])}")
+        if asked := sorted({*touched, *stopped} - {*driven}):
+            run.output.warn(f"{node_list(asked, 'is', 'are')} not as before until you have done what is asked above")
+            run.session.exit_code = ExitCode.DEGRADED
 
     def _act(self, run: Run, node: int, verbs: str, request: str = "", *, as_before: bool = False) -> MemberDriver:
         member, driver = self.params.members[node], self._driver(run, node, as_before=as_before)
