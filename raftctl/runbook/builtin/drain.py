@@ -114,7 +114,9 @@ class Drain(Runbook):
         def switch(_observed: Observation) -> None:
             run.client.set_runtime_config(node, {"enable_elect": campaigns}, wait_s=_WAIT_S)
 
-        reach(run, is_set, switch, f"node {node} still does not have enable_elect = {str(campaigns).lower()}")
+        reach(
+            run, is_set, switch, f"node {node} still does not have enable_elect = {str(campaigns).lower()}", told_by=(node,)
+        )
 
     def _hand_over(self, run: Run) -> Facts:
         """A restart before or during the transfer switches its elections on again."""

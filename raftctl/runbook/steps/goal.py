@@ -7,7 +7,7 @@ number of times, and sends its request on the condition that the poll still hold
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Final, TypeVar
 
 from raftctl.cluster.models import Expect, NodeStatus
@@ -34,22 +34,28 @@ def leader_wait_s(run: Run) -> float:
 
 
 def reach(
-    run: Run, is_reached: Callable[[Observation], bool], act: Callable[[Observation], object], otherwise: str
+    run: Run,
+    is_reached: Callable[[Observation], bool],
+    act: Callable[[Observation], object],
+    otherwise: str,
+    *,
+    told_by: Container[int] = (),
 ) -> Observation:
     """Return the first poll that shows the goal, acting on each one that does not.
 
     Args:
         otherwise: Says what is so if the goal is not reached in time.
+        told_by: The nodes whose own status shows the goal; a poll waits for them if they are slow.
 
     Raises:
         CtlError: `not_observed`; an error of `act` that repeating does not help with, or its last one.
     """
 
     def attempt() -> Observation:
-        observed = run.client.observe()
+        observed = run.client.observe(full_timeout_for=told_by)
         if not is_reached(observed):
             act(observed)
-            observed = run.client.observe()
+            observed = run.client.observe(full_timeout_for=told_by)
         if not is_reached(observed):
             raise _NotYetError("not_observed", otherwise)
         return observed
