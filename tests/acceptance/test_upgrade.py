@@ -81,6 +81,12 @@ def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:
 
 
 @pytest.mark.parametrize("released", RELEASED, indirect=True)
+def wait_until_caught_up(cluster, node):
+    """Beside writers the nodes may never be at rest."""
+    upto = cluster.leader().status()["committed"]["index"]
+    node.wait(lambda status: (status["applied"] or {"index": 0})["index"] >= upto, "it has caught up")
+
+
 def test_a_cluster_is_upgraded_node_by_node_and_loses_nothing(make_cluster, released: Path):
     cluster = make_cluster()
     for node in cluster:
@@ -95,8 +101,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_loses_nothing(make_cluster, rele
             load.more(50)
             node.source = ROOT
             node.start()
-            upto = cluster.leader().status()["committed"]["index"]  # beside writers the nodes may never be at rest
-            node.wait(lambda status, upto=upto: (status["applied"] or {"index": 0})["index"] >= upto, "it has caught up")
+            wait_until_caught_up(cluster, node)
             load.more(50)
             assert cluster.raftctl("nodes", "-o", "json").data
             old_raftctl(cluster, released, "kv", "put", "by-an-old-tool", "value")
@@ -121,7 +126,7 @@ def test_a_cluster_is_upgraded_and_moved_to_tls_and_loses_nothing(make_cluster, 
             node.source = ROOT
             files.write_one(node, files.old, files.old.file, "allow")
             node.start()
-            cluster.settled()
+            wait_until_caught_up(cluster, node)
             load.more(50)
         files.until_linked(tls=True)
         for node in cluster:

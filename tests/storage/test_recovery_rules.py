@@ -153,7 +153,7 @@ def newer_identity(path: Path) -> None:
 
 
 def newer_snapshot(path: Path) -> None:
-    overwrite(next((path / "snapshots").glob("*.snap")), 8, b"\x02")
+    overwrite(next((path / "snapshots").glob("*.snap")), 8, b"\x03")
 
 
 @pytest.mark.parametrize(
@@ -172,7 +172,7 @@ def test_a_later_format_is_refused_by_name_and_left_alone(name: str, make_newer,
     before = contents(node)
     error = refusal(node, NewerFormat)
     assert error.path.endswith(name)
-    known = {SEGMENT: VERSION, "identity.json": 2}.get(name, 1)
+    known = {SEGMENT: VERSION, "identity.json": 2, ".snap": 2}.get(name, 1)
     assert f"newer than this program knows ({known})" in str(error)
     assert "run the version that wrote it" in str(error)
     after = contents(node)
