@@ -206,6 +206,7 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
         status.node_id for node in facts.now.nodes if (status := node.status) and host_and_port(node.management) in named
     }
     missing = [node for place, node in members.items() if place not in named and node not in reached]
+    missing = [] if facts.now.is_etcd else missing  # the context remembers its members
     retired = [node.management for node in facts.now.nodes if is_retired(facts.now, node)]
     if facts.context is None:
         if retired:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 from pathlib import Path
@@ -242,12 +243,12 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Table | 
         "",
         *(vitals_view(observed, facts.etcd, wide=session.output.wide) if observed.is_etcd else []),
     ]
-    for one in report.found:
+    for one, following in itertools.zip_longest(report.found, report.found[1:]):
         where = f"node {one.node}: " if one.node is not None else ""
         label = f"{one.severity.value:<4}"
         text = prose(f"{label}  {title_of(one.rule)}: {printable(where + one.evidence)}", indent=" " * 6)
         lines.append(session.output.line(label, tones[one.severity]) + text.removeprefix(label))
-        if one.fix:
+        if one.fix and (following is None or following.fix != one.fix):  # neighbours share it
             lines.append(prose(f"      fix: {printable(one.fix)}", indent=" " * 6))
     count = len(report.found)
     if session.output.wide:

@@ -191,6 +191,7 @@ def test_a_full_database_takes_writes_again(tmp_path: Path):
         assert not cluster.fill(200, 100_000)
         diagnosis = cluster.raftctl("doctor").stdout
         assert "nospace" in diagnosis
+        assert diagnosis.count("fix: raftctl compact") == 1
         assert re.search(r"key- +3 +29\d\.\d KiB\nold revisions and overhead +1\d\.\d MiB", diagnosis)
         revision = cluster.data("status")["nodes"][0]["status"]["etcd"]["revision"]
         refused = cluster.raftctl("alarm", "clear", "--yes")

@@ -163,3 +163,8 @@ def test_a_threshold_is_a_share_or_a_size(count, noise):
     assert [Threshold.parse(f"{count}{unit}").size_bytes for unit in ("MiB", " GB")] == [count << 20, count * 10**9]
     with pytest.raises(CtlError, match="neither a share nor a size"):
         Threshold.parse(f"{noise}x")
+
+
+def test_one_endpoint_is_enough_for_a_context():
+    observed = healthy()
+    assert not examine(DoctorInput(before=observed, now=observed, context="cp", endpoints=("http://localhost:1",))).found

@@ -260,7 +260,7 @@ function show(cluster) {
   byId("summary").className = { ok: "good", degraded: "warn" }[worst] ?? "bad";
   const run = runOf(cluster);
   byId("run").hidden = !run?.running;
-  byId("run").textContent = run ? `${run.text}; nothing to do` : "";
+  byId("run").textContent = run ? `${run.text}; nothing to do, unless it was killed` : "";
   byId("source").textContent = `As seen by node ${cluster.asked} at ${timeNow()} UTC`;
   byId("members").tBodies[0].replaceChildren(
     ...Object.entries(cluster.members).map(([id, member]) => rowOf(id, member, leader, cluster.asked)),
