@@ -99,7 +99,7 @@ def test_a_plan_shows_quorum_and_tolerance_before_and_after(shared: Cluster):
         (("demote", "4", "--yes"), 13),
         (("remove", "9", "--yes"), 13),
         (("remove", "3", "--yes"), 2),
-        (("add", "nonsense", "--yes"), 2),
+        (("add", "five=", "--yes"), 2),
         (("add", "5=127.0.0.1:1,http://127.0.0.1:1", "--yes"), 5),
     ],
 )
