@@ -16,6 +16,7 @@ from raft_engine.common.token_lines import TokenLine, tag_of
 from raftctl import __version__
 from raftctl.actions import backup_save
 from raftctl.actions.etcd.vitals import vitals_of
+from raftctl.actions.node_reports import Reports
 from raftctl.checks.backup_rules import age_check, dated_ahead
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
@@ -125,6 +126,7 @@ def _gather(session: Session) -> DoctorInput:
         run=current_run(session, now),
         backup_problem=_backup_problem(session, now),
         settings=settings,
+        retired={} if now.is_etcd else Reports(now, "retired data", session.client.retired).found,
         has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None], tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
     )
