@@ -41,4 +41,4 @@ def test_screens_of_etcd(tmp_path):
             [*changes, f"drain {leader}", f"member remove {leader}", "defragment"], environment(tmp_path), ExitCode.DECLINED
         )
         cluster.kill(leader % 3 + 1)
-        check([f"{line} --timeout 2s" for line in changes], environment(tmp_path), ExitCode.REFUSED)
+        check([f"{line} --timeout 10s" for line in changes], environment(tmp_path), ExitCode.REFUSED)

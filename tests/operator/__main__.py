@@ -11,6 +11,7 @@ Each seed runs in a forked process. See docs/operator-simulator.md.
 from __future__ import annotations
 
 import argparse
+import ctypes
 import gc
 import importlib
 import itertools
@@ -35,6 +36,7 @@ from tests.operator import kernel
 _PROGRESS_EVERY_S = 30.0
 _SEED_CPU_S_MAX = 120
 _REPLAYS_MAX = 80
+_ADDR_NO_RANDOMIZE = 0x40000
 _DIRECTORIES = itertools.count()
 
 
@@ -229,6 +231,7 @@ def main():
     parser.add_argument("--fault", help="put back this fault of known_faults.py")
     options = parser.parse_args()
     if os.environ.get("PYTHONHASHSEED") != "0":  # the order of sets is part of a run
+        ctypes.CDLL(None).personality(_ADDR_NO_RANDOMIZE)  # objects are hashed by their addresses
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
     if options.fault:
         from tests.operator.known_faults import put_back

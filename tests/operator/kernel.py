@@ -457,4 +457,5 @@ def install():
     seed = random.Random.seed
     random.Random.seed = lambda self, a=None, version=2: seed(self, random.getrandbits(64) if a is None else a, version)
     os.fsync = os.fdatasync = lambda _descriptor: None
+    os.statvfs = lambda _path: os.statvfs_result((4096, 4096, 1 << 22, 1 << 21, 1 << 21, 0, 0, 0, 0, 255))
     gc.collect = lambda generation=2: 0

@@ -8,11 +8,13 @@ import os
 import signal
 import sys
 import traceback
+from types import SimpleNamespace
 
 from raft_engine.commands import program as engine_program
 from raftctl import signals
 from raftctl.cli import program
 from raftctl.cli.app import whole_tree
+from raftctl.runbook import lock
 from tests.operator.kernel import Killed, Process, kernel, sleep
 
 KILLED = -9
@@ -162,6 +164,7 @@ TREE = whole_tree()
 def install():
     signals.signal = _Signals()
     program.root = lambda: TREE
+    lock.os = SimpleNamespace(getpid=lambda: 4242)  # its digits would change the size of an entry
     for name in [name for name in os.environ if name.startswith("RAFTCTL_") or name.lower().endswith("_proxy")]:
         del os.environ[name]
     os.environ |= {"NO_COLOR": "1", "COLUMNS": "1000", "LOGNAME": "operator"}
