@@ -13,7 +13,7 @@ from raftctl.actions.perform import approve
 from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.cluster.models import Retired
 from raftctl.cluster.observation import Observation
-from raftctl.commands.completers import complete_nodes
+from raftctl.commands.options import OnlyNodeOption
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.tables import Column, Table
@@ -22,13 +22,8 @@ from raftctl.runbook.lock import is_over, read_lock
 from raftctl.session import Session
 from raftctl.text import by_count, human_bytes, printable
 
-_Node = Annotated[
-    int | None,
-    typer.Option("--node", min=1, metavar="N", help="Only this node; default: all.", autocompletion=complete_nodes),
-]
 
-
-def list_retired(session: Session, node: _Node = None) -> None:
+def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
     """List the retired data of all nodes, and why some of it must stay."""
     found, _ = _found(session, session.observe(), node)
     columns = [Column("NODE", right=True), Column("NAME"), Column("SIZE", right=True), Column("REASON", spare=1)]
@@ -45,7 +40,7 @@ def remove(
     names: Annotated[
         list[str] | None, typer.Argument(metavar="[NAME]...", help="Directories; default: all that need not stay.")
     ] = None,
-    node: _Node = None,
+    node: OnlyNodeOption = None,
 ) -> None:
     """Delete retired data.
 
