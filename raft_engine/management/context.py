@@ -30,8 +30,9 @@ _STANDING_MAX_AGE_S: Final = 0.01
 replies may be this old."""
 _STOPPED_POLL_S: Final = 0.1
 """How often a stopped engine is checked, as it does not report its start."""
-_STOPPING_POLL_S: Final = 1.0
-"""A long poll notices within this time that the endpoint is stopping."""
+_NODE_POLL_S: Final = 1.0
+"""A long poll notices within this time what the engine does not report: an alarm of the node, or
+that the endpoint is stopping."""
 
 
 class Context:
@@ -49,8 +50,8 @@ class Context:
         self.requests: Final[defaultdict[tuple[str, str, int], int]] = defaultdict(int)
         """The number of replies by method, route (never the path itself) and status."""
         self.stopping = False
-        self._engine_seen: Raft | None = None
-        self._engines = 0
+        self._node_seen: object = None
+        self._node_changes = 0
         self._standing: HeaderList = []
         self._standing_for: object = None
         self._standing_until = 0.0
@@ -157,14 +158,16 @@ class Context:
         return metrics.term, metrics.leader
 
     def etag(self) -> str:
-        """Return the tag of the current status, which changes with the engine and its metrics."""
-        raft = self.node.raft
-        if raft is not self._engine_seen:
-            self._engine_seen = raft
-            self._engines += 1
-        version = 0 if raft is None else raft.version
-        end = "f" if self.node.fatal is not None else ""
-        return f"{self.node.incarnation[:8]}-{self.node.boot_count}-{self._engines}-{version}{end}"
+        """Return the tag of the current status, which changes with the engine's metrics and with
+        what the node adds to them.
+        """
+        node, raft = self.node, self.node.raft
+        alarms = [(alarm.code, alarm.node) for alarm in node.alarms]  # their texts may contain the time
+        seen = (raft, node.fatal, node.bootstrap_state, node.tls.loaded, alarms)
+        if seen != self._node_seen:
+            self._node_seen = seen
+            self._node_changes += 1
+        return f"{node.incarnation[:8]}-{node.boot_count}-{self._node_changes}-{0 if raft is None else raft.version}"
 
     async def wait_for_change(self, etag: str, wait_s: float) -> None:
         """Return when the tag of the status differs from `etag`, the time is up, or the endpoint
@@ -181,7 +184,7 @@ class Context:
                 await asyncio.sleep(min(left_s, _STOPPED_POLL_S))
                 continue
             try:
-                await raft.wait_change(raft.version, min(left_s, _STOPPING_POLL_S))
+                await raft.wait_change(raft.version, min(left_s, _NODE_POLL_S))
             except RaftError:  # the engine has ended; the next check reports it
                 await asyncio.sleep(min(left_s, _STOPPED_POLL_S))
 

@@ -327,6 +327,7 @@ class Node:
                 time.sleep(0.02)
                 continue
             if reply.status_code == 304:
+                etag = ""  # the tag leaves out measurements, such as free space and TLS links
                 continue
             assert reply.status_code == 200, reply.text
             etag = reply.headers["etag"]

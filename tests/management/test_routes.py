@@ -281,8 +281,10 @@ async def test_a_status_that_changed_already_is_answered_at_once(node, client):
         lambda node: node.raft.change(term=8),
         lambda node: setattr(node, "raft", None),
         lambda node: setattr(node, "fatal", "disk full"),
+        lambda node: setattr(node, "alarms", (Alarm("state_damaged", "a row is altered", "rejoin it", NodeId(1)),)),
+        lambda node: setattr(node, "bootstrap_state", BootstrapState.BLANK),
     ],
-    ids=["term", "stop", "fatal"],
+    ids=["term", "stop", "fatal", "alarm of the node", "bootstrap state"],
 )
 async def test_a_waiting_status_is_answered_when_something_happens(node, app, client, happen):
     etag = (await client.get("/v1/status")).headers["etag"]
