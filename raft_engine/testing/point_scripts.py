@@ -7,23 +7,28 @@ See `runtime/durable_points.py`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
 from typing import Final
 
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.runtime.durable_points import Points
 from raft_engine.runtime.startup_recovery import restore_node
+from raft_engine.storage.directory.new_cluster import begin_cluster
+from raft_engine.storage.directory.replacement import finish_replacement
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.crash_scripts import DATA, Call, Script, Subject
 from raft_engine.testing.log_scripts import SEGMENT_BYTES
+from raft_engine.testing.replacement_scripts import ADDRESS, NEW_IDENTITY
 from raft_engine.testing.sim.file_store import FileStore, encode_file
 from raft_engine.testing.snapshot_scripts import SnapshotView, shipped
 from raft_engine.testing.storage_cases.given import log_id, stored
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import LogIndex, NodeId, Term
+from raft_engine.types.log_id import LogId
 from raft_engine.types.messages import SnapshotChunk
 from raft_engine.types.snapshot import POINT_SUFFIX, SnapshotMeta
 from raft_engine.types.vote import Vote
@@ -38,6 +43,7 @@ class StartedNode:
 
     def __init__(self, files: Files, keep: int = 1) -> None:
         self.files = files
+        finish_replacement(DATA, files)
         self.log = SegmentLog(DATA, files=files, segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
         self.snapshots = SnapshotFiles(DATA, files=files, keep=keep)
         self.store = FileStore(DATA, files)
@@ -134,6 +140,26 @@ def install(index: int, *, full: bool = False) -> PointCall:
     return _call(f"install {'a full snapshot' if full else 'a file'} at {index}", act, lambda before: [before, index])
 
 
+def restore(index: int) -> PointCall:
+    """Begin a new cluster from a backup, with a point and no full snapshot, and start."""
+
+    def build(directory: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> int:
+        store = FileStore(directory.parent, files)
+        store.restore(chunks, last_log_id)
+        return store.make_durable()
+
+    def do(node: StartedNode) -> StartedNode:
+        node.close()
+        base, state = log_id(1, index), _state_after(index)
+        try:
+            begin_cluster(DATA, NEW_IDENTITY, ADDRESS, base, lambda _scratch: state.snapshot(), node.files, build)
+        except OSError as error:
+            raise storage_failed(error, "making a new cluster", DATA) from error
+        return StartedNode(node.files)
+
+    return Call(f"restore at {index}", do, lambda before: [before, index], is_promise=True)
+
+
 def restart(*, keep: int = 1) -> PointCall:
     """Start again. With `keep` above 1, a full snapshot replaces a point."""
 
@@ -158,6 +184,7 @@ POINT_SCRIPTS: Final[tuple[Script[StartedNode, int], ...]] = (
     Script("install a file", [install(30)]),
     Script("install a file over a point", [write(2), snapshot(), install(45), write(2)]),
     Script("install a full snapshot over a point", [write(2), snapshot(), install(30, full=True), write(1), snapshot()]),
+    Script("restore a backup over a point", [write(2), snapshot(), restore(30), write(1)]),
     Script("replace a full snapshot", [write(2), snapshot(full=True), write(1), snapshot(), restart()]),
     Script("return to full snapshots", [write(2), snapshot(), write(1), restart(keep=2)]),
 )

@@ -48,20 +48,22 @@ from raft_engine.types.vote import Vote
 BASE: Final = log_id(900, 7000)
 _CHUNKS: Final = (b"a" * 700, b"b" * 900)
 _NODE: Final = DATA / "nodes" / "n1"
-_ADDRESS: Final = NodeAddress("10.0.0.1:7101", "http://10.0.0.1:9101")
-_NEW: Final = Identity("demo", NodeId(1), Incarnation("b" * 32), cluster_id="c" * 32)
-_ALONE: Final = StoredMembership(BASE, uniform([PeerId(_NEW.node_id, _NEW.incarnation)], {_NEW.node_id: _ADDRESS}))
+ADDRESS: Final = NodeAddress("10.0.0.1:7101", "http://10.0.0.1:9101")
+NEW_IDENTITY: Final = Identity("demo", NodeId(1), Incarnation("b" * 32), cluster_id="c" * 32)
+_ALONE: Final = StoredMembership(
+    BASE, uniform([PeerId(NEW_IDENTITY.node_id, NEW_IDENTITY.incarnation)], {NEW_IDENTITY.node_id: ADDRESS})
+)
 
 
 def new_cluster() -> NodeCall:
     """Make the node the only voter of a new cluster that begins with a given state."""
 
     def begin(files: Files) -> None:
-        begin_cluster(_NODE, _NEW, _ADDRESS, BASE, lambda _scratch: _CHUNKS, files)
+        begin_cluster(_NODE, NEW_IDENTITY, ADDRESS, BASE, lambda _scratch: _CHUNKS, files)
 
     view = NodeView(
         LogView(LogState(BASE, BASE), HardState(Vote(BASE.term, NodeId(1), committed=False)), b""),
-        _NEW.incarnation,
+        NEW_IDENTITY.incarnation,
         bootstrap_state=BootstrapState.STARTED,
         snapshot=SnapshotView(BASE, _ALONE, _CHUNKS),
     )
@@ -72,9 +74,9 @@ def to_join() -> NodeCall:
     """Make the node an empty one that waits to be added."""
 
     def begin(files: Files) -> None:
-        join_cluster(_NODE, _NEW, files)
+        join_cluster(_NODE, NEW_IDENTITY, files)
 
-    return _replacing("to join", begin, NodeView(BLANK_LOG, _NEW.incarnation))
+    return _replacing("to join", begin, NodeView(BLANK_LOG, NEW_IDENTITY.incarnation))
 
 
 def _replacing(name: str, replace: Callable[[Files], None], taking_place: NodeView) -> NodeCall:

@@ -112,6 +112,17 @@ def test_a_point_survives_a_power_failure_beside_a_view(stores, tmp_path):
     view.close()
 
 
+def test_the_first_database_of_a_new_cluster_is_durable(stores, tmp_path):
+    log = stores("sm")
+    fill(log, b"a")
+    (tmp_path / "new").mkdir()
+    disk_store.build_first(tmp_path / "new", log.store.snapshot(), log.store.last_applied, files := Recorded())
+    assert files.calls == ["sync new"]
+    (tmp_path / "crashed").mkdir()
+    (tmp_path / "crashed" / "state-1.db").write_bytes(files.synced["state-1.db"])
+    assert digest(stores("crashed").store) == digest(log.store)
+
+
 def test_a_failed_sync_fails_the_point_and_the_store(stores):
     class Failing(Files):
         def fsync(self, descriptor):
