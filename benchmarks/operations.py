@@ -264,41 +264,31 @@ def _hashed(path: Path, take: Callable[[bytes], object] = len) -> None:
 
 
 def rows_of(
-    size: Size, ours: dict[str, float], peer: str, theirs: dict[str, float], limits: dict[str, float]
+    size: Size, ours: dict[str, float], peers: dict[str, dict[str, float]], limits: dict[str, float]
 ) -> Iterator[Row]:
-    """Yield a row for each of our figures. `peer`: the name of the etcd that has `theirs`."""
+    """Yield a row for each of our figures. Its goal is a ratio to the etcd that is best in that row."""
     for name, wanted in ROWS.items():
         if name not in ours:
             continue
         goals = wanted.large if size.value_bytes >= LARGE_FROM_BYTES else wanted.small
-        row = Row(f"{size}: {name}", wanted.unit, {peer if key == ETCD else key: goal for key, goal in goals.items()})
-        row.below = wanted.unit != "1/s"
+        theirs = {peer: figures[name] for peer, figures in peers.items() if name in figures}
+        is_cost = wanted.unit != "1/s"
+        best = (min if is_cost else max)(theirs, key=theirs.__getitem__, default=ETCD)
+        row = Row(
+            f"{size}: {name}", wanted.unit, {best if key == ETCD else key: goal for key, goal in goals.items()}, is_cost
+        )
         row.enough = START_MS if wanted.unit == "ms" and not name.startswith(BESIDE) else 0.0
-        row.add("ours", ours[name])
-        if name in theirs:
-            row.add(peer, theirs[name])
+        for system, figure in {"ours": ours[name], **theirs}.items():
+            row.add(system, figure)
         for limit in {wanted.limit, *goals} & set(limits):
             row.add(limit, limits[limit])
         yield row
     if "elections" in ours:
         row = Row(f"{size}: terms during all operations; 1 means no election", "terms", {"one term": 1}, below=True)
-        row.samples = {"ours": [ours["elections"] + 1], "one term": [1]}
-        if "elections" in theirs:
-            row.add(peer, theirs["elections"] + 1)
+        for system, figures in {"ours": ours, "one term": {"elections": 0.0}, **peers}.items():
+            if "elections" in figures:
+                row.add(system, figures["elections"] + 1)
         yield row
-
-
-def _best_etcd() -> tuple[str, str]:
-    """Return the name and the program of the etcd in $ETCD_BIN, or else of the newest one."""
-    binaries = etcd_binaries()
-    if not binaries:
-        return ETCD, ""
-    version = (
-        next(iter(binaries))
-        if os.environ.get("ETCD_BIN")
-        else max(binaries, key=lambda text: [*map(int, re.findall(r"\d+", text))])
-    )
-    return f"etcd {version}", binaries[version]
 
 
 def _kept_at(size: Size, system: str) -> Path:
@@ -312,14 +302,14 @@ def _keep(path: Path, when: str, figures: dict[str, float]) -> None:
 
 def operations(options: Options) -> Iterator[Row]:
     """Rejoin, backup, restore, digest, snapshot, list and puts with a million keys and with 1 GiB."""
-    peer, binary = _best_etcd()
+    binaries = {f"etcd {version}": binary for version, binary in etcd_binaries().items()}
     when = "{date}, {commit}".format_map(about())
-    failures = [] if binary or ETCD not in options.systems else ["there is no etcd (sh benchmarks/install.sh)"]
+    failures = [] if binaries or ETCD not in options.systems else ["there is no etcd (sh benchmarks/install.sh)"]
     for size in map(size_of, options.sizes):
         print(f"{size}", flush=True)
         clusters: dict[str, Cluster | None] = {
             "ours": OperatedOurs(tree=installed_build()) if "ours" in options.systems else None,
-            peer: OperatedEtcd(binary) if binary and ETCD in options.systems else None,
+            **{peer: OperatedEtcd(binary) if ETCD in options.systems else None for peer, binary in binaries.items()},
         }
         figures: dict[str, dict[str, float]] = {name: {} for name in clusters}
         notes = []
@@ -333,7 +323,7 @@ def operations(options: Options) -> Iterator[Row]:
                 earlier = json.loads(_kept_at(size, name).read_text())
                 figures[name] = earlier["figures"]
                 notes.append(f"{name}: from the run of {earlier['when']}")
-        for row in rows_of(size, figures["ours"], peer, figures[peer], limits_ms(size)):
+        for row in rows_of(size, figures.pop("ours"), figures, limits_ms(size)):
             row.notes += notes
             yield row
     if failures:

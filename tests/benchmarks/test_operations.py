@@ -17,14 +17,19 @@ from systems import BenchError
 LIMITS = {COPY: 200.0, HASH: 1000.0, CONSTANT: START_MS}
 
 
-def verdicts(size, ours, theirs):
-    rows = rows_of(SIZES[size], ours, "etcd 3.5", theirs, LIMITS)
+def verdicts(size, ours, theirs, older=None):
+    rows = rows_of(SIZES[size], ours, {"etcd 3.5": theirs, "etcd 3.4": older or {}}, LIMITS)
     return [{peer: row.is_met(peer) for peer in row.goals if peer in row.samples} for row in rows]
 
 
 def test_goals_depend_on_the_size_of_values():
     assert verdicts("keys", {"digest": 4000}, {"digest": 6000}) == [{"etcd 3.5": False}]
     assert verdicts("bytes", {"digest": 4000}, {"digest": 6000}) == [{HASH: True}]
+
+
+def test_each_row_is_held_against_the_etcd_that_is_best_in_it():
+    figures = [{"backup": time_ms, "puts to random keys": rate} for time_ms, rate in ((900, 30), (2000, 10), (1000, 5))]
+    assert verdicts("keys", *figures) == [{"etcd 3.4": False}, {"etcd 3.5": True}]
 
 
 def test_a_short_time_meets_its_goal_but_a_short_percentile_does_not():
