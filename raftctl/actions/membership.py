@@ -14,7 +14,8 @@ from raftctl.actions.action import Action, wait_s
 from raftctl.actions.triggers import leader_of
 from raftctl.checks.findings import Finding, Verdict, finding
 from raftctl.checks.limits import LAG_MAX
-from raftctl.checks.member_rules import config_settled
+from raftctl.checks.member_rules import config_settled, voters_up_without
+from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import Observation
@@ -80,8 +81,21 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
 
 def set_address(session: Session, observed: Observation, node: int, address: Address) -> Action:
     """Change where the others find a member."""
-    leader_of(session, observed)
+    leader = leader_of(session, observed)
     check_member(observed, node)
+    rules = []
+    is_follower = observed.role(node) == "voter" and leader is not None and leader.node_id != node
+    if is_follower and observed.listens_elsewhere(node, address.raft):  # the leader loses it at once
+        rules = [
+            finding(
+                "quorum-without-target",
+                has_quorum_without(observed, node),
+                f"node {node} does not listen at {address.raft} yet, and {voters_up_without(observed, node)}",
+                "a quorum until it does",
+                hint="is the address right? If writes may stop until the node has moved: --override quorum-without-target",
+                overridable=True,
+            )
+        ]
     return _change(
         session,
         observed,
@@ -89,7 +103,7 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
         what=f"changing the addresses of node {node} of cluster {observed.cluster}",
         requested={"id": node, "raft": address.raft, "management": address.management},
         voters=observed.membership.voters,
-        rules=[],
+        rules=rules,
         send=lambda expect: session.client.set_address(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: after.membership.nodes.get(node) == address,
         done=f"node {node} has the addresses {address.raft} and {address.management}",
@@ -264,13 +278,10 @@ def _even(voters: Collection[int]) -> list[Finding]:
 
 def _caught_up(observed: Observation, node: int) -> str | None:
     """Return what is missing, None if the node has caught up."""
-    replication = observed.replication(node)
-    if observed.leader is not None and observed.leader.node_id == node:
+    if observed.has_caught_up(node, LAG_MAX):
         return None
-    if replication is None:
+    if (replication := observed.replication(node)) is None:
         return f"the leader does not replicate to node {node}"
-    if replication.state == "replicate" and replication.lag <= LAG_MAX:
-        return None
     return f"node {node} is {replication.condition}"
 
 

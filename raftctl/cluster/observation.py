@@ -244,10 +244,13 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def moved_from(self, node_id: int) -> str | None:
         """The raft address that its peers use, if the node itself advertises another one."""
-        status, known = self.status(node_id), self.membership.nodes.get(node_id)
-        if status is None or known is None or not status.advertised.raft:
-            return None
-        return known.raft if _are_apart(known.raft, status.advertised.raft) else None
+        known = self.membership.nodes.get(node_id)
+        return known.raft if known is not None and self.listens_elsewhere(node_id, known.raft) else None
+
+    def listens_elsewhere(self, node_id: int, raft: str) -> bool:
+        """Whether it answers, and advertises a raft address that is certainly not this one."""
+        status = self.status(node_id)
+        return status is not None and bool(status.advertised.raft) and _are_apart(raft, status.advertised.raft)
 
     def is_new_incarnation(self, status: NodeStatus) -> bool:
         """Whether its data directory is new: the configuration names another incarnation."""
@@ -297,6 +300,13 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """The leader's view of a node."""
         leader = self.leader
         return (leader.replication or {}).get(node_id) if leader is not None else None
+
+    def has_caught_up(self, node_id: int, lag_max: float) -> bool:
+        """Whether it receives entries and lacks at most so many, or leads: no leader reports on itself."""
+        if self.leader is not None and self.leader.node_id == node_id:
+            return True
+        replication = self.replication(node_id)
+        return replication is not None and replication.state == "replicate" and replication.lag <= lag_max
 
     def progress(self, node_id: int) -> tuple[int, ...]:
         """Values that grow while a node catches up. It is stuck when none of them does."""

@@ -129,7 +129,7 @@ FAULTS = (
         4,
         "rejoin-node",
         "`rejoin-node` cannot finish if the rebuilt node is elected",
-        ("runbook.steps.catch_up", "return status.leads and index_of(status.applied) >= until.index", "return False"),
+        ("runbook.steps.catch_up", "is_confirmed = replication is None or ", "is_confirmed = replication is not None and "),
     ),
     fault(
         "step_fails_with_its_leader",

@@ -107,6 +107,15 @@ def test_without_a_leader_because_all_have_moved_the_way_to_tell_them_is_named(c
     assert "stop every node, run on each: raft-engine set-address --config node.toml 1=127.0.0.1:9301," in error["hint"]
 
 
+def test_voter_that_the_quorum_needs_is_not_given_an_address_where_it_does_not_listen(cluster, raftctl):
+    move = "member set-address 2=127.0.0.1:9302,http://127.0.0.1:9102 --yes"
+    raftctl(f"{move} --dry-run")
+    cluster.down[3] = REFUSED
+    assert raftctl(f"{move} -o json", code=5).error["rule_ids"] == ["quorum-without-target"]
+    assert [] == cluster.mutations
+    raftctl(f"{move} --override quorum-without-target")
+
+
 def test_a_new_address_is_named_once_the_cluster_has_it():
     moved = {"id": 3, "raft": "h:7103", "management": "https://h:9103"}
     members = {"voters": [1, 2, 3], "learners": []}

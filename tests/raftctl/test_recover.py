@@ -343,15 +343,17 @@ def test_nodes_that_start_are_waited_for_and_may_have_new_addresses(raftctl, rep
     assert "has 2 voters: nodes 1 and 4" in got.out
 
 
-def test_finishing_again_keeps_the_voters_that_were_added_before(raftctl, reported, cluster):
+@pytest.mark.parametrize(("leader", "named"), [(1, [3]), (2, [2, 3])])
+def test_finishing_again_keeps_the_voters_that_were_added_before(raftctl, reported, cluster, leader, named):
     raftctl("status")  # the context is pinned to another cluster
     raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
     new_id = decode_plan((reported / "plan.json").read_bytes()).new_cluster_id
     cluster.voters = [1, 2]
-    cluster.lead(1)
+    cluster.lead(leader)
     for status in cluster.nodes.values():
         status |= {"cluster_id": new_id, "cluster": "orders"}
-    got = raftctl(f"recover finish {reported}/plan.json --add 3=127.0.0.1:9203,{url(3)} --yes")
+    added = " ".join(f"--add {node}=127.0.0.1:920{node},{url(node)}" for node in named)
+    got = raftctl(f"recover finish {reported}/plan.json {added} --yes")
     assert cluster.voters == [1, 2, 3]
     assert "has 3 voters" in got.out
     assert "equal on 3 nodes" in got.err

@@ -15,6 +15,7 @@ Source: docs/rejoin.md; spec/RejoinKept.tla.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
@@ -221,8 +222,9 @@ class Rejoin(Runbook):
         """
         again = run.poll(FOLLOW_S)
         while True:
-            replication = run.client.observe().replication(self._target)
-            if replication is not None and replication.state == "replicate" and index_of(replication.matching) > 0:
+            observed = run.client.observe()
+            replication = observed.replication(self._target)
+            if observed.has_caught_up(self._target, math.inf) and (replication is None or index_of(replication.matching)):
                 return
             if not again():
                 raise CtlError("not_observed", f"node {self._target} runs with its old data, but no leader replicates to it")

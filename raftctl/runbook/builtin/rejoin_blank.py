@@ -30,7 +30,7 @@ from raftctl.runbook.drivers.selection import driver_of, with_driver
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, progress_text
 from raftctl.runbook.steps.digest_proof import prove_equal
-from raftctl.runbook.steps.goal import retry_on_leader_change
+from raftctl.runbook.steps.goal import is_settled, retry_on_leader_change
 from raftctl.runbook.steps.leadership import ARM_TTL_S, disarm, leader_without
 from raftctl.session import Session
 from raftctl.text import human_seconds
@@ -211,12 +211,9 @@ class RejoinBlank(Runbook):
         membership = observed.membership
         incarnations = membership.incarnations.get(self._target, ())
         is_only = list(incarnations) == [run.facts["incarnation"]] and self._target in membership.voters
-        is_settled = len(membership.configs) == 1 and membership.committed and observed.leader is not None
-        replication = observed.replication(self._target)
-        follows = replication is None or (replication.state == "replicate" and replication.lag <= LAG_SMALL)
         status = observed.status(self._target)
         knows_it = status is None or all(alarm.code != "not_admitted" for alarm in status.alarms)
-        return is_only and is_settled and follows and knows_it
+        return is_only and is_settled(observed) and observed.has_caught_up(self._target, LAG_SMALL) and knows_it
 
     def _progress(self, observed: Observation) -> tuple[int, ...]:
         return (*observed.progress(self._target), index_of(observed.membership.log_id))

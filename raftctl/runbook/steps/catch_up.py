@@ -96,8 +96,7 @@ def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
     with run.output.progress() as bar:
         while True:
             observed = run.client.observe(full_timeout_for=[node])
-            replication = observed.replication(node)
-            if replication is not None and replication.state == "replicate" and replication.lag <= LAG_SMALL:
+            if observed.has_caught_up(node, LAG_SMALL):
                 bar.finish()
                 return ""
             watch.note(observed.progress(node))
@@ -113,10 +112,8 @@ def _is_done(observed: Observation, target: int, until: LogId) -> bool:
     replication = observed.replication(target)
     if status is None or status.recovering is not None or status.stopped:
         return False
-    if replication is None:  # a leader has every committed entry
-        return status.leads and index_of(status.applied) >= until.index
-    holds = index_of(replication.matching) >= until.index and index_of(status.applied) >= until.index
-    return holds and replication.lag <= LAG_SMALL and replication.state == "replicate"
+    is_confirmed = replication is None or index_of(replication.matching) >= until.index
+    return observed.has_caught_up(target, LAG_SMALL) and is_confirmed and index_of(status.applied) >= until.index
 
 
 def _check_incarnation(observed: Observation, target: int, incarnation: str) -> None:

@@ -85,7 +85,7 @@ def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
             found.append(f"node {node} is down")
         elif status.recovering is not None:
             found.append(f"node {node} is recovering up to {status.recovering.until}")
-        elif replication is None or replication.state != "replicate" or replication.lag > LAG_SMALL:
+        elif not observed.has_caught_up(node, LAG_SMALL):
             text = replication.condition if replication is not None else "not replicated to"
             found.append(f"node {node} is {text}")
     return found
