@@ -9,7 +9,7 @@ import shlex
 from tests.operator import events, procedures
 from tests.operator.kernel import sleep
 from tests.operator.machine import ELECTION_S
-from tests.operator.oracles import perform
+from tests.operator.oracles import offline, perform
 from tests.operator.procedures import SURE
 
 COMMANDS_MAX = 10
@@ -136,6 +136,17 @@ class Operator:
         machine.start_engine()
         return True
 
+    def set_addresses(self, node, found):
+        machines = [one for one in map(self.world.machine, self.world.members) if one.node is not None]
+        self.typed.append(found[0])
+        for machine in machines:
+            machine.stop()
+        for machine in machines:
+            offline(self.world, ["set-address", "--config", machine.config, *found[1].split()])
+        for machine in machines:
+            machine.start()
+        return True
+
     def recover(self, node, found):
         world = self.world
         engines, membership = world.engines(), world.membership
@@ -156,6 +167,7 @@ BY_HAND = {
     r"^start its process(?=,)": Operator.start_empty,
     r"^stop its process": Operator.stop,
     r"move its data directory away": Operator.empty,
+    r"raft-engine set-address --config node.toml ([^;]*)": Operator.set_addresses,
     r"curl .*/v1/node/start-raft": Operator.start_engine,
     r"if a majority is destroyed: raftctl recover plan": Operator.recover,
 }

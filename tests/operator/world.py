@@ -223,6 +223,8 @@ class World:
         leader = next((one for one in engines.values() if one.state is ServerState.LEADER), None)
         if leader is None:
             return "no node leads"
+        if any(exchange.method != "GET" for endpoint in network.endpoints.values() for exchange in endpoint.exchanges):
+            return "a node has yet to finish a request"
         membership = leader.membership.membership
         if membership.is_joint or leader.membership != leader.committed_membership or leader.transfer_to:
             return "a change is in progress"
