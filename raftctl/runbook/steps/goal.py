@@ -40,12 +40,16 @@ def reach(
     otherwise: str,
     *,
     told_by: Container[int] = (),
+    within_s: float | None = None,
+    passing: Container[str] = (),
 ) -> Observation:
     """Return the first poll that shows the goal, acting on each one that does not.
 
     Args:
         otherwise: Says what is so if the goal is not reached in time.
         told_by: The nodes whose own status shows the goal; a poll waits for them if they are slow.
+        within_s: The time limit, in place of `leader_wait_s`.
+        passing: Further error codes after which `act` is repeated.
 
     Raises:
         CtlError: `not_observed`; an error of `act` that repeating does not help with, or its last one.
@@ -60,20 +64,22 @@ def reach(
             raise _NotYetError("not_observed", otherwise)
         return observed
 
-    return retry_on_leader_change(run, attempt)
+    return retry_on_leader_change(run, attempt, within_s=within_s, passing=passing)
 
 
 class _NotYetError(CtlError):
     """A request was accepted, and its effect is not seen yet."""
 
 
-def retry_on_leader_change(run: Run, attempt: Callable[[], T]) -> T:
+def retry_on_leader_change(
+    run: Run, attempt: Callable[[], T], *, within_s: float | None = None, passing: Container[str] = ()
+) -> T:
     """Return the result of `attempt`, repeated while it fails because leadership changes or a reply
-    is lost. For a goal that only the reply shows, such as a barrier.
+    is lost. For a goal that only the reply shows, such as a barrier. The options are those of `reach`.
 
     Raises: CtlError: the error of the last attempt.
     """
-    again = run.poll(leader_wait_s(run), every_s=_POLL_EVERY_S)
+    again = run.poll(leader_wait_s(run) if within_s is None else within_s, every_s=_POLL_EVERY_S)
     last_message = ""
     while True:
         try:
@@ -82,7 +88,11 @@ def retry_on_leader_change(run: Run, attempt: Callable[[], T]) -> T:
             if not again():
                 raise
         except CtlError as error:
-            if error.code not in _PASSING and not (error.outcome_unknown and error.is_transient):
+            if (
+                error.code not in _PASSING
+                and error.code not in passing
+                and not (error.outcome_unknown and error.is_transient)
+            ):
                 raise
             if error.message != last_message:
                 last_message = error.message
