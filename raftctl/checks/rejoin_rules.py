@@ -27,7 +27,7 @@ from raftctl.checks.recovery_advice import (
 )
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import Observation
-from raftctl.text import listed
+from raftctl.text import listed, node_list
 
 
 def rejoin_rules(observed: Observation, target: int, lock_holder: LockHolder | None) -> list[Finding]:
@@ -110,7 +110,10 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
     is_voter = target in voters
     if holds and is_voter and len(up) < quorum:
         stop = f"{measured}, fewer than a quorum of {quorum}: writes stop until node {target} is back"
-        return msgspec.structs.replace(result, verdict=Verdict.WARN, measured=stop)
+        if any(status.runtime_config.enable_elect for status in observed.statuses if status.node_id in up):
+            return msgspec.structs.replace(result, verdict=Verdict.WARN, measured=stop)
+        stop += f", and then no node would lead, as {node_list(up, 'does', 'do')} not campaign"
+        return msgspec.structs.replace(result, verdict=Verdict.FAIL, measured=stop, hint=f"raftctl drain {up[0]} --undo")
     return result
 
 

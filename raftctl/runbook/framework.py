@@ -164,6 +164,10 @@ class Runbook(abc.ABC):
         """
         return []
 
+    def has_stopped_writes(self, run: Run) -> bool:  # noqa: ARG002 (overrides need the run)
+        """Return whether the steps so far have taken the quorum away, as planned."""
+        return False
+
     def why_no_undo(self, run: Run) -> str | None:  # noqa: ARG002 (overrides need the run)
         """Return why the started steps can no longer be undone, None if no reason is known."""
         return None
@@ -237,7 +241,9 @@ class Run:
             self.show_progress()
 
     def show_progress(self) -> None:
-        """Give the lock the progress, which it writes to the cluster when it is next kept."""
+        """Give the lock the progress, which it writes to the cluster when it is next kept. Without
+        a quorum that write would wait until the leader, which the next step needs, has stepped down.
+        """
         runbook, progress = self._runbook, self.progress
         steps = runbook.steps(self)
         current = next((step for step in reversed(steps) if step.name in progress.begun), steps[0])
@@ -250,7 +256,7 @@ class Run:
             nodes=[*current.nodes, *([] if runbook.node is None else [runbook.node])],
             progress=shared(progress),
         )
-        self._lock.show(stage)
+        self._lock.show(stage, can_wait=runbook.has_stopped_writes(self))
 
     def record(self, **facts: object) -> None:
         """Add facts in the middle of a step. They are on disk when this returns, and in the cluster

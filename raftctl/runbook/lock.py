@@ -244,9 +244,9 @@ class ClusterLock:
         self._revision, self._renewed_at, self._is_news = reply.revision, begun, False
         return True
 
-    def show(self, stage: Stage) -> None:
-        """Say how far the run is. `take` or the next `keep` writes it."""
-        self._is_news = self._is_news or stage != self._stage
+    def show(self, stage: Stage, *, can_wait: bool = False) -> None:
+        """Say how far the run is. `take` or the next `keep` writes it; with `can_wait`, the next renewal."""
+        self._is_news = not can_wait and (self._is_news or stage != self._stage)
         self._stage = stage
 
     def keep(self) -> None:

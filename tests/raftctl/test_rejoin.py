@@ -407,6 +407,27 @@ def test_a_rule_of_way_b_that_does_not_hold_refuses_with_its_numbers(cluster: Re
     assert [] == cluster.mutations
 
 
+def test_with_two_voters_no_write_is_tried_while_the_node_is_away(monkeypatch, raftctl):
+    with mocked(monkeypatch, 2) as cluster:
+        raftctl("rejoin-node 2 --yes --confirm demo")
+    away = cluster.paths[cluster.paths.index("/v1/node/stop-raft") : cluster.paths.index("/v1/node/start-raft")]
+    assert away == ORDER[:4]
+
+
+def test_with_two_voters_the_other_one_must_campaign(monkeypatch, raftctl):
+    with mocked(monkeypatch, 2) as cluster:
+        cluster.nodes[1]["runtime_config"]["enable_elect"] = False
+        error = raftctl("rejoin-node 2 --yes --confirm demo -o json", code=5).error
+    assert (error["rule_ids"], error["hint"]) == (["holders-without-target"], "raftctl drain 1 --undo")
+
+
+def test_stop_that_is_forbidden_leaves_nothing_to_attend_to(cluster, raftctl):
+    for path in ("/v1/node/stop-raft", "/v1/node/start-raft"):
+        cluster.answers(path, problem(403, "forbidden"))
+    raftctl(LINE, code=8)
+    assert WELL == cluster.state_of(3)
+
+
 def test_with_two_voters_way_b_is_refused_and_says_what_is_left(cluster: RejoinCluster, raftctl):
     cluster.voters = [1, 3]
     del cluster.nodes[2], cluster.incarnations[2]

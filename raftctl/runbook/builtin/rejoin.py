@@ -114,6 +114,7 @@ class Rejoin(Runbook):
                 "incarnation": status.incarnation if status is not None else "",
                 "reason": session.flags.reason or "",
                 "transfers": transfers,
+                "stops_writes": left < 0,
             },
         )
 
@@ -157,6 +158,9 @@ class Rejoin(Runbook):
             ),
             Step(name="disarm", title="Revoke the permission if it was not used", do=self._disarm_if_unused),
         ]
+
+    def has_stopped_writes(self, run: Run) -> bool:
+        return bool(run.facts.get("stops_writes")) and "stop" in run.progress.done and "start" not in run.progress.done
 
     def attention_hint(self, run: Run, *, way_back: bool) -> str:
         if run.progress.undoing:

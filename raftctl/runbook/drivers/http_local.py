@@ -68,11 +68,13 @@ class HttpDriver:
         self._until(lambda: self._client.start_raft(self._node), lambda status: not status.stopped, "start")
 
     def _until(self, act: Callable[[], object], seen: Callable[[NodeStatus], bool], verb: str) -> None:
-        """Send the request until it is answered, then wait for the effect."""
+        """Send the request until it is answered, then wait for the effect. If the request cannot
+        reach the node or is not allowed, the effect may be there all the same.
+        """
         try:
             self._answered(act)
         except CtlError as error:
-            if error.code != "other_node" or not self._is(seen):
+            if error.code not in {"other_node", "forbidden"} or not self._is(seen):
                 raise
         again = self._poll(self._retry_s)
         while not self._is(seen):
