@@ -20,7 +20,7 @@ from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.observation import Observation
 
 NOT_YET: Final = "that is refused at present"
-_OF_THE_NODE: Final = frozenset({"identity", "blank-target", "space", "no-lock"})
+_OF_THE_NODE: Final = frozenset({"identity", "blank-target", "space"})
 _RUNBOOKS: Final = re.compile(r"raftctl (rejoin-node|replace-node|rolling-restart|drain) ")
 _RULES: Final[Mapping[str, Callable[[Observation, int], list[Finding]]]] = {
     r"rejoin-node (\d+) --blank": lambda observed, node: blank_rules(observed, node, None, starts=False),
@@ -45,7 +45,7 @@ def workable(observed: Observation, advice: str, run: RunSummary | None = None) 
         if found is None:
             continue
         failed = [one for one in rules(observed, int(found[1])) if one.verdict.refuses and one.rule not in _OF_THE_NODE]
-        if blocking := [one for one in failed if not one.overridable]:
+        if blocking := [one for one in failed if not one.overridable or one.rule == "no-lock"]:  # that may be a run
             return f"{advice}; {NOT_YET}: {blocking[0].measured}"
         overrides = "".join(f" --override {one.rule}" for one in failed)
         return advice[: found.end()] + overrides + advice[found.end() :]

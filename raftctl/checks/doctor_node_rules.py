@@ -21,6 +21,7 @@ from raftctl.checks.recovery_advice import (
     is_retired,
     to_add,
     to_move,
+    to_tell,
 )
 from raftctl.cluster.models import Address, NodeStatus, TlsFailure, index_of
 from raftctl.cluster.observation import Absence, NodeReport
@@ -112,7 +113,8 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Nodes that answer raftctl but not the leader. Reported only if both polls show it, as every
     start begins like this.
 
-    Without a leader only an address mismatch can be detected.
+    Without a leader only an address mismatch can be detected. So it is for the leader itself, which
+    replicates from any address, while its followers need the right one for their reads.
     """
     observed = facts.now
     leader = observed.leader
@@ -133,10 +135,16 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
             if moved:
                 evidence += f"; the node advertises {status.advertised.raft}"
                 fix = _move_back(facts, known, status)
+            elif (old := status.membership.nodes.get(leader.node_id)) and observed.listens_elsewhere(
+                leader.node_id, old.raft
+            ):
+                evidence += f"; the node admits the leader only after it has found it at {old.raft}"
+                fix = to_tell(node, leader) if observed.moved_from(leader.node_id) is None else fix
             yield Diagnosis(severity=Severity.BAD, node=node, evidence=evidence, fix=fix)
-        elif leader is None and moved:
+        elif moved and (leader is None or leader.node_id == node):
             evidence = f"its peers use the address {known.raft}; the node advertises {status.advertised.raft}"
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=_move_back(facts, known, status))
+            severity = Severity.WARN if leader is None else Severity.INFO
+            yield Diagnosis(severity=severity, node=node, evidence=evidence, fix=_move_back(facts, known, status))
 
 
 def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> str:

@@ -64,6 +64,11 @@ def to_move(observed: Observation, status: NodeStatus) -> str:
     return f"stop every node, run on each: raft-engine set-address --config node.toml {words}; then start them"
 
 
+def to_tell(node: int, moved: NodeStatus) -> str:
+    """Return how a node learns of a move that it has missed."""
+    return f"stop node {node}, run there: raft-engine set-address --config node.toml {_member(moved)}; then start it"
+
+
 def _has_quorum_in_place(observed: Observation) -> bool:
     """Return whether enough voters are up at the addresses that their peers use."""
     there = [node for node in observed.membership.voters if observed.is_up(node) and observed.moved_from(node) is None]

@@ -32,6 +32,13 @@ def test_two_voters_without_data_can_rejoin_in_turn(monkeypatch, raftctl):
         raftctl(f"{fix.removeprefix('raftctl ')} --dry-run")
 
 
+def test_advice_does_not_repeat_a_rejoin_that_is_permitted_already(cluster, raftctl):
+    cluster.lose(3)
+    cluster.target(3).update(revert_armed=True)
+    cluster._admit = lambda: None
+    assert "--blank; that is refused at present: node 3 already has permission" in fixes(raftctl, "life")[0]
+
+
 def test_advice_says_what_stands_in_its_way(cluster, raftctl):
     cluster.lose(3)
     cluster.target(2).update(revert_armed=True)

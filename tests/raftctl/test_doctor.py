@@ -209,6 +209,19 @@ def test_a_node_that_listens_elsewhere_is_named_with_both_addresses_and_both_way
     assert one["fix"].endswith("raftctl member set-address 2=127.0.0.1:9242,http://127.0.0.1:9102")
 
 
+def test_leader_that_listens_elsewhere_is_named(cluster, raftctl):
+    cluster.lead(2)
+    cluster.nodes[2]["advertised"] = MOVED
+    assert found(raftctl, code=0)["links"]["fix"].endswith("member set-address 2=127.0.0.1:9242,http://127.0.0.1:9102")
+
+
+def test_node_that_missed_the_move_of_its_leader_is_told_of_it(cluster, raftctl):
+    cut_off(cluster)
+    cluster.nodes[2]["membership"]["nodes"]["1"]["raft"] = "127.0.0.1:9241"
+    fix = found(raftctl)["links"]["fix"]
+    assert fix.startswith("stop node 2, run there: raft-engine set-address --config node.toml 1=127.0.0.1:9201,")
+
+
 def test_a_node_that_its_leader_does_not_reach_is_not_counted_as_up(cluster, raftctl):
     cut_off(cluster)
     one = found(raftctl)["tolerance"]
