@@ -136,13 +136,21 @@ class Operator:
         machine.start_engine()
         return True
 
+    def save_backup(self, node, found):
+        world = self.world
+        if world.illness():
+            return False
+        self._type(found[1].replace("FILE", f"{world.root / world.new_name('b')}.raftbackup"), node, world.desks[0])
+        return True
+
     def set_addresses(self, node, found):
-        machines = [one for one in map(self.world.machine, self.world.members) if one.node is not None]
+        nodes = [int(found[1])] if found[1] else self.world.members
+        machines = [one for one in map(self.world.machine, nodes) if one.node is not None]
         self.typed.append(found[0])
         for machine in machines:
             machine.stop()
         for machine in machines:
-            offline(self.world, ["set-address", "--config", machine.config, *found[1].split()])
+            offline(self.world, ["set-address", "--config", machine.config, *found[2].split()])
         for machine in machines:
             machine.start()
         return True
@@ -167,7 +175,8 @@ BY_HAND = {
     r"^start its process(?=,)": Operator.start_empty,
     r"^stop its process": Operator.stop,
     r"move its data directory away": Operator.empty,
-    r"raft-engine set-address --config node.toml ([^;]*)": Operator.set_addresses,
+    r"stop (?:every node|node (\d+)), run [\w ]+: raft-engine set-address --config node.toml ([^;]*)": Operator.set_addresses,
+    r"^raftctl (backup save FILE)$": Operator.save_backup,
     r"curl .*/v1/node/start-raft": Operator.start_engine,
     r"if a majority is destroyed: raftctl recover plan": Operator.recover,
 }

@@ -106,6 +106,8 @@ def _get(world, command):
     def check():
         if command.code not in {0, 13} or command.option("--consistency") == "stale" or world.store == "application":
             return
+        if world.foreign is not None and world.foreign.url in command.options.get("-e", ()):
+            return
         if (command.code == 13 and "there is no key" not in command.err.text) or command.option("-o") in {"name", "jsonl"}:
             return
         value = None if command.code else command.document["data"]["value"] if command.document else command.out.text

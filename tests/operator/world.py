@@ -142,8 +142,10 @@ class World:
             )
 
     def has_context(self, desk):
-        """Return whether the context of this operator leads to a member, and to no former one."""
+        """Return whether the context of this operator has all rights, and leads to members only."""
         text = desk.config.read_text()
+        if self.has_tokens and "admin.token" not in text:
+            return False
         if BALANCER in text:
             return set(network.balanced) <= {self.machine(node).address for node in self.members}
         named = [node for node, machine in self.machines.items() if machine.url in text]
@@ -232,6 +234,8 @@ class World:
             one, progress = engines.get(node), leader.replication.get(node)
             if one is None or one.fatal or not membership.is_member(one.me) or self.machines[node].process.is_paused:
                 return f"node {node} does not run as a member"
+            if membership.nodes[node].raft != self.machines[node].node.advertised.raft:
+                return f"node {node} is not where its peers look for it"
             if one.recovery or one.term != leader.term or one.last_log != leader.last_log:
                 return f"node {node} has not caught up"
             if progress and (progress.state is not ReplicationState.REPLICATE or progress.revert_armed_ms is not None):
