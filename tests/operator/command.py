@@ -107,6 +107,11 @@ class Command(Terminal):
         return not is_astray and self.option("--confirm") in {None, CLUSTER} and self.world.has_context(self.desk)
 
     @property
+    def asks_foreign(self):
+        """Whether the only endpoint that it was given belongs to the other cluster."""
+        return self.world.foreign is not None and self.options.get("-e") == [self.world.foreign.url]
+
+    @property
     def confirmation(self):
         """What the operator has confirmed: "", "yes" or "name"."""
         if self.typed == CLUSTER or (self.has("--yes") and self.option("--confirm") == CLUSTER):

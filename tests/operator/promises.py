@@ -106,7 +106,7 @@ def _get(world, command):
     def check():
         if command.code not in {0, 13} or command.option("--consistency") == "stale" or world.store == "application":
             return
-        if world.foreign is not None and world.foreign.url in command.options.get("-e", ()):
+        if command.asks_foreign:
             return
         if (command.code == 13 and "there is no key" not in command.err.text) or command.option("-o") in {"name", "jsonl"}:
             return
@@ -383,7 +383,7 @@ def _export(world, command):
     def check():
         if command.code == 0 and not command.is_dry:
             found = world.exports[path] = {one["key"]: one["value"] for one in map(json.loads, path.open())}
-            _check_copy(world, found, before)
+            _check_copy(world, found, {} if command.asks_foreign else before)
 
     return Promise(check=check, is_sound=world.store != "application" and not path.exists())
 
