@@ -81,7 +81,7 @@ def compare(session: Session, at: int | None) -> Comparison:
     the same entry.
     """
     observed = session.observe(full_timeout_for=ALL_NODES)
-    members = sorted({*observed.membership.voters, *observed.membership.learners})
+    members = observed.membership.members
     if observed.is_etcd and observed.membership.learners:
         members = sorted(observed.membership.voters)
         session.output.note(f"{node_list(observed.membership.learners, 'is', 'are')} left out: etcd hashes no learner")

@@ -27,7 +27,7 @@ from raftctl.text import are, by_count, node_list
 def add(session: Session, observed: Observation, node: int, address: Address) -> Action:
     """Add a learner. It causes traffic, but changes no quorum."""
     membership = observed.membership
-    known = node in {*membership.voters, *membership.learners}
+    known = node in membership.members
     same = known and membership.nodes.get(node) == address
     measured = f"it is a {observed.role(node)}" + ("" if same or not known else f" at {_at(membership, node)}")
     rule = finding(
@@ -42,9 +42,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         voters=membership.voters,
         rules=[rule],
         send=lambda expect: session.client.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
-        is_done=lambda after: (
-            node in {*after.membership.voters, *after.membership.learners} and _caught_up(after, node) is None
-        ),
+        is_done=lambda after: node in after.membership.members and _caught_up(after, node) is None,
         done=f"node {node} is a member and has caught up",
         more=[f"node {node} ({address.raft}) receives all data and does not vote; next: raftctl member promote {node}"],
     )
@@ -81,10 +79,10 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
 
 def set_address(session: Session, observed: Observation, node: int, address: Address) -> Action:
     """Change where the others find a member."""
-    leader = leader_of(session, observed)
+    leader_of(session, observed)
     check_member(observed, node)
     rules = []
-    is_follower = observed.role(node) == "voter" and leader is not None and leader.node_id != node
+    is_follower = observed.role(node) == "voter" and not observed.leads(node)
     if is_follower and observed.listens_elsewhere(node, address.raft):  # the leader loses it at once
         rules = [
             finding(
@@ -121,7 +119,7 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
     rules = [
         finding(
             "target-learner",
-            {*nodes} <= {*membership.learners, *membership.voters},
+            {*nodes} <= {*membership.members},
             are("learner", membership.learners),
             node_list(nodes, "is a learner", "are learners"),
             hint="raftctl member add HOST",
@@ -157,7 +155,7 @@ def remove(session: Session, observed: Observation, node: int) -> Action:
         voters={*membership.voters} - {node},
         rules=[],
         send=lambda expect: session.client.remove_member(node, expect=expect, wait_s=wait_s(session)),
-        is_done=lambda after: node not in {*after.membership.voters, *after.membership.learners},
+        is_done=lambda after: node not in after.membership.members,
         done=f"node {node} is no longer a member",
         more=[
             *_handover(observed, node),
@@ -286,8 +284,7 @@ def _caught_up(observed: Observation, node: int) -> str | None:
 
 
 def _handover(observed: Observation, node: int) -> list[str]:
-    leads = observed.leader is not None and observed.leader.node_id == node
-    return [f"node {node} leads; it hands over leadership once the change is committed"] if leads else []
+    return [f"node {node} leads; it hands over leadership once the change is committed"] if observed.leads(node) else []
 
 
 def _at(membership: Membership, node: int) -> str:

@@ -31,7 +31,7 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
     """
     membership = observed.membership
     unreached = {node for node, why in observed.absences.items() if why is Absence.UNREACHED}
-    members = {*membership.voters, *membership.learners} - {target} - unreached
+    members = {*membership.members} - {target} - unreached
     asked = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
     log_ids = {status.membership.order for status in asked}
     committed = "committed" if membership.committed else "not committed"
@@ -63,7 +63,7 @@ def others_healthy(observed: Observation, target: int) -> Finding:
 
 
 def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str, bool]:
-    if observed.leader is not None and observed.leader.node_id == node_id:
+    if observed.leader is not None and observed.leads(node_id):
         quorum_ms = observed.leader.last_quorum_acked_ms_ago
         return f"leads (quorum contact {human_ms(quorum_ms)} ago)", quorum_ms is None or quorum_ms <= contact_ms
     if observed.status(node_id) is None or node_id in observed.down:
@@ -81,7 +81,7 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
     """`may_be_blank`: other nodes may wait with an empty directory; they count as down."""
     lost = {status.node_id for status in observed.statuses if may_be_blank and observed.is_new_incarnation(status)}
     found: list[str] = []
-    members = {*observed.membership.voters, *observed.membership.learners}
+    members = {*observed.membership.members}
     for status in observed.statuses:
         if status.node_id == target or status.node_id not in members - lost:
             continue  # a blank node outside the cluster does not matter

@@ -20,7 +20,7 @@ def check_member(observed: Observation, node: int) -> None:
     """Raises: CtlError: `node_not_found`, the cluster has no such member. A wrong id is not a
     matter of rules.
     """
-    members = sorted({*observed.membership.voters, *observed.membership.learners})
+    members = observed.membership.members
     if members and node not in members:
         runs = " (a node with this id runs, but is not a member)" if observed.status(node) is not None else ""
         raise CtlError(
@@ -151,7 +151,7 @@ def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool
 def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding]:
     """Whether there is a leader to grant the permission, and a member to receive it."""
     findings = [has_leader(observed)]
-    members = sorted({*observed.membership.voters, *observed.membership.learners})
+    members = observed.membership.members
     findings.append(finding("target-member", to in members, are("member", members), f"node {to} is a member"))
     if observed.leader is not None:
         leads = observed.leader.node_id == to

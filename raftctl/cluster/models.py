@@ -60,6 +60,11 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(sorted({node_id for config in self.configs for node_id in config}))
 
     @property
+    def members(self) -> list[int]:
+        """Voters and learners, in order."""
+        return sorted({*self.voters, *self.learners})
+
+    @property
     def order(self) -> LogId:
         """The key by which the newest of a cluster's memberships is found. An index alone would
         prefer a change that a deposed leader never committed.

@@ -132,8 +132,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @property
     def of_members(self) -> list[NodeStatus]:
         """The statuses of members; of all nodes while the members are not known."""
-        members = {*self.membership.voters, *self.membership.learners}
-        return [status for status in self.statuses if not self.knows_members or status.node_id in members]
+        return [status for status in self.statuses if not self.knows_members or status.node_id in self.membership.members]
 
     @property
     def cluster(self) -> str:
@@ -202,6 +201,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         unknown = sum(1 for node_id in config if self.absence(node_id) is Absence.UNKNOWN)
         return Quorum(len(config), needed, reachable, max(0, reachable - needed), unknown)
 
+    def leads(self, node_id: int) -> bool:
+        return self.leader is not None and self.leader.node_id == node_id
+
     def runs(self, node_id: int) -> bool:
         """Whether it answers, its engine runs, and the configuration names its incarnation."""
         status = self.status(node_id)
@@ -227,7 +229,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         incarnations = self.membership.incarnations.get(node_id, ())
         if incarnations and status.incarnation != incarnations[0]:  # two are named while the second replaces the first
             return Absence.NOT_ADMITTED
-        if self.leader is not None and self.leader.node_id == node_id:
+        if self.leads(node_id):
             return None
         target = self.replication(node_id)
         if status.takes_no_part or (target is not None and target.state == "reverted"):
@@ -239,8 +241,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @property
     def absences(self) -> dict[int, Absence]:
         """Members that do not count as up, and why."""
-        members = sorted({*self.membership.voters, *self.membership.learners})
-        return {node_id: why for node_id in members if (why := self.absence(node_id)) is not None}
+        return {node_id: why for node_id in self.membership.members if (why := self.absence(node_id)) is not None}
 
     def moved_from(self, node_id: int) -> str | None:
         """The raft address that its peers use, if the node itself advertises another one."""
@@ -281,8 +282,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @property
     def down(self) -> list[int]:
         """Members that do not answer, were not polled, or whose engine does not run."""
-        members = {*self.membership.voters, *self.membership.learners}
-        return [node_id for node_id in sorted(members) if not self.runs(node_id)]
+        return [node_id for node_id in self.membership.members if not self.runs(node_id)]
 
     def is_misplaced(self, node_id: int) -> bool:
         """Whether another node answers at the address of this one."""
@@ -303,7 +303,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def has_caught_up(self, node_id: int, lag_max: float) -> bool:
         """Whether it receives entries and lacks at most so many, or leads: no leader reports on itself."""
-        if self.leader is not None and self.leader.node_id == node_id:
+        if self.leads(node_id):
             return True
         replication = self.replication(node_id)
         return replication is not None and replication.state == "replicate" and replication.lag <= lag_max
@@ -323,8 +323,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Entries that the node lacks according to the leader; 0 for the leader itself, None if
         unknown.
         """
-        leader = self.leader
-        if leader is not None and leader.node_id == node_id:
+        if self.leads(node_id):
             return 0
         replication = self.replication(node_id)
         is_known = (

@@ -78,7 +78,7 @@ def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, back
 
 def _check_known(observed: Observation, node: int) -> None:
     """Raises: CtlError: `not_found_here`, no member and no endpoint has this id."""
-    members = sorted({*observed.membership.voters, *observed.membership.learners})
+    members = observed.membership.members
     if members and node not in members and observed.report(node) is None:
         raise CtlError(
             "not_found_here",

@@ -74,7 +74,7 @@ def run(
     """
     path, text, book = _load(session, file)
     membership = session.observe().membership
-    drivers = {node: session.settings.node(node).driver for node in (*membership.voters, *membership.learners)}
+    drivers = {node: session.settings.node(node).driver for node in membership.members}
     params = FileParams(
         text=text,
         where=str(path),

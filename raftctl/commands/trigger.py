@@ -32,7 +32,7 @@ def elect(
     """Make a node start an election."""
     observed = session.observe(full_timeout_for=[node] if node else ())
     chosen = node or by_default(session, observed, _leader_or_best(observed))
-    if not pre_vote and observed.leader is not None and observed.leader.node_id == chosen:
+    if not pre_vote and observed.leads(chosen):
         session.output.warn(f"no election is started, as node {chosen} leads already; --node N names the candidate")
     perform(session, [triggers.elect(session, observed, chosen, pre_vote=pre_vote)])
 

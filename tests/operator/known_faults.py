@@ -136,7 +136,7 @@ FAULTS = (
         4,
         "rejoin-node, move leadership",
         "a run fails if the leader changes between a poll and a request",
-        ("runbook.steps.goal", "if error.code not in _PASSING and not (", "if not ("),
+        ("runbook.steps.goal", "error.code not in _PASSING\n", "True\n"),
     ),
     fault(
         "undo_leaves_the_engine_stopped",

@@ -54,11 +54,10 @@ class Drain(Runbook):
             what = f"undoing the drain of node {node} of cluster {observed.cluster}"
         else:
             findings = away_rules(observed, node, lock_holder)
-            leads = observed.leader is not None and observed.leader.node_id == node
             steps = [
                 f"switch off elections on node {node} (enable_elect), until it restarts or until drain --undo",
                 f"transfer leadership from node {node}, preferably to the undrained voter with the smallest lag"
-                if leads
+                if observed.leads(node)
                 else f"node {node} does not lead",
                 "the node still votes and follows; it may be stopped while the others have a quorum",
             ]

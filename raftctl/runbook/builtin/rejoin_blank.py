@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.checks.findings import LockHolder, refusal, with_overrides
+from raftctl.checks.findings import LockHolder
 from raftctl.checks.member_rules import tolerance_left
 from raftctl.checks.rejoin_rules import blank_rules
 from raftctl.cluster.models import Expect, index_of
@@ -28,10 +28,11 @@ from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines
 from raftctl.runbook.drivers.interface import status_if_up
 from raftctl.runbook.drivers.selection import driver_of, with_driver
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
-from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, progress_text
+from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, Watch, progress_text
 from raftctl.runbook.steps.digest_proof import prove_equal
 from raftctl.runbook.steps.goal import is_settled, retry_on_leader_change
 from raftctl.runbook.steps.leadership import ARM_TTL_S, disarm, leader_without
+from raftctl.runbook.steps.node_outage import check_rules
 from raftctl.session import Session
 from raftctl.text import human_seconds
 from raftctl.views.catch_up import show_catch_up
@@ -114,13 +115,8 @@ class RejoinBlank(Runbook):
     def _preflight(self, run: Run) -> Facts:
         """Only the incarnation seen here will be admitted."""
         observed = run.session.observe(full_timeout_for=ALL_NODES)
-        error = refusal(
-            with_overrides(blank_rules(observed, self._target, None, starts=False), run.overrides),
-            f"rejoin-node {self._target} --blank",
-        )
+        check_rules(run, blank_rules(observed, self._target, None, starts=False), f"rejoin-node {self._target} --blank")
         status = observed.status(self._target)
-        if error is not None:
-            raise error
         assert status is not None, "a rule requires that it answers"
         return {
             "incarnation": status.incarnation,
@@ -176,18 +172,14 @@ class RejoinBlank(Runbook):
     # -- catch-up ----------------------------------------------------------------------------------
 
     def _replace(self, run: Run) -> Facts:
-        begun = time.monotonic()
         again = run.poll(self.params.timeout_s, every_s=_POLL_EVERY_S)
-        seen: tuple[int, ...] = ()
-        moved_at, shipped = begun, 0
+        watch = Watch()
         with run.output.progress() as bar:
             while not self._is_replaced(run, observed := run.client.observe(full_timeout_for=[self._target])):
                 self._check_incarnation(run)
-                now, shipped = self._progress(observed), max(shipped, self._snapshot_bytes(observed))
-                if now != seen:
-                    seen, moved_at = now, time.monotonic()
+                watch.note(observed, self._target, index_of(observed.membership.log_id))
                 show_catch_up(bar, observed, self._target)
-                is_still = time.monotonic() - moved_at > STALL_S
+                is_still = watch.still_s > STALL_S
                 if is_still or not again():
                     why = "no progress" if is_still else "timeout"
                     raise CtlError(
@@ -197,8 +189,8 @@ class RejoinBlank(Runbook):
             bar.finish()
         status = observed.status(self._target)
         applied = index_of(status.applied) if status is not None else 0
-        seconds = round(time.monotonic() - begun, 3)
-        caught_up = CatchUp(seconds, applied, observed.lag(self._target) or 0, shipped, 0)
+        seconds = round(time.monotonic() - watch.begun, 3)
+        caught_up = CatchUp(seconds, applied, observed.lag(self._target) or 0, watch.snapshot_bytes, 0)
         return {
             "catch_up": msgspec.to_builtins(caught_up),
             "summary": f"node {self._target} votes again, after {human_seconds(seconds)}",
@@ -214,13 +206,6 @@ class RejoinBlank(Runbook):
         status = observed.status(self._target)
         knows_it = status is None or all(alarm.code != "not_admitted" for alarm in status.alarms)
         return is_only and is_settled(observed) and observed.has_caught_up(self._target, LAG_SMALL) and knows_it
-
-    def _progress(self, observed: Observation) -> tuple[int, ...]:
-        return (*observed.progress(self._target), index_of(observed.membership.log_id))
-
-    def _snapshot_bytes(self, observed: Observation) -> int:
-        replication = observed.replication(self._target)
-        return replication.snapshot_size_bytes if replication is not None else 0
 
     def _disarm_if_unused(self, run: Run) -> Facts:
         unused = disarm(run, self._target)

@@ -70,7 +70,6 @@ class ReplaceNode(Runbook):
         check_member(observed, old)
         voters = observed.membership.voters
         after = sorted({*voters, new} - {old})
-        leads = observed.leader is not None and observed.leader.node_id == old
         size = (observed.leader.data_bytes or 0) if observed.leader is not None else 0
         return Plan(
             cluster=observed.cluster,
@@ -81,7 +80,7 @@ class ReplaceNode(Runbook):
             steps=[
                 f"add node {new} ({address.raft}, {address.management}) as a learner, which changes no quorum",
                 f"wait until it has caught up ({human_bytes(size)} of data)",
-                *([f"transfer leadership from node {old} to another voter"] if leads else []),
+                *([f"transfer leadership from node {old} to another voter"] if observed.leads(old) else []),
                 f"change the voters from {listed(voters)} to {listed(after)} in one joint change; this removes node {old}",
                 f"compare the data of node {new} with the leader",
                 f"afterwards stop the process of node {old}, and keep its data directory until you are sure that you do not need it",
@@ -200,8 +199,8 @@ class ReplaceNode(Runbook):
         return {"summary": f"node {new} votes instead of node {old}"}
 
     def _not_replaced(self, run: Run) -> None:
-        if self.params.new in run.client.observe().membership.voters:
-            raise point_of_no_return(f"node {self.params.new} is a voter: the change of voters is in progress or done")
+        if reason := self.why_no_undo(run):
+            raise point_of_no_return(reason)
 
     def why_no_undo(self, run: Run) -> str | None:
         if self.params.new in run.client.observe().membership.voters:

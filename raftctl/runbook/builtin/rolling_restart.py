@@ -29,7 +29,7 @@ from raftctl.runbook.drivers.interface import Driver, status_if_up
 from raftctl.runbook.drivers.selection import check_driver, driver_of, with_driver
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps.leadership import hand_over, wait_for_writes
-from raftctl.runbook.steps.node_outage import not_healthy, wait_until_healthy
+from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy
 from raftctl.session import Session
 from raftctl.text import are, node_list
 
@@ -100,10 +100,9 @@ class RollingRestart(Runbook):
         )
 
     def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
-        members = sorted({*observed.membership.voters, *observed.membership.learners})
+        members = observed.membership.members
         unknown = [node for node in self.params.only if node not in members]
         voters = observed.membership.voters
-        lacking = not_healthy(observed)
         going = restart_order(observed, self.params.only)
         findings = [
             finding(
@@ -121,12 +120,7 @@ class RollingRestart(Runbook):
                 "every node can start with its node.toml",
                 hint="correct the file; raft-engine check-config --config FILE checks it",
             ),
-            finding(
-                "all-healthy",
-                not lacking,
-                "; ".join(lacking) or "every member runs and follows",
-                "every member runs and follows",
-            ),
+            all_healthy(observed),
             no_other_recovering(observed, NO_NODE),
             no_lock(observed, NO_NODE, lock_holder),
         ]
@@ -201,11 +195,10 @@ class RollingRestart(Runbook):
 def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
     """Return learners, then followers (by increasing lag), then the leader."""
     membership = observed.membership
-    members = [node for node in {*membership.voters, *membership.learners} if not only or node in only]
-    leader = observed.leader.node_id if observed.leader is not None else None
+    members = [node for node in membership.members if not only or node in only]
 
     def place(node: int) -> tuple[bool, bool, int, int]:
-        return (node == leader, node in membership.voters, observed.lag(node) or 0, node)
+        return (observed.leads(node), node in membership.voters, observed.lag(node) or 0, node)
 
     return sorted(members, key=place)
 
@@ -231,8 +224,7 @@ def stopped_node_first(observed: Observation, progress: RunProgress, only: Seque
 
 
 def _sentence(node: int, driver: str, observed: Observation) -> str:
-    leads = observed.leader is not None and observed.leader.node_id == node
-    first = "transfer leadership, then " if leads else ""
+    first = "transfer leadership, then " if observed.leads(node) else ""
     return f"{first}restart node {node} ({driver}), and wait until it follows again"
 
 

@@ -10,7 +10,6 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.progress import ProgressBar
 from raftctl.cluster.models import LogId, Replication, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -40,7 +39,7 @@ class CatchUp(msgspec.Struct, frozen=True):
     rearmed: int
 
 
-class _Watch:
+class Watch:
     """The progress so far."""
 
     def __init__(self) -> None:
@@ -50,7 +49,11 @@ class _Watch:
         self.snapshot_bytes = 0
         self.rearmed = 0
 
-    def note(self, progress: tuple[int, ...]) -> None:
+    def note(self, observed: Observation, node: int, *more: int) -> None:
+        """Take note of a poll. `more`: other numbers whose change is progress."""
+        if (replication := observed.replication(node)) is not None:
+            self.snapshot_bytes = max(self.snapshot_bytes, replication.snapshot_size_bytes)
+        progress = (*observed.progress(node), *more)
         if progress != self.progress:
             self.progress = progress
             self.moved_at = time.monotonic()
@@ -72,7 +75,7 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
     again. The acknowledgements of the old data are protected by the barrier, under every leader.
     Raises: CtlError: `needs_attention`: the node failed, is stuck, or did not finish in time.
     """
-    watch = _Watch()
+    watch = Watch()
     again = run.poll(timeout_s + STALL_S, every_s=_POLL_EVERY_S)
     with run.output.progress() as bar:
         while True:
@@ -84,7 +87,8 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
             _check_incarnation(observed, target, incarnation)
             if replication is not None and replication.state == "reverted" and not replication.revert_armed:
                 _allow_again(run, observed, target, watch)
-            _show(bar, watch, observed, replication, target, until)
+            watch.note(observed, target)
+            show_catch_up(bar, observed, target, until.index)
             _check_time(watch, observed, target, timeout_s)
             again()
 
@@ -92,14 +96,14 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
 def wait_for_learner(run: Run, node: int, timeout_s: float) -> str:
     """Return when a learner has caught up: nothing, or why it did not in time."""
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
-    watch = _Watch()
+    watch = Watch()
     with run.output.progress() as bar:
         while True:
             observed = run.client.observe(full_timeout_for=[node])
             if observed.has_caught_up(node, LAG_SMALL):
                 bar.finish()
                 return ""
-            watch.note(observed.progress(node))
+            watch.note(observed, node)
             show_catch_up(bar, observed, node)
             is_still = watch.still_s > STALL_S
             if is_still or not again():
@@ -130,7 +134,7 @@ def _check_incarnation(observed: Observation, target: int, incarnation: str) -> 
         )
 
 
-def _allow_again(run: Run, observed: Observation, target: int, watch: _Watch) -> None:
+def _allow_again(run: Run, observed: Observation, target: int, watch: Watch) -> None:
     """Only while the node is recovering: if it loses data again later, that is another case."""
     status = observed.status(target)
     if status is None or status.recovering is None:
@@ -138,15 +142,6 @@ def _allow_again(run: Run, observed: Observation, target: int, watch: _Watch) ->
     watch.rearmed += 1
     run.note(f"the leader of term {observed.term} fenced the node; the permission is granted again")
     allow_revert(run, target)
-
-
-def _show(
-    bar: ProgressBar, watch: _Watch, observed: Observation, replication: Replication | None, target: int, until: LogId
-) -> None:
-    watch.note(observed.progress(target))
-    if replication is not None:
-        watch.snapshot_bytes = max(watch.snapshot_bytes, replication.snapshot_size_bytes)
-    show_catch_up(bar, observed, target, until.index)
 
 
 def progress_text(observed: Observation, target: int) -> str:
@@ -164,7 +159,7 @@ def progress_text(observed: Observation, target: int) -> str:
     return f"{text}; it is recovering up to {status.recovering.until}" if status.recovering is not None else text
 
 
-def _check_time(watch: _Watch, observed: Observation, target: int, timeout_s: float) -> None:
+def _check_time(watch: Watch, observed: Observation, target: int, timeout_s: float) -> None:
     waited_s = time.monotonic() - watch.begun
     if watch.still_s < STALL_S and waited_s < timeout_s:
         return

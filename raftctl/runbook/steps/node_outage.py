@@ -52,7 +52,7 @@ def check_rules(run: Run, findings: Sequence[Finding], what: str) -> Facts:
 
 def target_member(observed: Observation, node: int) -> Finding:
     """The node is a member, answers, and has the expected incarnation."""
-    members = sorted({*observed.membership.voters, *observed.membership.learners})
+    members = observed.membership.members
     status = observed.status(node)
     if node not in members:
         return finding("target-member", False, are("member", members), f"node {node} is a member")
@@ -77,8 +77,8 @@ def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
     if observed.leader is None:
         return ["no node leads"]
     found = []
-    for node in sorted({*observed.membership.voters, *observed.membership.learners} - {but}):
-        if node == observed.leader.node_id:
+    for node in observed.membership.members:
+        if node == but or observed.leads(node):
             continue
         status, replication = observed.status(node), observed.replication(node)
         if status is None or node in observed.down:
@@ -89,6 +89,11 @@ def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
             text = replication.condition if replication is not None else "not replicated to"
             found.append(f"node {node} is {text}")
     return found
+
+
+def all_healthy(observed: Observation, *, overridable: bool = False) -> Finding:
+    lacking, wanted = not_healthy(observed), "every member runs and follows"
+    return finding("all-healthy", not lacking, "; ".join(lacking) or wanted, wanted, overridable=overridable)
 
 
 def wait_until_healthy(run: Run, timeout_s: float) -> Observation:

@@ -307,7 +307,7 @@ def nodes_of(step: StepEntry, values: Mapping[str, object], observed: Observatio
     member.
     """
     membership = observed.membership
-    members = {*membership.voters, *membership.learners}
+    members = {*membership.members}
     leader = observed.leader.node_id if observed.leader is not None else None
     groups: dict[str, set[int]] = {
         "all": members,

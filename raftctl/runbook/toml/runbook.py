@@ -17,7 +17,7 @@ import msgspec
 from raft_engine.common.run_record import RunProgress
 from raftctl.actions import triggers
 from raftctl.actions.action import Action
-from raftctl.checks.findings import LockHolder, finding, refusal
+from raftctl.checks.findings import LockHolder, refusal
 from raftctl.checks.member_rules import config_settled, no_lock, one_leader
 from raftctl.cluster.observation import Observation
 from raftctl.config.durations import parse_duration
@@ -31,7 +31,7 @@ from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.shell_syntax import check_program
 from raftctl.runbook.shell_values import check_harmless, fill_parameters
 from raftctl.runbook.steps.goal import retry_on_leader_change
-from raftctl.runbook.steps.node_outage import not_healthy, wait_until_healthy
+from raftctl.runbook.steps.node_outage import all_healthy, not_healthy, wait_until_healthy
 from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, filled, nodes_of, parse, place_of
 from raftctl.session import Session
 from raftctl.text import for_shell, human_seconds, node_list
@@ -84,13 +84,6 @@ class FileRunbook(Runbook):
         ]
         for number, (step, on) in enumerate(zip(self._file.steps, nodes, strict=True), start=1):
             self._check(session, observed, step, on, partial(place_of, self.params.text, self.params.where, number))
-        lacking = not_healthy(observed)
-        healthy = finding(
-            "all-healthy",
-            not lacking,
-            "; ".join(lacking) or "every member runs and follows",
-            "every member runs and follows",
-        )
         tiers = [_TIER.get(step.do, Tier.MODERATE) for step in self._file.steps]
         return Plan(
             cluster=observed.cluster,
@@ -98,7 +91,7 @@ class FileRunbook(Runbook):
             findings=[
                 one_leader(observed),
                 config_settled(observed, None),
-                msgspec.structs.replace(healthy, overridable=True),
+                all_healthy(observed, overridable=True),
                 no_lock(observed, NO_NODE, lock_holder),
             ],
             steps=[self._sentence(step, on, values) for step, on in zip(self._file.steps, nodes, strict=True)],
