@@ -33,7 +33,7 @@ class Operator:
         events.stop_faults(world)
         for _ in range(ROUNDS_MAX):
             world.settle(lambda: not world.illness(), 2 * ELECTION_S if self._may_heal_alone() else 0.1)
-            if not any(world.has_context(desk) for desk in world.desks[:1]) and world.members:
+            if not all(map(world.has_context, world.desks)) and world.members:
                 world.write_contexts(world.members)
             findings = [(desk, one) for desk in self._desks() for one in self._findings(desk)]
             if world.violations or (not findings and not world.illness()):

@@ -127,7 +127,7 @@ class Command(Terminal):
             self.world.disturbances += 1
         self.world.running.append(self)
         for key, value in ({} if self.is_dry else self.promise.writes).items():
-            self.world.ledger.maybe[key].append((value, self))
+            self.world.ledger.offer(key, value, self)
         self.look()
         return super().begin()
 

@@ -8,6 +8,7 @@ import shutil
 
 from raft_engine.errors import RaftError
 from raft_engine.kv.commands import encode_put
+from raft_engine.management.kept_backups import RESUMED_WITHIN_S
 from raft_engine.node_config import load_node_config
 from raft_engine.server.node import Node
 from raft_engine.server.operated_node import OperatedNode
@@ -149,6 +150,13 @@ class Machine:
         finally:
             thread.ident = ident
         return self._seen[2]
+
+    @property
+    def is_busy_with_backup(self):
+        """Whether it refuses a new backup, so that the download of an earlier one can go on."""
+        endpoint = network.endpoints.get(self.address)
+        kept = endpoint and endpoint.app.context.backups._kept
+        return bool(kept) and not kept.is_over and kernel.now - kept._used_at < RESUMED_WITHIN_S
 
     def values(self):
         """Return the clients' keys and values in its state machine."""

@@ -101,7 +101,7 @@ def _digest(world, command):
 @promises("kv get")
 def _get(world, command):
     key = command.arguments[0]
-    before = world.ledger.allowed(key)
+    held = world.ledger.from_now_on()
 
     def check():
         if command.code not in {0, 13} or command.option("--consistency") == "stale" or world.store == "application":
@@ -111,10 +111,10 @@ def _get(world, command):
         if (command.code == 13 and "there is no key" not in command.err.text) or command.option("-o") in {"name", "jsonl"}:
             return
         value = None if command.code else command.document["data"]["value"] if command.document else command.out.text
-        if value not in before | world.ledger.allowed(key):
-            world.fail("untrue", f"{key} is shown as {value}, but holds one of {before}")
+        if value not in held(key):
+            world.fail("untrue", f"{key} is shown as {value}, but holds one of {held(key)}")
 
-    return Promise(check=check, is_sound=None not in before and world.store != "application")
+    return Promise(check=check, is_sound=None not in held(key) and world.store != "application")
 
 
 # -- triggers --------------------------------------------------------------------------------------
@@ -377,21 +377,21 @@ def _in_bulk(world, command, writes, asks):
 
 @promises("kv export")
 def _export(world, command):
-    path, prefix, ledger = Path(command.option("--to")), "".join(command.arguments), world.ledger
-    before = {key: ledger.allowed(key) for key in world.keys if key.startswith(prefix)}
+    path, prefix, held = Path(command.option("--to")), "".join(command.arguments), world.ledger.from_now_on()
+    keys = [] if command.asks_foreign else [key for key in world.keys if key.startswith(prefix)]
 
     def check():
         if command.code == 0 and not command.is_dry:
             found = world.exports[path] = {one["key"]: one["value"] for one in map(json.loads, path.open())}
-            _check_copy(world, found, {} if command.asks_foreign else before)
+            _check_copy(world, found, keys, held)
 
     return Promise(check=check, is_sound=world.store != "application" and not path.exists())
 
 
-def _check_copy(world, found, before):
-    for key, allowed in before.items():
-        if found.get(key) not in allowed | world.ledger.allowed(key):
-            world.fail("lost write", f"the file has {found.get(key)} for {key}, not one of {allowed}")
+def _check_copy(world, found, keys, held):
+    for key in keys:
+        if found.get(key) not in held(key):
+            world.fail("lost write", f"the file has {found.get(key)} for {key}, not one of {held(key)}")
 
 
 @promises("kv import")
@@ -406,17 +406,17 @@ def _remove_retired(world, command):
 
 @promises("backup save")
 def _save(world, command):
-    path, ledger = Path(command.arguments[0]), world.ledger
-    before = {key: ledger.allowed(key) for key in ledger.values}
+    path, held = Path(command.arguments[0]), world.ledger.from_now_on()
 
     def check():
         if command.code == 0 and not command.is_dry and not path.is_file():
             world.fail("no effect", f"there is no file {path}")
         elif path.is_file():
             found = world.backups[path] = values_in(path)
-            _check_copy(world, found, {} if command.has("--stale") else before)
+            _check_copy(world, found, [] if command.has("--stale") else world.keys, held)
 
-    return Promise(is_sound=command.node in {ANY, *world.voters}, check=check)
+    free = [node for node in world.voters if not world.machine(node).is_busy_with_backup]
+    return Promise(is_sound=bool(free) and command.node in {ANY, *free}, check=check)
 
 
 @promises("backup restore-keys")

@@ -43,6 +43,17 @@ class Ledger:
     def __init__(self):
         self.values, self.maybe = {}, defaultdict(list)
         self.revisions, self.is_unknown = {}, False
+        self._offered = []
+
+    def offer(self, key, value, command=None):
+        """Take note of a write that is about to be sent."""
+        self.maybe[key].append((value, command))
+        self._offered.append((key, value))
+
+    def from_now_on(self):
+        """Return a function that gives the values which a key may have held since this call."""
+        before, count = {key: self.allowed(key) for key in KEYS}, len(self._offered)
+        return lambda key: before[key] | {value for other, value in self._offered[count:] if other == key}
 
     def allowed(self, key):
         return {self.values.get(key), *(value for value, _command in self.maybe[key])}
@@ -272,7 +283,7 @@ class World:
             return
         value = self.new_name("v")
         bounded = [pair for pair in ledger.maybe[key] if pair[1] is not None and pair[1].is_bound]
-        ledger.maybe[key].append((value, None))
+        ledger.offer(key, value)
         outcome = self.machines[leader.me.node_id].write(key, value)
         if outcome is not None and outcome.log_id.index > ledger.revisions.get(key, 0):
             ledger.values[key], ledger.revisions[key] = value, outcome.log_id.index
