@@ -12,9 +12,15 @@ from typing import Any
 import pytest
 
 from raftctl import deadline, signals
-from raftctl.cli.program import run
+from raftctl.cli import program
+from raftctl.client.cluster_client import HttpClusterClient
+from raftctl.client.http import Http
+from raftctl.runbook import lock
+from raftctl.runbook.builtin import rejoin_blank, replace_node
+from raftctl.runbook.steps import catch_up, digest_proof
+from tests.raftctl.declared import ROOT
 from tests.raftctl.fake_cluster import FakeCluster, url
-from tests.raftctl.killing import Clock
+from tests.raftctl.killing import Clock, Killer
 
 
 @dataclass
@@ -46,7 +52,7 @@ class Program:
     def __call__(self, line: str, *more: str, code: int | None = 0) -> Result:
         """Run one command line, split at spaces; the exit code must be `code` (None: any)."""
         self._capsys.readouterr()
-        ended = run([*line.split(), *more])
+        ended = program.run([*line.split(), *more])
         out, err = self._capsys.readouterr()
         if code is not None:
             assert ended == code, f"raftctl {line}: {ended}\n{out}\n{err}"
@@ -64,14 +70,36 @@ def _interruptible():
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """Time that passes only while raftctl sleeps, so that no test waits."""
     mine = Clock()
-    monkeypatch.setattr(deadline, "time", mine)
+    for module in (deadline, lock, catch_up, digest_proof, rejoin_blank, replace_node):
+        monkeypatch.setattr(module, "time", mine)
     return mine
 
 
 @pytest.fixture
-def cluster():
-    with FakeCluster().serving() as fake:
+def killer(raftctl: Program, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Killer:
+    return Killer(raftctl, monkeypatch)
+
+
+@pytest.fixture
+def cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch):
+    """A `FakeCluster`, or the subclass that the test's module names as `CLUSTER`.
+
+    Commands for it are built once, as building takes as long as running. Tests without a cluster
+    load them on demand, as the program does.
+    """
+    monkeypatch.setattr(program, "root", lambda: ROOT)
+    with getattr(request.module, "CLUSTER", FakeCluster)().serving() as fake:
         yield fake
+    assert fake.sins == []
+
+
+@pytest.fixture
+def client(cluster: FakeCluster):
+    """A client that has looked at the cluster."""
+    client = HttpClusterClient(Http(request_timeout_s=5.0), [url(node) for node in (1, 2, 3)])
+    client.observe()
+    yield client
+    client.close()
 
 
 @pytest.fixture

@@ -29,6 +29,7 @@ from raftctl.client import transport
 Json = dict[str, Any]
 Answer = httpx.Response | Exception | Callable[[httpx.Request], httpx.Response]
 DIGEST = "ab" * 32
+REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
 
 
 def url(node: int) -> str:
@@ -82,6 +83,8 @@ class FakeCluster:
         """Addresses that were changed."""
         self.settings: dict[int, Json] = {}
         """What nodes reply to /v1/settings, if it is not empty."""
+        self.sins: list[str] = []
+        """What raftctl did that could lose data or writes; subclasses watch for it."""
         self.nodes = {node: self._status(node) for node in self.voters}
         self.lead(1)
 
@@ -145,6 +148,27 @@ class FakeCluster:
         if leader is not None:
             others = [node for node in [*self.voters, *self.learners] if node != leader]
             self.nodes[leader]["replication"] = {str(node): self._target(node) for node in others}
+
+    def elect(self, leader: int, term: int) -> None:
+        """Another leader; engines that are stopped stay so."""
+        stopped = [node for node, status in self.nodes.items() if status["state"] == "shutdown"]
+        self.lead(leader, term)
+        for node in stopped:
+            self.nodes[node]["state"] = "shutdown"
+
+    def add_learner(self, node: int = 4) -> None:
+        self.learners.append(node)
+        self.nodes[node] = self._status(node)
+        self.lead(1)
+
+    def rewrite_lock(self, **changes: object) -> None:
+        """Change what the lock says, if there is one, as another program or another clock would."""
+        if LOCK_KEY in self.keys:
+            value, revision = self.keys[LOCK_KEY]
+            self.keys[LOCK_KEY] = (json.dumps(json.loads(value) | changes).encode(), revision + 1000)
+
+    def all_run(self) -> bool:
+        return not self.down and all(status["state"] != "shutdown" for status in self.nodes.values())
 
     @staticmethod
     def _target(node: int) -> Json:
@@ -339,10 +363,6 @@ class FakeCluster:
             for target in status.get("replication", {}).values():
                 target["matching"] = log_id(101)
         return self.done(node, "start_raft", "the engine runs")
-
-    def _wipe(self, node: int, _body: Json) -> httpx.Response:
-        self.target(node)["revert_armed"] = False
-        return httpx.Response(200, json={"retired_to": f"retired-of-{node}"})
 
     def _retired(self, node: int, _body: Json) -> httpx.Response:
         return httpx.Response(200, json={"items": self.retired.get(node, [])})

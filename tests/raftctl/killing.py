@@ -16,6 +16,7 @@ import pytest
 
 from raftctl.client.http import Http
 from raftctl.runbook import journal
+from tests.raftctl.fake_cluster import FakeCluster
 
 
 class Killed(BaseException):
@@ -40,7 +41,8 @@ class Killer:
     `after node/stop-raft`, with `#2` for the second of that name (None: never).
     """
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, raftctl: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> None:
+        self._raftctl = raftctl
         self.at: int | str | None = None
         self.counts_records = True
         self.count = 0
@@ -96,3 +98,48 @@ class Killer:
         """Another process begins."""
         self.at, self.count, self.dead = at, 0, False
         self.where = []
+
+    def kills(self, line: str, at: int | str | None) -> bool:
+        """Run a command line that dies at a point; return whether it did, or succeeded before."""
+        self.again(at)
+        try:
+            self._raftctl(line)
+        except Killed:
+            return True
+        return False
+
+    def go_on(self, verb: str, code: int | None = 0) -> Any:
+        """Let another process resume or abort the only run."""
+        self.again()
+        return self._raftctl(f"runs {verb} {the_run().run_id} -o json", code=code)
+
+    def end_with(self, verb: str, cluster: FakeCluster, no_way_back: str | None = None) -> str | None:
+        """Resume or abort the run that died; return `done`, `undone`, or None if it had not begun.
+
+        Args:
+            no_way_back: the reason for which an abort may be refused. The run is then resumed.
+        """
+        if not any(run.records for run in journal.read_runs()):
+            assert cluster.mutations == []
+            return None
+        if verb == "abort" and the_run().outcome == "done":
+            self.go_on("abort", code=5)
+        elif verb == "abort":
+            ended = self.go_on("abort", code=None)
+            assert cluster.all_run()
+            if ended.code == 0:
+                assert the_run().outcome == "undone"
+                return "undone"
+            assert (ended.code, no_way_back is None) == (9, False), ended.err
+            assert no_way_back in ended.error["message"].partition("nothing was undone: ")[2]
+            assert "runs abort" not in ended.error["hint"]
+            run_id = the_run().run_id
+            assert self._raftctl(f"runs show {run_id} -o json").data["next"] == [f"raftctl runs resume {run_id}"]
+        self.go_on("resume")
+        assert (the_run().outcome, the_run().broken_at) == ("done", None)
+        return "done"
+
+
+def the_run() -> Any:
+    (run,) = journal.read_runs()
+    return run

@@ -8,21 +8,16 @@ import re
 import shlex
 import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import httpx
-import pytest
 
 from raft_engine.common.certificates import read_certificates, utc
 from raftctl.commands import doctor
-from raftctl.runbook import runner
-from tests.raftctl.fake_cluster import Json, log_id
+from tests.raftctl.fake_cluster import REFUSED, Json, log_id
 from tests.raftctl.rejoin_cluster import RejoinCluster
 from tests.raftctl.test_backup import KEYS, backup_of
 
-REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
 NOTHING = {"configs": [], "learners": [], "nodes": {}, "log_id": None, "committed": False}
 FAR = "10.0.0.1"
 """Another machine, where node 1 answers as well."""
@@ -109,15 +104,6 @@ class World(RejoinCluster):
         if self.leader is None or self.leader in self.down:
             up = next(node for node in self.voters if node not in self.down)
             self.lead(up, self.nodes[up]["term"] + 1)
-
-
-@contextmanager
-def world_of(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
-    """A world that raftctl finds wherever it looks."""
-    monkeypatch.setattr(runner, "TRANSIENT_S", 0.0)
-    monkeypatch.setattr(doctor, "__version__", doctor.__version__)  # the operator may take another raftctl
-    with World().serving() as world:
-        yield world
 
 
 ENDLESS = {"watch": ["--count", "1"], "top": ["--count", "1"]}

@@ -4,43 +4,22 @@ that come and go.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-
 import httpx
-import pytest
 
-from tests.raftctl.fake_cluster import FakeCluster, Json, log_id, problem
+from tests.raftctl.fake_cluster import FakeCluster, Json, problem
 
 NEW = "4=127.0.0.1:9204,http://127.0.0.1:9104"
 
 
-@contextmanager
-def mocked(monkeypatch: pytest.MonkeyPatch) -> Iterator[OperationsCluster]:
-    """A cluster that raftctl finds wherever it looks."""
-    with OperationsCluster().serving() as fake:
-        yield fake
-
-
 class OperationsCluster(FakeCluster):
-    """Nodes 1 to 3, of which node 1 leads term 2; node 4 runs and belongs to no cluster yet.
-    `sins`: what must never be seen.
-    """
+    """Nodes 1 to 3, of which node 1 leads term 2; node 4 runs and belongs to no cluster yet."""
 
     def __init__(self) -> None:
         super().__init__()
         self.nodes[4] = self._status(4) | {"birth": "blank", "leader": None, "term": 0, "membership": self.membership()}
-        self.sins: list[str] = []
-
-    def _leads(self, leader: int, term: int) -> None:
-        """Another leader; engines that are stopped stay so."""
-        stopped = [node for node, status in self.nodes.items() if status["state"] == "shutdown"]
-        self.lead(leader, term)
-        for node in stopped:
-            self.nodes[node]["state"] = "shutdown"
 
     def _transfer_leader(self, node: int, body: Json) -> httpx.Response:
-        self._leads(body["to"], self.nodes[node]["term"] + 1)
+        self.elect(body["to"], self.nodes[node]["term"] + 1)
         return self.done(node, "transfer_leader", f"node {body['to']} leads")
 
     def _stop_raft(self, node: int, _body: Json) -> httpx.Response:
@@ -67,7 +46,7 @@ class OperationsCluster(FakeCluster):
         if body["id"] not in self.learners:
             self.learners.append(body["id"])
         self.nodes[body["id"]]["birth"] = "started"
-        self._leads(node, self.nodes[node]["term"])
+        self.elect(node, self.nodes[node]["term"])
         return self.done(node, "add_learner", voters=self.voters, learners=self.learners)
 
     def _membership_voters(self, node: int, body: Json) -> httpx.Response:
@@ -76,20 +55,13 @@ class OperationsCluster(FakeCluster):
         if not set(body["voters"]) <= {*self.voters, *self.learners}:
             return problem(409, "not_a_learner")
         reply = super()._membership_voters(node, body)
-        self._leads(node, self.nodes[node]["term"])
+        self.elect(node, self.nodes[node]["term"])
         return reply
 
     def _membership_4(self, node: int, _body: Json) -> httpx.Response:
         self.learners = [learner for learner in self.learners if learner != 4]
-        self._leads(node, self.nodes[node]["term"])
+        self.elect(node, self.nodes[node]["term"])
         return self.done(node, "remove_member", voters=self.voters, learners=self.learners)
-
-    def _barrier(self, node: int, body: Json) -> httpx.Response:
-        acked = [voter for voter in self.voters if voter not in body["exclude"]]
-        return httpx.Response(200, json={"log_id": log_id(101, self.nodes[node]["term"], node), "acked_by": acked})
 
     def starts(self) -> list[int]:
         return [self.nodes[node]["engine_starts"] for node in (1, 2, 3)]
-
-    def all_run(self) -> bool:
-        return all(self.nodes[node]["state"] != "shutdown" for node in (1, 2, 3))

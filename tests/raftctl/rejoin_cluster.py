@@ -11,23 +11,15 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Self
+from unittest import mock
 
 import httpx
-import pytest
 
 from raftctl.runbook import runner
 from tests.raftctl.fake_cluster import DIGEST, FakeCluster, Json, log_id, problem
 
 BROKEN = "ee" * 32
-
-
-@contextmanager
-def mocked(monkeypatch: pytest.MonkeyPatch, count: int = 3) -> Iterator[RejoinCluster]:
-    """A cluster of so many voters that raftctl finds wherever it looks."""
-    monkeypatch.setattr(runner, "TRANSIENT_S", 0.0)  # nothing passes here by itself
-    with RejoinCluster(range(1, count + 1)).serving() as fake:
-        yield fake
 
 
 class CommandError(Exception):
@@ -50,7 +42,6 @@ class RejoinCluster(FakeCluster):
         """Per node: directory to what it held (`last_log`, and the wipe's `until`)."""
         self.wipes = 0
         self.restores = 0
-        self.sins: list[str] = []
         self.barriers: list[Json] = []
         self.incarnations = {node: [str(node) * 32] for node in self.nodes}
         self._configure()
@@ -140,12 +131,10 @@ class RejoinCluster(FakeCluster):
                 if node in self.learners:
                     self._replace_incarnation(node)
 
-    def elect(self, leader: int, term: int) -> None:
-        """Another leader; engines that are stopped stay so."""
-        stopped = [node for node, status in self.nodes.items() if status["state"] == "shutdown"]
-        self.lead(leader, term)
-        for node in stopped:
-            self.nodes[node]["state"] = "shutdown"
+    @contextmanager
+    def serving(self) -> Iterator[Self]:
+        with mock.patch.object(runner, "TRANSIENT_S", 0.0), super().serving():  # nothing passes here by itself
+            yield self
 
     def _has_quorum(self) -> bool:
         up = [node for node in self.voters if node not in self.down and self.nodes[node]["state"] != "shutdown"]

@@ -8,23 +8,19 @@ import httpx
 import pytest
 
 from tests.raftctl.fake_cluster import problem, url
-from tests.raftctl.rejoin_cluster import mocked
+from tests.raftctl.rejoin_cluster import RejoinCluster
 
+pytestmark = pytest.mark.usefixtures("clock")
+CLUSTER = RejoinCluster
 SURE = "--yes --confirm demo"
-
-
-@pytest.fixture
-def cluster(monkeypatch, clock):
-    with mocked(monkeypatch) as fake:
-        yield fake
 
 
 def fixes(raftctl, rule):
     return [one["fix"] for one in raftctl("doctor -o json", code=None).data["findings"] if one["rule"] == rule]
 
 
-def test_two_voters_without_data_can_rejoin_in_turn(monkeypatch, raftctl):
-    with mocked(monkeypatch, 5) as cluster:
+def test_two_voters_without_data_can_rejoin_in_turn(raftctl):
+    with RejoinCluster(range(1, 6)).serving() as cluster:
         cluster.lose(4)
         cluster.lose(5)
         fix = fixes(raftctl, "life")[0]

@@ -20,8 +20,9 @@ from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.session import no_answer_error
 from tests.raftctl.fake_cluster import log_id, node_of, problem, timeout_of, url
-from tests.raftctl.rejoin_cluster import mocked
+from tests.raftctl.rejoin_cluster import RejoinCluster
 
+CLUSTER = RejoinCluster
 pytestmark = pytest.mark.usefixtures("cluster")
 
 
@@ -32,7 +33,7 @@ def hanging():
 
 
 @pytest.fixture
-def cluster(clock, hanging, monkeypatch):
+def cluster(cluster, clock, hanging, monkeypatch):
     """A request to a node that hangs waits for its full timeout; `never` is an answer
     that does not come.
     """
@@ -45,12 +46,11 @@ def cluster(clock, hanging, monkeypatch):
         if node_of(request) in hanging:
             never(request)
 
-    with mocked(monkeypatch) as fake:
-        fake.never = never
-        fake.hooks.append(hang)
-        for module in ("discovery", "endpoint_selection", "parallel"):
-            monkeypatch.setattr(f"raftctl.client.{module}.ParallelCalls", functools.partial(ParallelCalls, clock))
-        yield fake
+    cluster.never = never
+    cluster.hooks.append(hang)
+    for module in ("discovery", "endpoint_selection", "parallel"):
+        monkeypatch.setattr(f"raftctl.client.{module}.ParallelCalls", functools.partial(ParallelCalls, clock))
+    return cluster
 
 
 class ParallelCalls:

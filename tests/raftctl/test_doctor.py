@@ -16,9 +16,7 @@ from raftctl.cluster.models import Address, Membership, NodeStatus
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor as command
 from raftctl.runbook.journal import Journal
-from tests.raftctl.fake_cluster import log_id, problem
-
-REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
+from tests.raftctl.fake_cluster import REFUSED, log_id, problem
 
 
 @pytest.fixture(autouse=True)
@@ -39,12 +37,6 @@ def test_a_cluster_that_is_well_has_no_findings_and_exits_with_0(cluster, raftct
 
 def test_all_rules_are_listed_when_asked_for(cluster, raftctl):
     assert "ok    quorum" in raftctl("doctor -o wide").out
-
-
-def learner(cluster):
-    cluster.learners = [4]
-    cluster.nodes[4] = cluster._status(4)
-    cluster.lead(1)
 
 
 def four_voters(cluster):
@@ -98,7 +90,7 @@ CASES = {
 }
 HARMLESS = {
     "odd-voters": (four_voters, "raftctl member demote 4"),
-    "endpoints": (learner, "raftctl context refresh -c demo"),
+    "endpoints": (lambda c: c.add_learner(), "raftctl context refresh -c demo"),
     "snapshots": (lambda c: c.nodes[2].update(last_log=log_id(200_000)), "snapshot --node 2"),
     "versions": (lambda c: c.nodes[2].update(version="0.1.0"), "install one version"),
 }

@@ -10,34 +10,29 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
-from raftctl import deadline
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules, doctor_settings_rules, doctor_tls_rules
 from raftctl.client import event_watch
 from raftctl.commands import doctor as command
 from raftctl.config.known_clusters import KnownCluster, remember
 from raftctl.credentials import certificates
 from raftctl.credentials.certificate_folder import CertificateFolder, wanted_client, wanted_node
-from raftctl.runbook import lock
 from raftctl.runbook.drivers.command import CommandDriver
-from raftctl.runbook.steps import digest_proof
-from tests.raftctl.fake_cluster import log_id, url
-from tests.raftctl.killing import Clock, Killed, Killer
-from tests.raftctl.literal_operator import FAR, REFUSED, Operator, World, certificate_bodies, world_of
+from tests.raftctl.fake_cluster import REFUSED, log_id, url
+from tests.raftctl.literal_operator import FAR, Operator, World, certificate_bodies
+
+CLUSTER = World
 
 
 @pytest.fixture
-def cluster(monkeypatch, raftctl):
+def cluster(cluster, monkeypatch, raftctl, killer):
     monkeypatch.setattr(command, "_POLL_AGAIN_S", 0.0)
+    monkeypatch.setattr(command, "__version__", command.__version__)  # the operator may take another raftctl
     monkeypatch.setattr(event_watch, "RETRY_S", 0.01)
-    clock = Clock()
-    for module in (deadline, lock, digest_proof):
-        monkeypatch.setattr(module, "time", clock)
-    with world_of(monkeypatch) as world:
-        world.config, world.killer, world.raftctl = raftctl.config, Killer(monkeypatch), raftctl
-        monkeypatch.setattr(
-            CommandDriver, "_run", lambda driver, verb, _template, more=None: world.command(verb, driver._node, more or {})
-        )
-        yield world
+    monkeypatch.setattr(
+        CommandDriver, "_run", lambda driver, verb, _template, more=None: cluster.command(verb, driver._node, more or {})
+    )
+    cluster.config, cluster.killer = raftctl.config, killer
+    return cluster
 
 
 # -- situations ------------------------------------------------------------------------------------
@@ -161,9 +156,7 @@ def older_node(world: World) -> None:
 
 
 def died(world: World) -> None:
-    world.killer.again(8)
-    with pytest.raises(Killed):
-        world.raftctl("drain 2 --yes")
+    assert world.killer.kills("drain 2 --yes", 8)
     world.killer.again()
 
 
@@ -409,7 +402,6 @@ def test_following_the_advice_ends_with_a_healthy_cluster(cluster, raftctl, rule
         operator.follow(first["fix"], first["node"] or int((place or [0, 0])[1]))
     assert [] == findings, operator.did
     assert rule == seen[0][0]
-    assert [] == cluster.sins
 
 
 # -- details ---------------------------------------------------------------------------------------

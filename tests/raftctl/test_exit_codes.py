@@ -9,25 +9,19 @@ import sys
 
 import pytest
 
-from raftctl import deadline
 from raftctl.cli.command_table import COMMANDS
 from tests.raftctl.declared import LEAVES, is_node, option_name, parameters
 from tests.raftctl.fake_cluster import log_id
-from tests.raftctl.killing import Clock
 from tests.raftctl.test_output_lost import Broken
 from tests.raftctl.test_wrong_values import line_of
 
+pytestmark = pytest.mark.usefixtures("clock")
 NAMES_A_NODE = [
     (path, parameter)
     for path in LEAVES
     for parameter in parameters(path)
     if (is_node(parameter) or parameter.name == "only") and not COMMANDS[path].function.startswith("etcd.")  # refused here
 ]
-
-
-@pytest.fixture(autouse=True)
-def _time_flies(monkeypatch):
-    monkeypatch.setattr(deadline, "time", Clock())
 
 
 @pytest.mark.parametrize(("path", "parameter"), NAMES_A_NODE, ids=[f"{path} {p.name}" for path, p in NAMES_A_NODE])

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import httpx
 import pytest
 
-from tests.raftctl.fake_cluster import log_id
+from tests.raftctl.fake_cluster import REFUSED, log_id
 
-REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
 LINES = {
     "elect": "elect --node 2",
     "heartbeat": "heartbeat",
@@ -161,9 +159,7 @@ def test_a_permission_to_revert_names_the_other_holders_of_committed_entries(clu
 
 
 def test_a_change_of_voters_is_counted_while_both_sets_must_agree_and_afterwards(cluster, raftctl):
-    cluster.learners = [4]
-    cluster.nodes[4] = cluster._status(4)
-    cluster.lead(1)
+    cluster.add_learner()
     data = raftctl("explain member promote 4 -o json").data
     cases = quorum(data)
     assert (4, 3, 1) == cases["afterwards"]

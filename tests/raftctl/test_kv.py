@@ -10,13 +10,11 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
-from raftctl import deadline
 from raftctl.actions import key_requests
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.output.render import Output
 from tests.raftctl.fake_cluster import problem, timeout_of, url
-from tests.raftctl.killing import Clock
 
 
 def test_what_was_put_is_got(cluster, raftctl):
@@ -155,9 +153,8 @@ def test_nodes_are_probed_for_a_second_and_in_parallel_when_one_is_silent(cluste
         assert arrived.wait_for(lambda: wanted == set(probes), 60), probes
 
 
-def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, monkeypatch):
+def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, clock, monkeypatch):
     monkeypatch.setattr(key_requests, "_REPORT_AFTER_S", 0.0)
-    monkeypatch.setattr(deadline, "time", Clock())
     cluster.down |= dict.fromkeys((1, 2, 3), httpx.ConnectError("[Errno 111] Connection refused"))
     stderr = raftctl("kv get colour --timeout 5s", code=4).err
     assert stderr.startswith(f"no node answers: {url(1)}/livez: connection refused; {url(2)}/livez: ")
@@ -166,8 +163,7 @@ def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, monk
     assert "unreachable" == raftctl("kv get colour --timeout 5s -o json", code=4).error["code"]
 
 
-def test_a_write_that_is_never_answered_is_7(cluster, raftctl, monkeypatch):
-    monkeypatch.setattr(deadline, "time", Clock())
+def test_a_write_that_is_never_answered_is_7(cluster, raftctl, clock):
     cluster.answers("/v1/kv/colour", *[httpx.ReadTimeout("slow")] * 1000, method="PUT")
     raftctl("kv put colour blue --timeout 5s", code=7)
 
@@ -336,8 +332,7 @@ def test_a_value_is_read_from_standard_input_or_a_file_below_home(cluster, raftc
 
 
 @pytest.mark.parametrize("code", ["raft_stopped", "shutting_down"])
-def test_a_write_goes_on_while_every_node_is_restarting_for_a_moment(cluster, raftctl, monkeypatch, code):
-    monkeypatch.setattr(deadline, "time", Clock())
+def test_a_write_goes_on_while_every_node_is_restarting_for_a_moment(cluster, raftctl, clock, code):
     cluster.answers("/v1/kv/colour", *[problem(409, code)] * 4, method="PUT")
     raftctl("kv put colour blue")
     assert b"blue" == cluster.keys[b"colour"][0]

@@ -9,40 +9,18 @@ import json
 import httpx
 import pytest
 
-from raftctl import deadline
-from raftctl.runbook import lock
-from raftctl.runbook.builtin import replace_node
 from raftctl.runbook.journal import read_runs
-from raftctl.runbook.steps import catch_up, digest_proof
 from tests.raftctl.fake_cluster import Json, log_id, problem
-from tests.raftctl.killing import Clock, Killed, Killer
-from tests.raftctl.maintenance_cluster import NEW, OperationsCluster, mocked
+from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
 
+pytestmark = pytest.mark.usefixtures("clock")
+CLUSTER = OperationsCluster
 DRAIN = "drain 1 --yes"
 RESTART = "rolling-restart --yes"
 REPLACE = f"replace-node 3 --with {NEW} --yes --confirm demo"
 POINTS = {DRAIN: 40, RESTART: 66, REPLACE: 66}
 """More than a run has; a test says so if they grow."""
 EACH_POINT = [(line, point) for line, points in POINTS.items() for point in range(points)]
-
-
-@pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch):
-    with mocked(monkeypatch) as fake:
-        yield fake
-        assert [] == fake.sins
-
-
-@pytest.fixture(autouse=True)
-def _time_flies(monkeypatch: pytest.MonkeyPatch) -> None:
-    clock = Clock()
-    for module in (deadline, lock, catch_up, digest_proof, replace_node):
-        monkeypatch.setattr(module, "time", clock)
-
-
-@pytest.fixture
-def killer(monkeypatch: pytest.MonkeyPatch) -> Killer:
-    return Killer(monkeypatch)
 
 
 # -- drain -----------------------------------------------------------------------------------------
@@ -79,8 +57,7 @@ def test_a_node_without_which_there_is_no_quorum_is_not_drained(cluster, raftctl
 
 
 def test_a_learner_is_drained_as_it_neither_leads_nor_campaigns(cluster, raftctl):
-    cluster.learners, cluster.nodes[4] = [4], cluster._status(4)
-    cluster.lead(1)
+    cluster.add_learner()
     raftctl("drain 4 --yes")
 
 
@@ -229,68 +206,23 @@ def test_a_voter_is_no_new_node(cluster, raftctl):
 
 @pytest.mark.parametrize("line", POINTS)
 def test_the_points_cover_a_whole_run(cluster, raftctl, killer, line: str):
-    assert not begin(raftctl, killer, line, None)
+    killer.kills(line, None)
     assert POINTS[line] - 12 < killer.count < POINTS[line]
 
 
-def begin(raftctl, killer: Killer, line: str, at: int | None) -> bool:
-    """Begin a run that dies at a point; return whether it did."""
-    killer.again(at)
-    try:
-        raftctl(line, code=None)
-    except Killed:
-        return True
-    return False
-
-
-def go_on(raftctl, killer: Killer, verb: str, code: int | None = 0):
-    killer.again()
-    (run,) = read_runs()
-    return raftctl(f"runs {verb} {run.run_id} -o json", code=code)
-
-
-def assert_done(cluster: OperationsCluster, line: str) -> None:
-    (run,) = read_runs()
-    assert "done" == run.outcome
+@pytest.mark.sampled(7)
+@pytest.mark.parametrize("verb", ["resume", "abort"])
+@pytest.mark.parametrize(("line", "point"), EACH_POINT)
+def test_a_run_that_died_is_finished_or_undone(cluster, killer, line: str, point: int, verb: str):
+    is_done = not killer.kills(line, point) or killer.end_with(verb, cluster, "" if line == REPLACE else None) == "done"
+    is_drained = is_done and line == DRAIN
     assert cluster.all_run()
-    if line == DRAIN:
+    assert cluster.nodes[1]["runtime_config"]["enable_elect"] is not is_drained
+    assert ([1, 2, 4] if is_done and line == REPLACE else [1, 2, 3], []) == (cluster.voters, cluster.learners)
+    if is_drained:
         assert cluster.leader != 1
-        assert cluster.nodes[1]["runtime_config"]["enable_elect"] is False
-    elif line == RESTART:
+    if is_done and line == RESTART:
         assert [2, 2, 2] == cluster.starts()
-    else:
-        assert ([1, 2, 4], []) == (cluster.voters, cluster.learners)
-
-
-@pytest.mark.sampled(7)
-@pytest.mark.parametrize(("line", "point"), EACH_POINT)
-def test_a_run_that_died_is_finished_by_another_process(cluster, raftctl, killer, line: str, point: int):
-    died = begin(raftctl, killer, line, point)
-    if not any(run.records for run in read_runs()):
-        assert died
-        return
-    if died:
-        go_on(raftctl, killer, "resume")
-    assert_done(cluster, line)
-
-
-@pytest.mark.sampled(7)
-@pytest.mark.parametrize(("line", "point"), EACH_POINT)
-def test_a_run_that_died_is_undone_while_there_is_a_way_back(cluster, raftctl, killer, line: str, point: int):
-    died = begin(raftctl, killer, line, point)
-    if not died or not any(run.records for run in read_runs()):
-        return
-    (run,) = read_runs()
-    if run.outcome == "done":
-        return
-    ended = go_on(raftctl, killer, "abort", code=None)
-    assert cluster.all_run()
-    if ended.code != 0:
-        assert (9, REPLACE) == (ended.code, line)
-        assert [1, 2, 4] == cluster.voters
-        return
-    assert cluster.nodes[1]["runtime_config"]["enable_elect"] is True
-    assert ([1, 2, 3], []) == (cluster.voters, cluster.learners)
 
 
 @pytest.mark.parametrize(("mode", "code"), [(0o600, 0), (0o644, 0), (0o646, 3)])

@@ -7,16 +7,9 @@ import pytest
 
 from raftctl.actions.perform import sentence
 from raftctl.cluster.models import ActionReply
-from tests.raftctl.fake_cluster import FakeCluster
+from tests.raftctl.fake_cluster import REFUSED, FakeCluster
 
 NEW = "4=127.0.0.1:9204,http://127.0.0.1:9104"
-REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
-
-
-def with_learner(cluster: FakeCluster) -> None:
-    cluster.learners = [4]
-    cluster.nodes[4] = cluster._status(4)
-    cluster.lead(1)
 
 
 def test_a_learner_is_added(cluster, raftctl):
@@ -27,7 +20,7 @@ def test_a_learner_is_added(cluster, raftctl):
 
 
 def test_a_learner_that_lags_is_not_promoted(cluster, raftctl):
-    with_learner(cluster)
+    cluster.add_learner()
     cluster.target(4).update(lag=6000)
     error = raftctl("member promote 4 --yes -o json", code=5).error
     assert ["target-caught-up"] == error["rule_ids"]
@@ -36,7 +29,7 @@ def test_a_learner_that_lags_is_not_promoted(cluster, raftctl):
 
 @pytest.mark.parametrize(("verb", "node"), [("promote", 3), ("demote", 4)])
 def test_what_a_member_is_already_is_done(cluster, raftctl, verb, node):
-    with_learner(cluster)
+    cluster.add_learner()
     cluster.target(3).update(lag=6000)
     raftctl(f"member {verb} {node} --yes")
     assert ([1, 2, 3], [4]) == (cluster.voters, cluster.learners)
@@ -65,7 +58,7 @@ def test_a_change_while_another_one_is_under_way_is_refused(cluster, raftctl):
 
 
 def test_a_learner_is_removed_with_a_yes(cluster, raftctl):
-    with_learner(cluster)
+    cluster.add_learner()
 
     def gone(_request: httpx.Request) -> httpx.Response:
         cluster.learners = []

@@ -14,8 +14,9 @@ import httpx
 import pytest
 
 from raftctl.runbook.journal import read_runs
-from tests.raftctl.rejoin_cluster import WELL, mocked
+from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
+CLUSTER = RejoinCluster
 LINE = "rejoin-node 3 --yes --confirm demo"
 TROUBLES = [errno.EPIPE, errno.ENOSPC, errno.EIO]
 
@@ -42,12 +43,6 @@ class Terminal(Broken):
         return True
 
 
-@pytest.fixture
-def rejoined(monkeypatch: pytest.MonkeyPatch):
-    with mocked(monkeypatch) as fake:
-        yield fake
-
-
 def outcomes() -> list[str]:
     return [run.outcome for run in read_runs()]
 
@@ -57,17 +52,17 @@ def outcomes() -> list[str]:
 
 @pytest.mark.parametrize("trouble", TROUBLES)
 @pytest.mark.parametrize("lines", [0, 12, 22])
-def test_a_run_whose_progress_cannot_be_written_goes_on_to_its_end(rejoined, raftctl, monkeypatch, trouble, lines):
+def test_a_run_whose_progress_cannot_be_written_goes_on_to_its_end(cluster, raftctl, monkeypatch, trouble, lines):
     stream = Broken(trouble, lines)
     monkeypatch.setattr(sys, "stderr", stream)
     raftctl(LINE)
     assert 1 == stream.refused
     assert ["done"] == outcomes()
-    assert WELL == rejoined.state_of(3)
+    assert WELL == cluster.state_of(3)
 
 
 @pytest.mark.parametrize("lines", [0, 12, 24])
-def test_a_run_whose_terminal_is_gone_goes_on_to_its_end(rejoined, raftctl, monkeypatch, lines):
+def test_a_run_whose_terminal_is_gone_goes_on_to_its_end(cluster, raftctl, monkeypatch, lines):
     stream = Terminal(errno.EIO, lines)
     monkeypatch.setattr(sys, "stderr", stream)
     raftctl(LINE)
@@ -76,35 +71,35 @@ def test_a_run_whose_terminal_is_gone_goes_on_to_its_end(rejoined, raftctl, monk
 
 
 @pytest.mark.parametrize("trouble", TROUBLES)
-def test_a_run_whose_reader_left_is_undone_when_it_is_interrupted(rejoined, raftctl, monkeypatch, trouble):
+def test_a_run_whose_reader_left_is_undone_when_it_is_interrupted(cluster, raftctl, monkeypatch, trouble):
     stream = Broken(trouble, 1000)
 
     def interrupt(_request: httpx.Request) -> httpx.Response:
         stream.lines = 0
         raise KeyboardInterrupt
 
-    rejoined.answers("/v1/node/wipe", interrupt)
+    cluster.answers("/v1/node/wipe", interrupt)
     monkeypatch.setattr(sys, "stderr", stream)
     raftctl(LINE, code=130)
     assert 1 == stream.refused
     assert ["interrupted"] == outcomes()
-    assert WELL == rejoined.state_of(3)
+    assert WELL == cluster.state_of(3)
 
 
-def test_a_run_that_fails_unseen_ends_with_its_own_code(rejoined, raftctl, monkeypatch):
-    rejoined.answers("/v1/node/wipe", httpx.Response(500, json={"code": "internal", "title": "x", "detail": "x"}))
+def test_a_run_that_fails_unseen_ends_with_its_own_code(cluster, raftctl, monkeypatch):
+    cluster.answers("/v1/node/wipe", httpx.Response(500, json={"code": "internal", "title": "x", "detail": "x"}))
     monkeypatch.setattr(sys, "stderr", Broken(errno.EPIPE))
     raftctl(LINE, code=8)
-    assert WELL == rejoined.state_of(3)
+    assert WELL == cluster.state_of(3)
 
 
-def test_a_receipt_that_is_not_read_does_not_change_the_result(rejoined, raftctl, monkeypatch):
+def test_a_receipt_that_is_not_read_does_not_change_the_result(cluster, raftctl, monkeypatch):
     monkeypatch.setattr(sys, "stdout", Broken(errno.EPIPE))
     assert "cannot be written" not in raftctl(LINE).err
     assert ["done"] == outcomes()
 
 
-def test_a_receipt_that_cannot_be_written_is_warned_of_and_the_run_is_done(rejoined, raftctl, monkeypatch):
+def test_a_receipt_that_cannot_be_written_is_warned_of_and_the_run_is_done(cluster, raftctl, monkeypatch):
     monkeypatch.setattr(sys, "stdout", Broken(errno.ENOSPC))
     stderr = raftctl(LINE).err
     assert "warning: standard output cannot be written: No space left on device; the exit code reports" in stderr

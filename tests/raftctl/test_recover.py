@@ -17,7 +17,6 @@ from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.errors import CtlError
 from tests.raftctl.fake_cluster import url
-from tests.raftctl.killing import Killer
 from tests.raftctl.test_takeover import dies, expire
 
 CLUSTER_ID = "a" * 32
@@ -361,14 +360,14 @@ def test_finishing_again_keeps_the_voters_that_were_added_before(raftctl, report
 
 
 @pytest.mark.parametrize("point", ["after membership/learners", "after membership/voters", "after barrier"])
-def test_finishing_again_needs_no_journal(raftctl, reported, cluster, monkeypatch, point):
+def test_finishing_again_needs_no_journal(raftctl, reported, cluster, killer, point):
     raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
     cluster.voters = [1, 2]
     cluster.lead(1)
     for status in cluster.nodes.values():
         status |= {"cluster_id": decode_plan((reported / "plan.json").read_bytes()).new_cluster_id, "cluster": "orders"}
     line = f"recover finish {reported}/plan.json --add 3=127.0.0.1:9203,{url(3)} --yes"
-    assert dies(raftctl, Killer(monkeypatch), line, point)
+    assert dies(killer, line, point)
     expire(cluster)
     raftctl(line)
     assert cluster.voters == [1, 2, 3]

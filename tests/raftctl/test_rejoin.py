@@ -9,17 +9,15 @@ import json
 import httpx
 import pytest
 
-from raftctl import deadline
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.runbook import runner
-from raftctl.runbook.builtin import rejoin_blank
 from raftctl.runbook.journal import read_runs
 from raftctl.runbook.steps import catch_up
-from tests.raftctl.fake_cluster import DIGEST, log_id, problem, url
-from tests.raftctl.killing import Clock
-from tests.raftctl.rejoin_cluster import WELL, RejoinCluster, mocked
+from tests.raftctl.fake_cluster import DIGEST, REFUSED, log_id, problem, url
+from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
+CLUSTER = RejoinCluster
 LINE = "rejoin-node 3 --yes --confirm demo"
 ORDER = [
     "/v1/node/stop-raft",
@@ -29,13 +27,6 @@ ORDER = [
     "/v1/node/start-raft",
     "/v1/barrier",
 ]
-REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
-
-
-@pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch):
-    with mocked(monkeypatch) as fake:
-        yield fake
 
 
 def test_a_rebuild_goes_in_order_and_ends_with_equal_digests(cluster, raftctl):
@@ -407,15 +398,15 @@ def test_a_rule_of_way_b_that_does_not_hold_refuses_with_its_numbers(cluster: Re
     assert [] == cluster.mutations
 
 
-def test_with_two_voters_no_write_is_tried_while_the_node_is_away(monkeypatch, raftctl):
-    with mocked(monkeypatch, 2) as cluster:
+def test_with_two_voters_no_write_is_tried_while_the_node_is_away(raftctl):
+    with RejoinCluster((1, 2)).serving() as cluster:
         raftctl("rejoin-node 2 --yes --confirm demo")
     away = cluster.paths[cluster.paths.index("/v1/node/stop-raft") : cluster.paths.index("/v1/node/start-raft")]
     assert away == ORDER[:4]
 
 
-def test_with_two_voters_the_other_one_must_campaign(monkeypatch, raftctl):
-    with mocked(monkeypatch, 2) as cluster:
+def test_with_two_voters_the_other_one_must_campaign(raftctl):
+    with RejoinCluster((1, 2)).serving() as cluster:
         cluster.nodes[1]["runtime_config"]["enable_elect"] = False
         error = raftctl("rejoin-node 2 --yes --confirm demo -o json", code=5).error
     assert (error["rule_ids"], error["hint"]) == (["holders-without-target"], "raftctl drain 1 --undo")
@@ -526,8 +517,7 @@ def test_ctrl_c_before_it_is_let_in_takes_the_permission_back(cluster: RejoinClu
     assert WELL | {"fenced": True} == cluster.state_of(3)
 
 
-def test_a_third_incarnation_is_not_admitted(cluster: RejoinCluster, raftctl, monkeypatch):
-    monkeypatch.setattr(deadline, "time", Clock())
+def test_a_third_incarnation_is_not_admitted(cluster: RejoinCluster, raftctl, clock):
     cluster.lose(3)
     cluster._admit = lambda: None
 
@@ -542,12 +532,7 @@ def test_a_third_incarnation_is_not_admitted(cluster: RejoinCluster, raftctl, mo
 
 
 @pytest.mark.parametrize(("line", "loses"), [(LINE, False), (BLANK, True)])
-def test_a_node_that_restores_a_large_snapshot_does_not_stand_still(
-    cluster: RejoinCluster, raftctl, monkeypatch, line, loses
-):
-    clock = Clock()
-    for module in (deadline, catch_up, rejoin_blank):
-        monkeypatch.setattr(module, "time", clock)
+def test_a_node_that_restores_a_large_snapshot_does_not_stand_still(cluster: RejoinCluster, raftctl, clock, line, loses):
     if loses:
         cluster.lose(3)
     cluster.restores_for[3] = 30

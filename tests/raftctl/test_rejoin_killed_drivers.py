@@ -5,29 +5,18 @@ commands, or by a person.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import product
 
 import pytest
 
 from raftctl.errors import CtlError
 from raftctl.output.render import Output
 from raftctl.runbook.drivers.command import CommandDriver
-from raftctl.runbook.journal import read_runs
-from tests.raftctl.killing import Killed, Killer
-from tests.raftctl.rejoin_cluster import WELL, CommandError, RejoinCluster
-from tests.raftctl.test_rejoin_killed import (
-    assert_as_before,
-    assert_rebuilt,
-    begin,
-    cluster,
-    go_on,
-    has_begun,
-    killer,
-    outcome,
-)
+from tests.raftctl.killing import Killer
+from tests.raftctl.rejoin_cluster import CommandError, RejoinCluster
+from tests.raftctl.test_rejoin_killed import LINE, POINTS, assert_as_before, assert_ended, assert_rebuilt
 
-__all__ = ["cluster", "killer"]  # the fixtures are the other module's
-
-POINTS = 104
+CLUSTER = RejoinCluster
 RESTORE = 'restore = "restore {retired}"'
 NODE = """
 [contexts.demo.nodes.3]
@@ -64,46 +53,20 @@ def configure(raftctl, restore: str = RESTORE) -> None:
 
 def test_the_points_cover_a_whole_run_by_commands(cluster, raftctl, killer, commands):
     configure(raftctl)
-    assert not begin(raftctl, killer, None)
+    killer.kills(LINE, None)
     assert ["stop", "wipe", "start"] == commands
     assert 50 < killer.count < POINTS
 
 
 @pytest.mark.sampled(13)
-@pytest.mark.parametrize("point", range(POINTS))
-def test_a_run_by_commands_that_died_is_finished(cluster: RejoinCluster, raftctl, killer: Killer, commands, point: int):
-    configure(raftctl)
-    died = begin(raftctl, killer, point)
-    if not has_begun():
-        return
-    if died:
-        go_on(raftctl, killer, "resume")
-    assert "done" == outcome()
-    assert_rebuilt(cluster)
-
-
-@pytest.mark.sampled(13)
 @pytest.mark.parametrize(
-    ("point", "restore"), [*((point, RESTORE) for point in range(POINTS)), *((point, "") for point in range(25, 65, 2))]
+    ("point", "verb", "restore"),
+    [*product(range(POINTS), ["resume", "abort"], [RESTORE]), *product(range(25, 65, 2), ["abort"], [""])],
 )
-def test_a_run_by_commands_that_died_is_undone_while_there_is_a_way_back(
-    cluster: RejoinCluster, raftctl, killer: Killer, commands, point: int, restore: str
-):
+def test_a_run_by_commands_that_died_is_finished_or_undone(cluster, raftctl, killer, commands, point, verb, restore):
     configure(raftctl, restore)
-    died = begin(raftctl, killer, point)
-    if not died or not has_begun() or "done" == outcome():
-        return
-    ended = go_on(raftctl, killer, "abort", code=None)
-    if 0 == ended.code:
-        assert "undone" == outcome()
-        assert_as_before(cluster)
-        return
-    assert 9 == ended.code
-    assert "nothing was undone" in ended.error["message"]
-    assert cluster.wipes == 1
-    assert 3 not in cluster.down
-    go_on(raftctl, killer, "resume")
-    assert_rebuilt(cluster)
+    if killer.kills(LINE, point):
+        assert_ended(cluster, killer.end_with(verb, cluster, ""))
 
 
 def test_a_wipe_command_that_fails_is_undone_without_it(cluster: RejoinCluster, raftctl, killer, commands, monkeypatch):
@@ -113,7 +76,6 @@ def test_a_wipe_command_that_fails_is_undone_without_it(cluster: RejoinCluster, 
         raise CommandError("permission denied")
 
     monkeypatch.setattr(cluster, "_wipe_process", fails)
-    killer.again()
     error = raftctl("rejoin-node 3 --yes --confirm demo -o json", code=8).error
     assert "permission denied" in error["message"]
     assert_as_before(cluster)
@@ -123,7 +85,6 @@ def test_a_wipe_command_that_prints_nothing_is_gone_on_with(cluster: RejoinClust
     configure(raftctl)
     wipe = cluster._wipe_process
     monkeypatch.setattr(cluster, "_wipe_process", lambda node, values: wipe(node, values)[:0])
-    killer.again()
     receipt = raftctl("rejoin-node 3 --yes --confirm demo -o json").data
     assert "" == receipt["retired_to"]
     assert_rebuilt(cluster)
@@ -163,7 +124,6 @@ MANUAL = "rejoin-node 3 --driver manual --yes --confirm demo"
 
 
 def test_a_person_rebuilds_a_node(cluster: RejoinCluster, raftctl, killer, person):
-    killer.again()
     raftctl(MANUAL)
     assert ["please stop the process of node 3", "please wipe node 3"] == [text.split(",")[0] for text in person]
     assert_rebuilt(cluster)
@@ -172,25 +132,6 @@ def test_a_person_rebuilds_a_node(cluster: RejoinCluster, raftctl, killer, perso
 @pytest.mark.sampled(13)
 @pytest.mark.parametrize("verb", ["resume", "abort"])
 @pytest.mark.parametrize("point", range(0, POINTS, 3))
-def test_a_run_by_a_person_that_died_is_gone_on_with(
-    cluster: RejoinCluster, raftctl, killer: Killer, person, point: int, verb: str
-):
-    killer.again(point)
-    try:
-        raftctl(MANUAL, code=None)
-        return
-    except Killed:
-        pass
-    if not has_begun() or "done" == outcome():
-        return
-    ended = go_on(raftctl, killer, verb, code=None)
-    if 0 == ended.code and verb == "abort":
-        assert_as_before(cluster)
-        return
-    if 9 == ended.code:
-        assert "nothing was undone" in ended.error["message"]
-        go_on(raftctl, killer, "resume")
-    assert "done" == outcome()
-    assert WELL == cluster.state_of(3)
-    (run,) = read_runs()
-    assert run.broken_at is None
+def test_a_run_by_a_person_that_died_is_finished_or_undone(cluster, killer, person, point: int, verb: str):
+    if killer.kills(MANUAL, point):
+        assert_ended(cluster, killer.end_with(verb, cluster, ""))

@@ -13,8 +13,6 @@ from pathlib import Path
 import httpx
 import pytest
 
-from raftctl.client.cluster_client import HttpClusterClient
-from raftctl.client.http import Http
 from raftctl.cluster.models import EngineRun, LogId
 from raftctl.config.file import NodeEntry
 from raftctl.deadline import poll as poll_of_run
@@ -23,20 +21,11 @@ from raftctl.runbook.drivers.command import CommandDriver, check_templates, run_
 from raftctl.runbook.drivers.http_local import HttpDriver
 from raftctl.runbook.drivers.interface import WipeOrder
 from raftctl.runbook.drivers.manual import ManualDriver
-from tests.raftctl.fake_cluster import url
-from tests.raftctl.rejoin_cluster import mocked
+from tests.raftctl.rejoin_cluster import RejoinCluster
 
 ORDER = WipeOrder(
     recover_until=LogId(2, 1, 101), engine_run=EngineRun("3" * 32, 4, 1), reason="a reason; with 'quotes' and $HOME"
 )
-
-
-@pytest.fixture
-def client(cluster):
-    client = HttpClusterClient(Http(request_timeout_s=5.0), [url(node) for node in (1, 2, 3)])
-    client.observe()
-    yield client
-    client.close()
 
 
 def polling(looks: int, before_each: Callable[[], object] = lambda: None):
@@ -222,8 +211,6 @@ def test_the_operator_gets_instructions_and_their_effect_is_observed(cluster, cl
 
 
 def test_one_answer_that_is_lost_is_no_stop(cluster, client):
-    import httpx
-
     lost = httpx.ConnectError("[Errno 111] Connection refused")
     cluster.answers("/v1/status", lost, lost, method="GET", node=3)
     with pytest.raises(CtlError, match="not observed within 1 m 00 s: stop the process"):
@@ -264,8 +251,8 @@ def test_while_a_node_does_not_answer_the_reason_of_the_wait_is_printed_once(clu
 
 
 @pytest.mark.parametrize("line", ["rejoin-node 3 --yes --confirm demo", "rolling-restart --only 3 --yes"])
-def test_a_run_asks_a_node_again_for_no_longer_than_its_timeout(raftctl, monkeypatch, line):
-    with mocked(monkeypatch) as cluster:
+def test_a_run_asks_a_node_again_for_no_longer_than_its_timeout(raftctl, line):
+    with RejoinCluster().serving() as cluster:
         cluster.answers("/v1/node/stop-raft", httpx.ReadError("reset"))
         assert "retrying for up to 7 s" in raftctl(f"{line} --timeout 7s").err
         cluster.answers("/v1/node/stop-raft", httpx.ReadError("reset"))

@@ -4,6 +4,7 @@ a run where it is.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 
@@ -11,7 +12,6 @@ import msgspec
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY as KEY
-from raftctl import deadline
 from raftctl.checks.findings import finding
 from raftctl.config.settings import Flags
 from raftctl.errors import CtlError
@@ -20,7 +20,7 @@ from raftctl.runbook import journal, lock, registry, runner, takeover
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.journal import find_run, read_runs
 from raftctl.session import Session
-from tests.raftctl.killing import Clock
+from tests.raftctl.killing import the_run
 
 
 class Params(msgspec.Struct, frozen=True):
@@ -81,15 +81,11 @@ class Toy(Runbook):
 
 
 @pytest.fixture
-def toy(raftctl, cluster, monkeypatch: pytest.MonkeyPatch) -> type[Toy]:
+def toy(raftctl, cluster, clock, monkeypatch: pytest.MonkeyPatch) -> type[Toy]:
     monkeypatch.setattr(Toy, "calls", [])
     monkeypatch.setattr(Toy, "acts", {})
     made = dict(registry.RUNBOOKS) | {"toy": lambda params: Toy(msgspec.convert(params, Params))}
     monkeypatch.setattr(registry, "RUNBOOKS", made)
-    clock = Clock()
-    for module in (deadline, lock):
-        monkeypatch.setattr(module, "time", clock)
-    monkeypatch.setattr(Toy, "clock", clock, raising=False)
     return Toy
 
 
@@ -112,11 +108,6 @@ def ended(act: Callable[[], object]) -> CtlError:
 
 def start(**flags: Any) -> None:
     runner.start(session(**flags), Toy(Params(5)))
-
-
-def the_run():
-    (run,) = read_runs()
-    return run
 
 
 def resume(**flags: Any) -> None:
@@ -293,10 +284,10 @@ def test_a_run_is_not_gone_on_with_in_another_cluster(toy, cluster, other):
     assert "'demo'" in error.message
 
 
-def test_a_lock_that_was_lost_stops_the_run_where_it_is(toy, cluster):
+def test_a_lock_that_was_lost_stops_the_run_where_it_is(toy, cluster, clock):
     def robbed(run: Run) -> Any:
         lock.ClusterLock(run.client, "other", "rejoin-node").take(force=True)
-        toy.clock.sleep(60)
+        clock.sleep(60)
         return {}
 
     toy.acts["do b"] = robbed
@@ -376,8 +367,6 @@ def test_a_run_of_a_version_with_other_steps_is_not_guessed_at(toy, monkeypatch)
 
 
 def test_the_receipt_is_kept_once_with_the_head_of_the_journal(toy, capsys):
-    import json
-
     start()
     run = the_run()
     path = run.path.with_suffix(".receipt.json")

@@ -13,31 +13,13 @@ import httpx
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY as KEY
-from raftctl.client.cluster_client import HttpClusterClient
-from raftctl.client.http import Http
 from raftctl.errors import CtlError
 from raftctl.runbook import lock as lock_module
 from raftctl.runbook.journal import Journal
 from raftctl.runbook.lock import ClusterLock, read_lock
-from tests.raftctl.fake_cluster import FakeCluster, problem, url
-from tests.raftctl.killing import Clock
+from tests.raftctl.fake_cluster import problem, url
 
 PATH = "/v1/kv/raftctl/lock"
-
-
-@pytest.fixture
-def client(cluster: FakeCluster):
-    client = HttpClusterClient(Http(request_timeout_s=5.0), [url(node) for node in (1, 2, 3)])
-    client.observe()
-    yield client
-    client.close()
-
-
-@pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    clock = Clock()
-    monkeypatch.setattr(lock_module, "time", clock)
-    return clock
 
 
 def blocking_run(client):
@@ -49,12 +31,6 @@ def held_by(client, run: str) -> ClusterLock:
     lock = ClusterLock(client, run, "rejoin-node")
     lock.take()
     return lock
-
-
-def rewrite(cluster: FakeCluster, **changes: object) -> None:
-    """Change what the key says, as another program or another clock would."""
-    value, revision = cluster.keys[KEY]
-    cluster.keys[KEY] = (json.dumps(json.loads(value) | changes).encode(), revision + 1000)
 
 
 def test_a_second_run_gets_the_holder_place_begin_and_expiry_of_the_lock(cluster, client):
@@ -105,13 +81,13 @@ def test_what_a_run_of_this_machine_left_when_it_was_over_blocks_no_other_run(
         return
     assert blocking_run(client) is None
     held_by(client, "two")
-    rewrite(cluster, run="of-another-machine")
+    cluster.rewrite_lock(run="of-another-machine")
     assert blocking_run(client) is not None
 
 
 def test_it_ends_by_itself_some_time_after_its_holder_died(cluster, client):
     held_by(client, "one")
-    rewrite(cluster, expires_at="2020-01-01T00:00:00Z")
+    cluster.rewrite_lock(expires_at="2020-01-01T00:00:00Z")
     assert blocking_run(client) is None
     held_by(client, "two")
     assert "two" == read_lock(client).holder.run
@@ -120,7 +96,7 @@ def test_it_ends_by_itself_some_time_after_its_holder_died(cluster, client):
 def test_a_little_later_than_its_time_it_still_counts_because_clocks_differ(cluster, client):
 
     held_by(client, "one")
-    rewrite(cluster, expires_at=(dt.datetime.now(dt.UTC) - dt.timedelta(seconds=5)).isoformat())
+    cluster.rewrite_lock(expires_at=(dt.datetime.now(dt.UTC) - dt.timedelta(seconds=5)).isoformat())
     assert "run one" in str(blocking_run(client))
 
 
@@ -159,7 +135,7 @@ def test_an_operator_whose_clock_is_wrong_neither_takes_a_lock_nor_loses_his(clu
     held_by(client, "one")
     right = json.loads(cluster.keys[KEY][0])["expires_at"]
     ahead(cluster, seconds)  # seen from a machine whose clock is wrong
-    rewrite(cluster, expires_at=(dt.datetime.fromisoformat(right) + dt.timedelta(seconds=seconds)).isoformat())
+    cluster.rewrite_lock(expires_at=(dt.datetime.fromisoformat(right) + dt.timedelta(seconds=seconds)).isoformat())
     with pytest.raises(CtlError, match="locked by run one"):
         held_by(client, "two")
     cluster.keys.clear()
@@ -185,7 +161,7 @@ def test_a_lost_lock_is_noticed_at_the_next_renewal(cluster, client, clock, gone
     if gone:
         cluster.keys.clear()
     else:
-        rewrite(cluster, run="two", token="other")
+        cluster.rewrite_lock(run="two", token="other")
     clock.sleep(60)
     with pytest.raises(CtlError) as caught:
         lock.keep()
@@ -248,7 +224,7 @@ def test_a_run_takes_over_what_its_dead_process_left_on_this_machine(cluster, cl
 
 def test_but_not_what_a_process_on_another_machine_holds(cluster, client):
     held_by(client, "one")
-    rewrite(cluster, host="elsewhere")
+    cluster.rewrite_lock(host="elsewhere")
     with pytest.raises(CtlError, match="on elsewhere"):
         ClusterLock(client, "one", "rejoin-node").take(resuming=True)
 
@@ -272,7 +248,7 @@ def test_a_resumed_run_keeps_the_lock_if_a_renewal_of_its_dead_process_commits_l
 
     def overtaken(*arguments, **options):
         monkeypatch.setattr(client, "kv_put", put)
-        rewrite(cluster)
+        cluster.rewrite_lock()
         return put(*arguments, **options)
 
     monkeypatch.setattr(client, "kv_put", overtaken)

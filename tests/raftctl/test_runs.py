@@ -16,16 +16,11 @@ from raft_engine.common.run_record import Holder
 from raftctl.runbook import journal
 from raftctl.runbook.journal import Journal, import_journal, read_runs
 from tests.raftctl.fake_cluster import problem
-from tests.raftctl.rejoin_cluster import WELL, mocked
+from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 from tests.raftctl.test_files_and_values import as_saved
 
+CLUSTER = RejoinCluster
 LINE = "rejoin-node 3 --yes --confirm demo"
-
-
-@pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch):
-    with mocked(monkeypatch) as fake:
-        yield fake
 
 
 @pytest.fixture

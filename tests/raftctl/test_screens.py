@@ -13,12 +13,13 @@ from raft_engine.common import progress
 from raftctl.cluster.wording import in_words
 from raftctl.errors import ExitCode
 from raftctl.output.folding import Verbatim, folded
-from tests.raftctl.fake_cluster import log_id
-from tests.raftctl.maintenance_cluster import NEW, mocked
+from tests.raftctl.fake_cluster import REFUSED, log_id
+from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
 from tests.raftctl.test_backup import KEYS, backup_of
 from tests.raftctl.test_backup_restore import member
 from tests.screens import NOTATION, assert_fits
 
+CLUSTER = OperationsCluster
 CHANGES = [
     "elect 2",
     "elect 2 --no-pre-vote",
@@ -34,15 +35,13 @@ CHANGES = [
     "rolling-restart",
     "drain 1",
 ]
-REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
 
 
 @pytest.fixture
-def cluster(monkeypatch, clock):
-    with mocked(monkeypatch) as fake:
-        for status in fake.nodes.values():
-            status["snapshot"] = log_id(60)
-        yield fake
+def cluster(cluster, clock):
+    for status in cluster.nodes.values():
+        status["snapshot"] = log_id(60)
+    return cluster
 
 
 @pytest.fixture

@@ -28,8 +28,9 @@ from raftctl.runbook.journal import read_runs
 from raftctl.runbook.lock import ClusterLock
 from raftctl.session import Session
 from tests.raftctl.fake_cluster import problem, url
-from tests.raftctl.rejoin_cluster import WELL, mocked
+from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
+CLUSTER = RejoinCluster
 LINE = "rejoin-node 3 --yes --confirm demo"
 LOADING = """
 import signal, sys
@@ -84,12 +85,6 @@ def sends(number: int, and_then):
         return and_then(*arguments, **options)
 
     return send
-
-
-@pytest.fixture
-def rejoined(monkeypatch: pytest.MonkeyPatch):
-    with mocked(monkeypatch) as fake:
-        yield fake
 
 
 def test_an_interrupt_at_the_very_first_import_is_130_in_one_line():
@@ -229,12 +224,12 @@ def test_of_several_changes_all_are_named_whose_outcome_is_not_known():
     assert "interrupted" == changes.interrupted().message
 
 
-def test_going_on_with_a_run_says_what_was_sent_when_it_is_interrupted_before_it_began(rejoined, raftctl):
+def test_going_on_with_a_run_says_what_was_sent_when_it_is_interrupted_before_it_began(cluster, raftctl):
     broken = problem(500, "start_failed", "no such directory")
-    rejoined.answers("/v1/node/start-raft", broken, broken)
+    cluster.answers("/v1/node/start-raft", broken, broken)
     raftctl(LINE, code=9)
     (run,) = read_runs()
-    rejoined.answers("/v1/kv/raftctl/lock", interrupted, method="PUT")
+    cluster.answers("/v1/kv/raftctl/lock", interrupted, method="PUT")
     error = raftctl(f"runs resume {run.run_id} -o json", code=130).error
     assert f"check with: raftctl runs show {run.run_id}" == error["hint"]
 
@@ -257,23 +252,23 @@ def test_an_interrupt_while_the_result_is_printed_does_not_change_the_exit_code(
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_a_signal_after_a_run_has_ended_changes_no_code(rejoined, raftctl, monkeypatch, number):
+def test_a_signal_after_a_run_has_ended_changes_no_code(cluster, raftctl, monkeypatch, number):
     monkeypatch.setattr(ClusterLock, "release", sends(number, ClusterLock.release))
     raftctl(LINE)
-    rejoined.answers("/v1/node/wipe", httpx.Response(500, json={"code": "internal", "title": "x", "detail": "x"}))
+    cluster.answers("/v1/node/wipe", httpx.Response(500, json={"code": "internal", "title": "x", "detail": "x"}))
     raftctl(LINE, code=8)
     assert {"undone", "done"} == {each.outcome for each in read_runs()}
 
 
-def test_a_terminal_that_is_gone_ends_no_run(rejoined, raftctl):
+def test_a_terminal_that_is_gone_ends_no_run(cluster, raftctl):
     def hang_up(request: httpx.Request) -> httpx.Response:
         signal.raise_signal(signal.SIGHUP)
-        return rejoined._act(3, "/v1/node/stop-raft", {})
+        return cluster._act(3, "/v1/node/stop-raft", {})
 
-    rejoined.answers("/v1/node/stop-raft", hang_up)
+    cluster.answers("/v1/node/stop-raft", hang_up)
     raftctl(LINE)
     assert ["done"] == [each.outcome for each in read_runs()]
-    assert WELL == rejoined.state_of(3)
+    assert WELL == cluster.state_of(3)
 
 
 def test_what_is_held_back_comes_afterwards_whichever_thread_took_it():

@@ -8,16 +8,11 @@ import httpx
 import pytest
 
 from tests.raftctl.fake_cluster import node_of, problem, timeout_of, url
-from tests.raftctl.rejoin_cluster import mocked
+from tests.raftctl.rejoin_cluster import RejoinCluster
 
+CLUSTER = RejoinCluster
 TAKES_S = 1.5
 """More than the second of a look, less than the five of a request."""
-
-
-@pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch):
-    with mocked(monkeypatch) as fake:
-        yield fake
 
 
 @pytest.fixture

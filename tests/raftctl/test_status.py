@@ -7,12 +7,10 @@ import json
 import httpx
 import pytest
 
-from raftctl import deadline
 from raftctl.commands import status as command
-from tests.raftctl.fake_cluster import log_id, node_of, timeout_of
+from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, timeout_of
 from tests.raftctl.killing import Clock
 
-REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
 PAUSED = httpx.ReadTimeout("paused")
 
 
@@ -321,8 +319,7 @@ def test_a_permission_is_shown_with_target_leader_term_and_what_is_left_of_it(cl
     assert "may rejoin once with less data for 1 m 30 s, granted by leader 1 of term 2" in row
 
 
-def test_without_a_wait_no_duration_is_reported(cluster, raftctl, monkeypatch):
-    monkeypatch.setattr(deadline, "time", Clock())
+def test_without_a_wait_no_duration_is_reported(cluster, raftctl, clock):
     cluster.down[3] = REFUSED
     assert raftctl("health --wait --timeout 0", code=10).err.endswith("not healthy; polled once (--timeout 0)\n")
     assert raftctl("health --wait --timeout 9s", code=10).err.endswith("not healthy within 9 s\n")
@@ -364,9 +361,7 @@ def test_plans_and_errors_break_no_word_on_a_narrow_terminal(cluster, raftctl, m
     assert {word for text in prose for word in text.split()} <= set((shown.out + shown.err).split())
 
 
-def test_a_wait_for_health_that_ends_in_vain_shows_the_last_poll_that_had_its_time(cluster, raftctl, monkeypatch):
-    clock = Clock()
-    monkeypatch.setattr(deadline, "time", clock)
+def test_a_wait_for_health_that_ends_in_vain_shows_the_last_poll_that_had_its_time(cluster, raftctl, clock):
     cluster.hooks.append(lambda _: clock.sleep(0.1))
     cluster.down[3] = REFUSED
     assert "node 3 is down" in raftctl("health --wait --timeout 2s", code=10).out

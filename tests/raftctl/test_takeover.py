@@ -9,17 +9,15 @@ import shutil
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
-from raftctl import deadline
-from raftctl.runbook import lock
 from raftctl.runbook.journal import read_runs, runs_path
 from raftctl.runbook.lock import TTL_S
-from raftctl.runbook.steps import catch_up, digest_proof
 from raftctl.session import Session
 from tests.raftctl.fake_cluster import problem
-from tests.raftctl.killing import Clock, Killed, Killer
+from tests.raftctl.killing import Killer
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
+CLUSTER = RejoinCluster
 YES = "--yes --confirm demo"
 REJOIN = f"rejoin-node 3 {YES}"
 BOOK = """name = "patch"
@@ -33,41 +31,16 @@ run = "true {password}"
 """
 
 
-@pytest.fixture
-def killer(monkeypatch: pytest.MonkeyPatch) -> Killer:
-    clock = Clock()
-    for module in (deadline, lock, catch_up, digest_proof):
-        monkeypatch.setattr(module, "time", clock)
-    return Killer(monkeypatch)
-
-
-@pytest.fixture
-def cluster():
-    with RejoinCluster().serving() as fake:
-        yield fake
-
-
-def dies(raftctl, killer: Killer, line: str, at: int | str) -> bool:
+def dies(killer: Killer, line: str, at: int | str) -> bool:
     """Run a command on a machine that is lost at a point; return whether it got that far."""
-    killer.again(at)
-    try:
-        raftctl(line)
-    except Killed:
+    if died := killer.kills(line, at):
         shutil.rmtree(runs_path())
-        return True
-    finally:
-        killer.again()
-    return False
-
-
-def rewrite(cluster, **changes) -> None:
-    if LOCK_KEY in cluster.keys:
-        value, revision = cluster.keys[LOCK_KEY]
-        cluster.keys[LOCK_KEY] = (json.dumps(json.loads(value) | changes).encode(), revision)
+    killer.again()
+    return died
 
 
 def expire(cluster) -> None:
-    rewrite(cluster, expires_at="2020-01-01T00:00:00Z")
+    cluster.rewrite_lock(expires_at="2020-01-01T00:00:00Z")
 
 
 def is_rebuilt(cluster) -> bool:
@@ -96,19 +69,19 @@ def test_the_same_command_finishes_a_run_that_died_at_any_point(raftctl, killer,
         with kind().serving() as cluster:
             if case == "blank":
                 cluster.lose(3)
-            if not dies(raftctl, killer, line, point):
+            if not dies(killer, line, point):
                 break
             expire(cluster)
             if LOCK_KEY in cluster.keys or not is_done(cluster):
                 raftctl(line)
             assert is_done(cluster), point
-            assert (LOCK_KEY in cluster.keys, getattr(cluster, "sins", [])) == (False, []), point
+            assert (LOCK_KEY in cluster.keys, cluster.sins) == (False, []), point
     assert point > stride // 3
 
 
 def test_status_and_doctor_name_a_run_in_place_of_its_steps(cluster, raftctl, killer):
-    dies(raftctl, killer, REJOIN, "after node/wipe")
-    rewrite(cluster, operator="alice", host="ci")
+    dies(killer, REJOIN, "after node/wipe")
+    cluster.rewrite_lock(operator="alice", host="ci")
     said = "rejoin-node of node 3 is running (alice@ci, step 4 of 8: Wipe node 3, keeping its vote)"
     assert said in " ".join(raftctl("status").out.split())
     assert raftctl("status -o json").data["run"]["step"] == 4
@@ -122,20 +95,20 @@ def test_status_and_doctor_name_a_run_in_place_of_its_steps(cluster, raftctl, ki
 
 
 def test_a_fault_beside_the_run_is_reported(cluster, raftctl, killer):
-    dies(raftctl, killer, REJOIN, "after node/wipe")
+    dies(killer, REJOIN, "after node/wipe")
     cluster.nodes[2]["free_bytes"] = cluster.nodes[3]["free_bytes"] = 0
     assert [one["node"] for one in raftctl("doctor -o json", code=10).data["findings"] if one["rule"] == "disk"] == [2, 3]
 
 
 def test_a_lock_that_has_not_expired_says_what_to_type(cluster, raftctl, killer):
-    dies(raftctl, killer, REJOIN, "after node/wipe")
+    dies(killer, REJOIN, "after node/wipe")
     assert "then finish it: raftctl rejoin-node 3" in raftctl(f"{REJOIN} -o json", code=5).error["hint"]
     raftctl(f"{REJOIN} --override no-lock")
     assert is_rebuilt(cluster)
 
 
 def test_the_plan_names_the_remaining_steps_and_the_wipe_is_not_repeated(cluster, raftctl, killer):
-    dies(raftctl, killer, REJOIN, "after node/wipe")
+    dies(killer, REJOIN, "after node/wipe")
     expire(cluster)
     assert raftctl("rejoin-node 3 --dry-run -o json").data["steps"][:2] == ["wipe node 3, keeping its vote", "start node 3"]
     assert raftctl(f"{REJOIN} -o json").data["retired_to"]
@@ -143,14 +116,14 @@ def test_the_plan_names_the_remaining_steps_and_the_wipe_is_not_repeated(cluster
 
 
 def test_rules_that_the_run_did_not_break_still_refuse(cluster, raftctl, killer):
-    dies(raftctl, killer, REJOIN, "after node/wipe")
+    dies(killer, REJOIN, "after node/wipe")
     expire(cluster)
     cluster.nodes[2]["recovering"] = cluster.nodes[3]["recovering"]
     assert "no-other-recovering" in raftctl(f"{REJOIN} -o json", code=5).error["rule_ids"]
 
 
 def test_a_run_that_goes_on_during_the_question_is_left_alone(cluster, raftctl, killer, monkeypatch):
-    dies(raftctl, killer, REJOIN, "after node/wipe")
+    dies(killer, REJOIN, "after node/wipe")
     expire(cluster)
     monkeypatch.setattr(Session, "confirm", lambda *_: cluster.keys.clear())
     raftctl(REJOIN, code=6)
@@ -168,7 +141,7 @@ def test_a_run_that_needs_attention_is_finished_without_waiting(cluster, raftctl
 
 def test_an_undo_is_finished_and_says_how_to_start_anew(cluster, raftctl, killer):
     cluster.answers("/v1/node/wipe", problem(409, "refused"))
-    assert dies(raftctl, killer, REJOIN, "before trigger/allow-next-revert#2")
+    assert dies(killer, REJOIN, "before trigger/allow-next-revert#2")
     expire(cluster)
     assert "to start anew: raftctl rejoin-node 3" in raftctl(f"{REJOIN} -o json", code=8).error["message"]
     assert (is_rebuilt(cluster), cluster.wipes) == (True, 0)
@@ -176,7 +149,7 @@ def test_an_undo_is_finished_and_says_how_to_start_anew(cluster, raftctl, killer
 
 def test_nodes_that_were_restarted_before_are_restarted_again(raftctl, killer):
     with OperationsCluster().serving() as cluster:
-        dies(raftctl, killer, "rolling-restart --yes", "after node/stop-raft#2")
+        dies(killer, "rolling-restart --yes", "after node/stop-raft#2")
         expire(cluster)
         before = cluster.starts()
         raftctl("rolling-restart --yes")
@@ -186,16 +159,16 @@ def test_nodes_that_were_restarted_before_are_restarted_again(raftctl, killer):
 def test_the_cluster_learns_no_parameter_and_no_command(raftctl, killer, tmp_path):
     (tmp_path / "book.toml").write_text(BOOK)
     with OperationsCluster().serving() as cluster:
-        dies(raftctl, killer, f"runbook run {tmp_path}/book.toml --set password=hunter2 --yes", "after node/stop-raft")
+        dies(killer, f"runbook run {tmp_path}/book.toml --set password=hunter2 --yes", "after node/stop-raft")
         assert b"hunter2" not in cluster.keys[LOCK_KEY][0]
         assert b"true {" not in cluster.keys[LOCK_KEY][0]
 
 
 def test_a_command_line_in_the_lock_is_not_taken_over(cluster, raftctl, killer):
-    dies(raftctl, killer, REJOIN, "after node/wipe")
+    dies(killer, REJOIN, "after node/wipe")
     stage = json.loads(cluster.keys[LOCK_KEY][0])["stage"]
     stage["progress"]["facts"]["process_3"] = {"words": ["true"]}
-    rewrite(cluster, stage=stage)
+    cluster.rewrite_lock(stage=stage)
     expire(cluster)
     raftctl(REJOIN)
     assert ["process_3" in run.began["facts"] for run in read_runs()] == [False]
@@ -206,15 +179,15 @@ def test_a_run_without_a_quorum_is_finished_on_request(raftctl, killer):
     with OperationsCluster().serving() as cluster:
         cluster.voters, cluster.learners = [1, 2], [3]
         cluster.lead(1)
-        dies(raftctl, killer, line, "after node/stop-raft#2")
+        dies(killer, line, "after node/stop-raft#2")
         assert "--override no-lock" in raftctl(f"{line} -o json", code=5).error["hint"]
         raftctl(f"{line} --override no-lock")
         assert cluster.all_run()
 
 
 def test_a_run_that_came_with_a_backup_is_not_shown(cluster, raftctl, killer):
-    dies(raftctl, killer, REJOIN, "after node/wipe")
-    rewrite(cluster, stage=json.loads(cluster.keys[LOCK_KEY][0])["stage"] | {"cluster_id": "d" * 32})
+    dies(killer, REJOIN, "after node/wipe")
+    cluster.rewrite_lock(stage=json.loads(cluster.keys[LOCK_KEY][0])["stage"] | {"cluster_id": "d" * 32})
     assert raftctl("status -o json").data["run"] is None
 
 

@@ -7,31 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from raftctl import deadline
-from raftctl.runbook import lock
 from raftctl.runbook.journal import read_runs
 from raftctl.runbook.toml.format import parse
-from tests.raftctl.killing import Clock, Killed, Killer
-from tests.raftctl.maintenance_cluster import mocked
+from tests.raftctl.maintenance_cluster import OperationsCluster
 
+pytestmark = pytest.mark.usefixtures("clock")
+CLUSTER = OperationsCluster
 EXAMPLES = sorted((Path(__file__).parents[2] / "examples/runbooks").glob("*.toml"))
 POINTS = 52
 """More than the run below has; a test says so if it grows."""
 HEAD = 'name = "mine"\n'
-
-
-@pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch):
-    with mocked(monkeypatch) as fake:
-        yield fake
-        assert [] == fake.sins
-
-
-@pytest.fixture(autouse=True)
-def _time_flies(monkeypatch: pytest.MonkeyPatch) -> None:
-    clock = Clock()
-    for module in (deadline, lock):
-        monkeypatch.setattr(module, "time", clock)
 
 
 @pytest.fixture
@@ -237,28 +222,16 @@ def test_a_node_that_is_no_member_is_found_before_any_change(cluster, raftctl, b
 
 @pytest.mark.sampled(7)
 @pytest.mark.parametrize("point", range(POINTS))
-def test_a_run_that_died_is_finished_although_its_file_is_gone(
-    cluster, raftctl, book, monkeypatch: pytest.MonkeyPatch, point: int
-):
-    killer = Killer(monkeypatch)
-    killer.again(point)
+def test_a_run_that_died_is_finished_although_its_file_is_gone(cluster, killer, book, point: int):
     path = book(
         '[[steps]]\ndo = "drain"\nnodes = [1]\n[[steps]]\ndo = "restart"\nnodes = [1]\n'
         '[[steps]]\ndo = "undrain"\nnodes = [1]\n[[steps]]\ndo = "wait"\nuntil = "healthy"'
     )
-    try:
-        raftctl(f"runbook run {path} --yes", code=None)
-    except Killed:
-        Path(path).unlink()
-        killer.again()
-        runs = list(read_runs())
-        if not any(run.records for run in runs):
-            return
-        raftctl(f"runs resume {runs[0].run_id}")
-    else:
+    if not killer.kills(f"runbook run {path} --yes", point):
         assert point > POINTS - 12
-    (run,) = read_runs()
-    assert "done" == run.outcome
+    Path(path).unlink()
+    if killer.end_with("resume", cluster) is None:
+        return
     assert (2, True) == (cluster.nodes[1]["engine_starts"], cluster.nodes[1]["runtime_config"]["enable_elect"])
 
 

@@ -9,7 +9,6 @@ import pty
 import signal
 import termios
 
-import httpx
 import pytest
 
 from raftctl.client.cluster_client import HttpClusterClient
@@ -17,9 +16,7 @@ from raftctl.client.http import Http
 from raftctl.output.tables import Tone
 from raftctl.views.dashboard import Screen, lines, plain_line
 from raftctl.views.samples import Sampler, sparkline
-from tests.raftctl.fake_cluster import log_id, url
-
-REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
+from tests.raftctl.fake_cluster import REFUSED, log_id, url
 
 
 @pytest.fixture

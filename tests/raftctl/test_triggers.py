@@ -7,9 +7,7 @@ import io
 import httpx
 import pytest
 
-from raftctl import deadline
 from tests.raftctl.fake_cluster import log_id, problem, url
-from tests.raftctl.killing import Clock
 
 LINES = {
     "elect": "elect --node 2 --yes",
@@ -51,8 +49,7 @@ def test_what_was_seen_is_one_json_document_and_nothing_else(cluster, raftctl, n
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", ALL)
-def test_what_is_accepted_and_never_seen_exits_with_7(cluster, raftctl, monkeypatch, name):
-    monkeypatch.setattr(deadline, "time", Clock())
+def test_what_is_accepted_and_never_seen_exits_with_7(cluster, raftctl, clock, name):
     cluster.answers(f"/v1/trigger/{name}", cluster.accepted(1, name))
     if name == "heartbeat":
         for target in (2, 3):
@@ -66,9 +63,7 @@ def test_what_is_accepted_and_never_seen_exits_with_7(cluster, raftctl, monkeypa
 
 
 @pytest.mark.parametrize(("options", "code"), [("", 0), ("--timeout 30s", 7)])
-def test_a_snapshot_is_awaited_as_long_as_it_is_built_unless_a_time_is_named(cluster, raftctl, monkeypatch, options, code):
-    clock = Clock()
-    monkeypatch.setattr(deadline, "time", clock)
+def test_a_snapshot_is_awaited_as_long_as_it_is_built_unless_a_time_is_named(cluster, raftctl, clock, options, code):
     cluster.answers("/v1/trigger/snapshot", cluster.accepted(1, "snapshot"))
 
     def builds(_request):

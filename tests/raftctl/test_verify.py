@@ -7,9 +7,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from tests.raftctl.fake_cluster import DIGEST, log_id, problem
-
-REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
+from tests.raftctl.fake_cluster import DIGEST, REFUSED, log_id, problem
 
 
 def at(index, digest=DIGEST):

@@ -11,13 +11,11 @@ import msgspec
 import pytest
 
 from raft_engine.common.recovery_plan import encode_plan
-from raftctl import deadline
 from raftctl.config.environment import VARIABLES
 from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry
 from raftctl.errors import ExitCode
 from tests.common.test_recovery_plan import PLAN
 from tests.raftctl.declared import COMMON, LEAVES, is_flag, is_number, option_name, parameters
-from tests.raftctl.killing import Clock
 from tests.raftctl.test_backup import KEYS, backup_of
 from tests.raftctl.test_recover import entry, report
 
@@ -81,9 +79,8 @@ ENDLESS = {"watch", "top", "dev up"}
 
 
 @pytest.fixture
-def tried(cluster, raftctl, monkeypatch):
+def tried(cluster, raftctl, clock, monkeypatch):
     """Run a line with a value, and check what holds for each; return the exit code."""
-    monkeypatch.setattr(deadline, "time", Clock())
     monkeypatch.setenv("RAFTCTL_TOKEN", SECRET)
 
     def run(line, *more):
