@@ -7,7 +7,7 @@ import os
 import re
 import sys
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 import typer
@@ -40,6 +40,29 @@ _KEPT_FOR_S_MIN: Final = 3600.0
 _ONLY_FOR_FILES: Final = "raftctl backup save DIR --keep N"
 
 
+class _Kind(NamedTuple):
+    """What `backup save` makes on one engine.
+
+    Attributes:
+        document: The kind of its JSON document.
+        position: What the index of its last write counts.
+        needs_record: Whether a single file that is not recorded makes the exit code 10.
+    """
+
+    target: type[Target]
+    saver: type[Saver]
+    document: str
+    position: str
+    needs_record: bool
+
+
+_KINDS: Final = {
+    Engine.RAFT: _Kind(Target, Saver, "backup", "entry", needs_record=True),
+    # one file of etcd is often saved without a quorum, before a restore
+    Engine.ETCD: _Kind(SnapshotTarget, SnapshotSaver, "snapshot", "revision", needs_record=False),
+}
+
+
 @timeout_means(_SAVE_WITHIN_S)
 def save(
     session: Session,
@@ -70,13 +93,12 @@ def save(
     Exit code: 0 verified and recorded in the cluster, 1 the target is full, 5 no node can make one,
     7 out of time, 10 not recorded, 11 no quorum, 14 damaged.
     """
-    is_etcd = session.settings.engine is Engine.ETCD
-    target_class, saver_class = (SnapshotTarget, SnapshotSaver) if is_etcd else (Target, Saver)
+    kind = _KINDS[session.settings.engine]
     is_stdout = target == "-"
     retention = Retention(keep, None if keep_within is None else _kept_for_s(keep_within))
     if is_stdout and sys.stdout.isatty():
         raise usage("- writes the backup to standard output, which is a terminal", "name a file or a directory")
-    place = None if is_stdout else target_class(path_of(target, target, code="usage"), target)
+    place = None if is_stdout else kind.target(path_of(target, target, code="usage"), target)
     for option, value in (("--keep", keep), ("--keep-within", keep_within), ("--forget", forget)):
         if value is not None and (place is None or not place.is_directory):
             raise usage(
@@ -84,16 +106,16 @@ def save(
             )
     if forget is not None and not re.fullmatch(r"[0-9a-f]{8,32}", forget):
         raise usage(f"--forget {forget}: not the id of a cluster", "give at least its first 8 digits")
-    saver = saver_class(session, node=node, stale=stale)
+    saver = kind.saver(session, node=node, stale=stale)
     plan = saver.plan(target, place, retention, forget)
     if not approve(session, plan):
         return
     if compare:
         _compare(session)
     if place is None:
-        _save_to_pipe(session, saver)
+        _save_to_pipe(session, kind, saver)
     else:
-        _save_to_file(session, saver, place, plan)
+        _save_to_file(session, kind, saver, place, plan)
 
 
 def _kept_for_s(text: str) -> float:
@@ -120,16 +142,16 @@ def _compare(session: Session) -> None:
         )
 
 
-def _save_to_pipe(session: Session, saver: Saver) -> None:
+def _save_to_pipe(session: Session, kind: _Kind, saver: Saver) -> None:
     node, about, sha256 = saver.to_stdout()
-    unit = "revision" if session.settings.engine is Engine.ETCD else "entry"
-    session.output.note(f"node {node}: {unit} {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}")
+    session.output.note(
+        f"node {node}: {kind.position} {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}"
+    )
     session.output.note("it is not recorded; after an upload: raftctl backup verify - --record")
 
 
-def _save_to_file(session: Session, saver: Saver, target: Target, plan: SavePlan) -> None:
+def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, plan: SavePlan) -> None:
     saved = saver.to_file(target, plan)
-    is_etcd = session.settings.engine is Engine.ETCD
     if saved.resumed and not saved.up_to_date:
         session.output.warn(
             "an interrupted backup was resumed, so it may lack writes since it began; repeat the command for a new one"
@@ -137,7 +159,7 @@ def _save_to_file(session: Session, saver: Saver, target: Target, plan: SavePlan
     if saved.recording.failure:
         kept = ", so no older one is deleted" if plan.keep.is_limited and not saved.removed else ""
         session.output.warn(f"the backup is saved, but not recorded in the cluster{kept}: {saved.recording.failure}")
-        if target.is_directory or not is_etcd:  # one file of etcd is often saved without a quorum, before a restore
+        if target.is_directory or kind.needs_record:
             session.exit_code = ExitCode.DEGRADED
     view = [
         f"node {saved.node}: {saved.summary.text}",
@@ -148,7 +170,7 @@ def _save_to_file(session: Session, saver: Saver, target: Target, plan: SavePlan
             for cluster_id, count in (saved.others.items() if plan.keep.is_limited else ())
         ),
     ]
-    session.output.show("snapshot" if is_etcd else "backup", saved.data, view, names=[saved.path])
+    session.output.show(kind.document, saved.data, view, names=[saved.path])
 
 
 @timeout_means(30.0)
