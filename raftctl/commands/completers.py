@@ -1,4 +1,4 @@
-"""Values that the Tab key offers: node ids, contexts, roles, runs.
+"""Values that the Tab key offers: node ids, contexts, roles, tokens, runs.
 
 A completion prints no errors and gives up early.
 """
@@ -12,7 +12,10 @@ import typer
 from raft_engine.common.token_lines import ROLES
 from raftctl.config.environment import is_on
 from raftctl.config.file import read_config
+from raftctl.config.paths import path_of
 from raftctl.config.settings import Engine, Flags
+from raftctl.credentials.renewal import FOLDER
+from raftctl.credentials.tokens import TOKENS_FILE, read_lines
 from raftctl.errors import CtlError
 from raftctl.runbook.journal import runs_path
 from raftctl.session import Session
@@ -64,3 +67,12 @@ def complete_runs(incomplete: str) -> list[str]:
 def complete_roles(incomplete: str) -> list[str]:
     """Return roles of a token."""
     return [role for role in ROLES if role.startswith(incomplete)]
+
+
+def complete_tokens(ctx: typer.Context, incomplete: str) -> list[str]:
+    """Return the names in the tokens file."""
+    try:
+        lines = read_lines(path_of(str(ctx.params.get("directory") or FOLDER), "--dir") / TOKENS_FILE)
+    except CtlError:
+        return []
+    return sorted({line.name for _text, line in lines if line is not None and line.name.startswith(incomplete)})

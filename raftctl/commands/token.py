@@ -15,7 +15,7 @@ from raftctl.actions.perform import approve
 from raftctl.checks.findings import finding
 from raftctl.cluster.models import Client, NodeSettings
 from raftctl.commands.cert import folder_at, report_tokens
-from raftctl.commands.completers import complete_roles
+from raftctl.commands.completers import complete_roles, complete_tokens
 from raftctl.commands.options import CertDirOption
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT
@@ -127,7 +127,9 @@ def _of_nodes(session: Session) -> dict[Client, list[int]]:
 @timeout_means(None)
 def revoke(
     session: Session,
-    names: Annotated[list[str], typer.Argument(metavar="NAME...", help="As shown by token list.")],
+    names: Annotated[
+        list[str], typer.Argument(metavar="NAME...", help="As shown by token list.", autocompletion=complete_tokens)
+    ],
     directory: CertDirOption = None,
 ) -> None:
     """Remove tokens and client certificates from certs/tokens.

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftctl.commands.completion_scripts import script
+from raftctl.credentials.tokens import new_token
 
 
 @pytest.fixture(autouse=True)
@@ -35,12 +36,16 @@ def _narrow(monkeypatch):
         ("explain member re", ["remove"]),
         ("kv get ", []),
         ("token create w", ["write"]),
+        ("token revoke --dir {dir} a", ["alice"]),
+        ("token revoke --dir {dir}/none ", []),
         ("help kv p", ["put"]),
         ("status --watch --w", []),
         ("-e http://127.0.0.1:9102 elect --node 3", ["3"]),
     ],
 )
-def test_the_tab_key_offers(cluster, raftctl, monkeypatch, line, expected):
+def test_the_tab_key_offers(cluster, raftctl, monkeypatch, tmp_path, line, expected):
+    (tmp_path / "tokens").write_text(f"{new_token('read', 'alice').line}\n{new_token('read', 'bob').line}\n", "utf-8")
+    line = line.format(dir=tmp_path)
     words = line.split(" ")
     monkeypatch.setenv("_RAFTCTL_COMPLETE", "complete_bash")
     monkeypatch.setenv("COMP_WORDS", f"raftctl {line}")
