@@ -14,6 +14,7 @@ from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.etcd.connecting import connect
 from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.client.etcd.naming import node_named
 from raftctl.client.etcd.verbs import check_supported
 from raftctl.client.http import Http, is_plain, no_node_answers
 from raftctl.client.http_types import Tls
@@ -250,7 +251,7 @@ class Session:
                 return node_number(typed)  # the command may wait longer for an answer
             raise
         try:
-            number = cast("EtcdClient", self.client).node_named(typed)
+            number = node_named(typed, cast("EtcdClient", self.client).listed_members())
         except CtlError as error:  # a member that is being rebuilt is in the context alone
             nodes = self.settings.context_or_none.nodes if self.settings.context_or_none is not None else {}
             named = [node for node, entry in nodes.items() if entry.member == typed]

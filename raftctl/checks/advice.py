@@ -2,7 +2,7 @@
 refusal passes `workable`.
 
 The rules about the node that a command names are left out, as the advice may say what to do to that
-node first. What to advise for a lost node or quorum is in `recovery_advice`; `runs` takes back the
+node first; so are those that need more than a poll. What to advise for a lost node or quorum is in `recovery_advice`; `runs` takes back the
 advice about a run's own steps.
 """
 
@@ -13,6 +13,8 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from raft_engine.common.run_record import RunSummary
+from raftctl.checks.etcd.rebuild import rebuild_rules
+from raftctl.checks.etcd.space import defragment_rules
 from raftctl.checks.findings import Finding
 from raftctl.checks.member_rules import config_settled
 from raftctl.checks.rejoin_rules import blank_rules, rejoin_rules
@@ -20,7 +22,7 @@ from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.observation import Observation
 
 NOT_YET: Final = "that is refused at present"
-_OF_THE_NODE: Final = frozenset({"identity", "blank-target", "space"})
+_OF_THE_NODE: Final = frozenset({"identity", "blank-target", "space", "data-agrees"})
 _RUNBOOKS: Final = re.compile(r"raftctl (rejoin-node|replace-node|rolling-restart|drain) ")
 _RULES: Final[Mapping[str, Callable[[Observation, int], list[Finding]]]] = {
     r"rejoin-node (\d+) --blank": lambda observed, node: blank_rules(observed, node, None, starts=False),
@@ -32,6 +34,11 @@ _RULES: Final[Mapping[str, Callable[[Observation, int], list[Finding]]]] = {
     r"(?:allow-next-revert --to|transfer-leader --to|drain) (\d+)": lambda observed, _node: [has_leader(observed)],
 }
 """By the words after `raftctl`, with the node that they name."""
+_ETCD_RULES: Final[Mapping[str, Callable[[Observation, int], list[Finding]]]] = {
+    r"rejoin-node (\d+)": lambda observed, node: rebuild_rules(observed, node, {}, None),
+    r"defragment(?: --node (\d+))?": lambda observed, _node: defragment_rules(observed),
+    r"(?:member (?:promote|remove) (\d+)|alarm clear)": lambda observed, _node: [has_leader(observed)],
+}
 
 
 def workable(observed: Observation, advice: str, run: RunSummary | None = None) -> str:
@@ -40,11 +47,11 @@ def workable(observed: Observation, advice: str, run: RunSummary | None = None) 
     """
     if run is not None and run.running and _RUNBOOKS.search(advice):
         return f"{advice}; {NOT_YET}: {run.text}"
-    for words, rules in () if observed.is_etcd or not observed.statuses else _RULES.items():
+    for words, rules in (_ETCD_RULES if observed.is_etcd else _RULES).items() if observed.statuses else ():
         found = re.search(f"raftctl {words}", advice)
         if found is None:
             continue
-        failed = [one for one in rules(observed, int(found[1])) if one.verdict.refuses and one.rule not in _OF_THE_NODE]
+        failed = [one for one in rules(observed, int(found[1] or 0)) if one.verdict.refuses and one.rule not in _OF_THE_NODE]
         if blocking := [one for one in failed if not one.overridable or one.rule == "no-lock"]:  # that may be a run
             return f"{advice}; {NOT_YET}: {blocking[0].measured}"
         overrides = "".join(f" --override {one.rule}" for one in failed)

@@ -8,6 +8,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, Generic, TypeVar
 
+from raftctl.errors import CtlError
+
 T = TypeVar("T")
 R = TypeVar("R")
 
@@ -75,3 +77,15 @@ def call_all(ask: Callable[[T], R], items: Sequence[T]) -> list[R]:
     while (came := numbered.next()) is not None:
         results[came[0]] = came[1]
     return [results[number] for number in range(len(items))]
+
+
+def ask_each(ask: Callable[[T], R], items: Sequence[T]) -> dict[T, R | CtlError]:
+    """Return the result of each item, or its error."""
+
+    def or_error(item: T) -> R | CtlError:
+        try:
+            return ask(item)
+        except CtlError as error:
+            return error
+
+    return dict(zip(items, call_all(or_error, items), strict=True))

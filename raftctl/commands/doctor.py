@@ -87,7 +87,7 @@ def _data(facts: DoctorInput, report: Report) -> dict[str, Any]:
 
 def _judge(session: Session) -> tuple[Observation, Health]:
     """Return the findings that are problems, as checks."""
-    facts = _gather(session)
+    facts = _gather(session, only_judged=True)
     report = examine(facts)
     by_code = {code: condition for condition, code in EXIT_OF.items()}
     condition = by_code.get(exit_code(facts, report), Condition.UNREACHABLE)
@@ -95,7 +95,7 @@ def _judge(session: Session) -> tuple[Observation, Health]:
     return facts.now, Health(condition, tuple(Check(title_of(one.rule), condition, one.evidence) for one in problems))
 
 
-def _gather(session: Session) -> DoctorInput:
+def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
     session.warns_of_credentials = False
     before = session.client.observe()
     clocks = session.client.clocks([node.node_id for node in before.nodes if node.status is not None and node.node_id])
@@ -122,7 +122,7 @@ def _gather(session: Session) -> DoctorInput:
         is_local=entry is not None and bool(entry.sandbox),
         lost_cluster=known.lost if known is not None else "",
         unfinished_runs=_unfinished(session, now),
-        etcd=vitals_of(session, now) if now.is_etcd else Vitals(),
+        etcd=vitals_of(session, now, only_judged=only_judged) if now.is_etcd else Vitals(),
         run=current_run(session, now),
         backup_problem=_backup_problem(session, now),
         settings=settings,

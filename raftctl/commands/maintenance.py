@@ -20,7 +20,7 @@ from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestar
 from raftctl.runbook.drivers.selection import driver_name
 from raftctl.runbook.etcd.driver import member_driver
 from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
-from raftctl.runbook.etcd.restart import EtcdRestart, EtcdRestartParams
+from raftctl.runbook.etcd.restart import EtcdRestart
 from raftctl.runbook.runner import start
 from raftctl.session import Session
 
@@ -75,7 +75,7 @@ def rolling_restart(
         drivers = {
             node: member_driver(session, node, driver, wipes=False) for node in restart_order(session.observe(), chosen)
         }
-        start(session, EtcdRestart(EtcdRestartParams(only=chosen, drivers=drivers, timeout_s=session.timeout_s)))
+        start(session, EtcdRestart(RestartParams(only=chosen, drivers=drivers, timeout_s=session.timeout_s)))
         return
     nodes = [_node_id(text) for text in only or []]
     drivers = {node: driver_name(session, node, driver) for node in restart_order(session.observe(), nodes)}

@@ -16,7 +16,7 @@ from raftctl.runbook.builtin.replace_node import ReplaceNode, ReplaceParams
 from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestart
 from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
 from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
-from raftctl.runbook.etcd.restart import EtcdRestart, EtcdRestartParams
+from raftctl.runbook.etcd.restart import EtcdRestart
 from raftctl.runbook.etcd.restore import EtcdRestore, EtcdRestoreParams
 from raftctl.runbook.framework import Runbook
 from raftctl.runbook.journal import Record
@@ -37,7 +37,7 @@ def _etcd_replace(params: Mapping[str, Any]) -> Runbook:
 
 
 def _etcd_restart(params: Mapping[str, Any]) -> Runbook:
-    return EtcdRestart(msgspec.convert(params, EtcdRestartParams, strict=False))
+    return EtcdRestart(msgspec.convert(params, RestartParams, strict=False))
 
 
 def _etcd_restore(params: Mapping[str, Any]) -> Runbook:

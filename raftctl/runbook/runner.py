@@ -313,7 +313,7 @@ def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> None:
         session.check_name(str(file.began["cluster"]))
         return
     if isinstance(session.client, EtcdClient):  # the run may have stopped the only endpoint
-        session.client.resume(file.began.get("cluster_id", ""), file.began.get("members", []))
+        session.client.identity.resume(file.began.get("cluster_id", ""), file.began.get("members", []))
     observed = session.observe()
     session.check_name(observed.cluster)
     wanted = str(file.began.get("cluster"))

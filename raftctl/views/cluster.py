@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from raft_engine.common.run_record import RunSummary
+from raftctl.checks.advice import workable
 from raftctl.checks.health import Health
 from raftctl.checks.runs import is_planned, run_line
 from raftctl.cluster.models import LogId, NodeStatus, Replication
@@ -210,7 +211,8 @@ def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[st
     """One line per alarm, with the command that fixes it."""
     return [
         printable(
-            f"alarm: node {status.node_id}: {alarm.code}: {alarm.detail}" + (f" (fix: {alarm.hint})" if alarm.hint else "")
+            f"alarm: node {status.node_id}: {alarm.code}: {alarm.detail}"
+            + (f" (fix: {workable(observed, alarm.hint, run)})" if alarm.hint else "")
         )
         for status in observed.statuses
         for alarm in status.alarms

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -34,6 +35,8 @@ needs_etcdctl = pytest.mark.skipif(
     shutil.which("etcdctl") is None, reason="there is no etcdctl on PATH (Debian: etcd-client)"
 )
 needs_etcd = pytest.mark.skipif(PROGRAM is None, reason="there is no etcd on PATH (Debian: etcd-server), nor in $ETCD_BIN")
+YES = ("--yes", "--confirm", "cp")
+_CORRUPT = 2
 
 
 _SCRIPT = """\
@@ -75,6 +78,8 @@ class EtcdCluster:
         ports = free_ports(2 * count)
         self.clients = {number: f"{scheme}://127.0.0.1:{ports[number - 1]}" for number in range(1, count + 1)}
         self.peers = {number: f"http://127.0.0.1:{ports[count + number - 1]}" for number in range(1, count + 1)}
+        self.tls: dict[str, Path] = {}
+        """The options of etcdctl for TLS."""
         self.running: dict[int, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> Self:
@@ -95,12 +100,8 @@ class EtcdCluster:
     def etcdctl(self, *words: str, everywhere: bool = False) -> subprocess.CompletedProcess[str]:
         """Run etcdctl on one running member, or on whichever answers."""
         env = environment(self.folder) | {"ETCDCTL_API": "3"}
-        command = [
-            "etcdctl",
-            "--endpoints",
-            ",".join(self.clients.values()) if everywhere else self.clients[next(iter(self.running))],
-            *words,
-        ]
+        endpoints = ",".join(self.clients.values()) if everywhere else self.clients[next(iter(self.running), 1)]
+        command = ["etcdctl", "--endpoints", endpoints, *(f"--{name}={path}" for name, path in self.tls.items()), *words]
         return subprocess.run(command, env=env, check=False, capture_output=True, text=True, timeout=60)
 
     @property
@@ -155,13 +156,16 @@ class EtcdCluster:
             blamed: the member that the alarm names. Up to 3.5.1 it names none, and a leader whose
                 data is damaged blames the others.
         """
-        ids = {node["node_id"]: int(node["status"]["incarnation"], 16) for node in self.data("nodes")["nodes"]}
+        ids = self.ids()
         database = self.folder / f"m{number}" / "member" / "snap" / "db"
         self.restart(number, lambda: database.write_bytes(database.read_bytes().replace(old, new)))
         self.wait_for_health()
-        request = encode({1: 1, 2: 0 if blamed is None else ids[blamed], 3: 2})
-        with grpc.insecure_channel(self.clients[number].partition("://")[2]) as channel:
-            channel.unary_unary("/etcdserverpb.Maintenance/Alarm")(request, timeout=30)
+        self.raise_alarm("0" if blamed is None else ids[blamed], at=number)
+
+    def raise_alarm(self, member_id: str, at: int = 1) -> None:
+        with grpc.insecure_channel(self.clients[at].partition("://")[2]) as channel:
+            call = channel.unary_unary("/etcdserverpb.Maintenance/Alarm")
+            call(encode({1: 1, 2: int(member_id, 16), 3: _CORRUPT}), timeout=30)
 
     def restart(self, number: int, meanwhile: Callable[[], object] = bool) -> None:
         """Kill a member that has a driver, and start it again with its data.
@@ -195,6 +199,30 @@ class EtcdCluster:
     def data(self, *words: str) -> Any:
         return json.loads(self.done("-o", "json", *words))["data"]
 
+    def begun(self, mark: str, *words: str) -> tuple[subprocess.Popen[bytes], Path]:
+        """Start a run, and return it with its journal once that matches `mark`. It prints to the file `output`."""
+        runs = self.folder / "state" / "runs"
+        known = {*runs.glob("*.jsonl")}
+        with (self.folder / "output").open("wb") as output:
+            command = [sys.executable, "-m", "raftctl", *words, *YES]
+            process = subprocess.Popen(command, env=environment(self.folder), stdout=output, stderr=output)
+
+        def journal() -> Path | None:
+            new = {*runs.glob("*.jsonl")} - known
+            return next((path for path in new if re.search(mark, path.read_text("utf-8"))), None)
+
+        return process, wait_until(journal, f"the journal has {mark}")
+
+    def killed(self, mark: str, *words: str) -> Path:
+        """Kill a run that has `begun`, and return its journal."""
+        process, journal = self.begun(mark, *words)
+        process.kill()
+        process.wait()
+        return journal
+
+    def ids(self) -> dict[int, str]:
+        return {node["node_id"]: node["status"]["incarnation"] for node in self.data("nodes")["nodes"]}
+
     def add_context(self, *options: str) -> None:
         endpoints = [word for url in self.clients.values() for word in ("-e", url)]
         self.done("context", "add", "cp", "--engine", "etcd", *endpoints, *options)
@@ -204,6 +232,16 @@ class EtcdCluster:
         self.start()
         self.add_context()
         self.wait_for_health()
+
+    def form_without_the_last(self) -> None:
+        """The last member can be added later; its endpoint is silent."""
+        self.start(*list(self.clients)[:-1], initial=self.initial.rpartition(",")[0])
+        self.add_context()
+        self.wait_for_leader()
+        wait_until(lambda: self.data("status")["failure_tolerance"] == 1, "all members answer")
+
+    def wait_for_leader(self) -> None:
+        wait_until(lambda: self.raftctl("heartbeat").returncode == 0, "etcd has a leader")
 
     def wait_for_health(self) -> None:
         wait_until(lambda: self.raftctl("health", "--wait").returncode == 0, "etcd is healthy")

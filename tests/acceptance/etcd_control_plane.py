@@ -16,7 +16,7 @@ from typing import Self
 import yaml
 
 from tests.acceptance.cluster import wait_until
-from tests.acceptance.etcd_cluster import CURRENT, EtcdCluster, environment
+from tests.acceptance.etcd_cluster import CURRENT, YES, EtcdCluster, environment
 from tests.acceptance.etcd_managers import Kubelet
 from tests.certificates import Authority
 
@@ -34,9 +34,8 @@ class ControlPlane(EtcdCluster):
         self.peers = {number: url.replace(".1:", f".{number}:") for number, url in self.peers.items()}
         authority = Authority(folder / "etcd-pki")
         self._server = authority.issue("server", "127.0.0.1", "127.0.0.2", "127.0.0.3")
-        self.tls = dict(
-            zip(("cacert", "cert", "key"), (authority.file, *authority.issue("healthcheck-client")), strict=True)
-        )
+        cert, key = authority.issue("healthcheck-client")
+        self.tls = {"cacert": authority.file, "cert": cert, "key": key}
         for name in ("bin", "cp1", "cp2", "cp3"):
             (folder / name).mkdir()
         for name, line in _STAND_INS.items():
@@ -86,15 +85,6 @@ class ControlPlane(EtcdCluster):
         wait_until(lambda: not Path(f"/proc/{pid}/cmdline").read_bytes(), f"cp{number} has ended")
         (self.folder / f"cp{number}" / "data/member/snap/db").write_bytes(b"?" * 32768)
 
-    def etcdctl(self, *words: str) -> subprocess.CompletedProcess[str]:
-        command = [
-            "etcdctl",
-            f"--endpoints={self.clients[1]}",
-            *(f"--{name}={path}" for name, path in self.tls.items()),
-            *words,
-        ]
-        return subprocess.run(command, env=self._environment, check=False, capture_output=True, text=True, timeout=60)
-
     def advice(self, *beginnings: str) -> list[str]:
         """Return the commands of `raftctl doctor` that begin so."""
         printed = " ".join(self.raftctl("doctor").stdout.split())
@@ -109,7 +99,7 @@ class ControlPlane(EtcdCluster):
             types: if false, Ctrl-C is pressed when the first member is to be started.
             until: Ctrl-C is pressed at the line that begins so, and nothing more is typed.
         """
-        words = [sys.executable, "-m", *shlex.split(line), "--yes", "--confirm", "cp"]
+        words = [sys.executable, "-m", *shlex.split(line), *YES]
         printed = ""
         with subprocess.Popen(
             words, env=self._environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True

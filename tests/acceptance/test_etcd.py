@@ -73,6 +73,8 @@ def test_doctor_and_the_other_reads_work(cluster: EtcdCluster):
     report = json.loads(cluster.raftctl("-o", "json", "doctor").stdout)["data"]
     assert {one["rule"] for one in report["findings"]} <= {"versions", "slow-disk", "elections"}
     assert [one["quota_bytes"] for one in report["etcd"]["metrics"].values()] == [2 << 30] * 3
+    ranges = [cluster.raftctl("doctor", "-v", *more).stderr.count("KV/Range") for more in ((), ("--all-contexts",))]
+    assert ranges[1] < ranges[0]  # the keys are not counted for a line that does not show them
     assert "2.0 GiB" in cluster.done("status")
     assert "nothing to do" in cluster.done("defragment", "--threshold", "1GiB", "--yes")
     assert "a quorum confirmed" in cluster.done("heartbeat")
@@ -163,10 +165,7 @@ def test_a_drained_member_no_longer_leads(cluster: EtcdCluster):
 @pytest.mark.exhaustive
 def test_a_member_is_added_promoted_and_removed(tmp_path: Path):
     with EtcdCluster(tmp_path, 4) as cluster:
-        cluster.start(1, 2, 3, initial=",".join(f"m{number}={cluster.peers[number]}" for number in (1, 2, 3)))
-        cluster.add_context()
-        wait_until(lambda: cluster.raftctl("heartbeat").returncode == 0, "etcd has a leader")
-        wait_until(lambda: cluster.data("status")["failure_tolerance"] == 1, "all members answer")
+        cluster.form_without_the_last()
         added = cluster.data("member", "add", f"m4={cluster.peers[4]}", "--yes")  # etcd refuses it for 5 s
         assert "never started" in cluster.done("status")
         assert "member remove 4" in cluster.raftctl("doctor").stdout
@@ -227,9 +226,8 @@ def test_users(tmp_path: Path):
             assert (refused.returncode, "needs the role root" in refused.stderr) == (12, True)
         login = Login("root", "secret-1")
         login.token = "ended"
-        tls = Tls(None, None, None, always=False)
-        channels = Channels(tls=tls, login=login, deadline=Deadline(0.0), changes=UnconfirmedChanges())
-        assert hash_of(channels.read(cluster.clients[1], "Maintenance/HashKV", within_s=30.0)).hash
+        channels = Channels(tls=Tls(), login=login, deadline=Deadline(0.0), changes=UnconfirmedChanges())
+        assert hash_of(channels.read(cluster.clients[1], "Maintenance/HashKV", within_s=30.0)).partition("-")[0].strip("0")
 
         added = cluster.data("member", "add", f"m2={cluster.peers[2]}", "--yes")
         cluster.start(2, initial=added["effective"]["initial_cluster"], state="existing")
@@ -256,15 +254,7 @@ def test_client_certificates(tmp_path: Path):
     authority = Authority(tmp_path)
     cert, key = authority.node(1, purposes=SERVER)
     client_cert, client_key = authority.client("ops")
-    options = (
-        "--cert-file",
-        str(cert),
-        "--key-file",
-        str(key),
-        "--client-cert-auth",
-        "--trusted-ca-file",
-        str(authority.file),
-    )
+    options = (f"--cert-file={cert}", f"--key-file={key}", "--client-cert-auth", f"--trusted-ca-file={authority.file}")
     with EtcdCluster(tmp_path, 1, options, scheme="https") as cluster:
         cluster.start()
         cluster.add_context("--cacert", str(authority.file), "--cert", str(client_cert), "--key", str(client_key))

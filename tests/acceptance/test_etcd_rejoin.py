@@ -6,8 +6,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,10 +15,11 @@ import httpx
 import pytest
 
 from tests.acceptance.cluster import wait_until
-from tests.acceptance.etcd_cluster import EtcdCluster, environment, needs_etcd, needs_etcdctl
+from tests.acceptance.etcd_cluster import YES, EtcdCluster, needs_etcd, needs_etcdctl
 
 pytestmark = [needs_etcd, needs_etcdctl]
 STEPS = ("preflight", "stop", "remove", "wipe", "add", "start", "catch-up", "prove")
+BEGUN = '"event":"step_begun".*"step":"{}"'
 
 
 @pytest.fixture(scope="module")
@@ -61,26 +60,21 @@ class Writer:
         wait_until(lambda: len(self.acknowledged) >= goal, f"{count} more writes are acknowledged")
 
 
-def assert_all_there(cluster: EtcdCluster, keys: list[str]) -> None:
-    found = cluster.etcdctl("get", "--prefix", "written/", "--keys-only", "--limit", "0", everywhere=True).stdout.split()
-    assert keys
-    assert [] == sorted({*keys} - {*found})
-
-
 def test_a_member_without_its_directory_is_rebuilt_under_a_writer(cluster: EtcdCluster):
     leader = cluster.data("status")["leader"]
-    before = {node["node_id"]: node["status"]["incarnation"] for node in cluster.data("nodes")["nodes"]}
+    before = cluster.ids()
     with Writer(cluster) as writer:
         writer.more()
         cluster.kill(leader)
         shutil.rmtree(cluster.folder / f"m{leader}")
-        wait_until(lambda: cluster.raftctl("heartbeat").returncode == 0, "another member leads")
-        receipt = cluster.data("rejoin-node", str(leader), "--yes", "--confirm", "cp")
+        cluster.wait_for_leader()
+        receipt = cluster.data("rejoin-node", str(leader), *YES)
         writer.more()
     assert (receipt["old_id"], receipt["name"]) == (before[leader], f"m{leader}")
-    after = {node["node_id"]: node["status"]["incarnation"] for node in cluster.data("nodes")["nodes"]}
+    after = cluster.ids()
     assert {node for node in after if after[node] != before[node]} == {leader}
-    assert_all_there(cluster, writer.acknowledged)
+    found = cluster.etcdctl("get", "--prefix", "written/", "--keys-only", "--limit", "0", everywhere=True).stdout.split()
+    assert [] == sorted({*writer.acknowledged} - {*found})
 
 
 @pytest.mark.exhaustive
@@ -88,9 +82,7 @@ def test_a_member_without_its_directory_is_rebuilt_under_a_writer(cluster: EtcdC
 def test_a_run_that_was_killed_is_resumed(cluster: EtcdCluster, step: str):
     node = STEPS.index(step) % 3 + 1
     cluster.wait_for_health()
-    process, journal = begun(cluster, step, "rejoin-node", str(node))
-    process.kill()
-    process.wait()
+    journal = cluster.killed(BEGUN.format(step), "rejoin-node", str(node))
     cluster.done("runs", "resume", journal.stem)
     assert cluster.data("verify", "digest")["equal"] is True
     assert cluster.data("status")["failure_tolerance"] == 1
@@ -99,11 +91,9 @@ def test_a_run_that_was_killed_is_resumed(cluster: EtcdCluster, step: str):
 @pytest.mark.exhaustive
 def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(cluster: EtcdCluster):
     cluster.wait_for_health()
-    process, journal = begun(cluster, "wipe", "rejoin-node", "2")
-    process.kill()
-    process.wait()
+    journal = cluster.killed(BEGUN.format("wipe"), "rejoin-node", "2")
     away = journal.rename(cluster.folder / journal.name)
-    cluster.done("rejoin-node", "2", "--yes", "--confirm", "cp", "--override", "no-lock")
+    cluster.done("rejoin-node", "2", *YES, "--override", "no-lock")
     away.rename(journal)
     assert cluster.raftctl("runs", "resume", journal.stem).returncode == 9
     assert cluster.data("verify", "digest")["equal"] is True
@@ -115,7 +105,7 @@ def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(clus
 def test_a_run_goes_on_after_the_leader_has_restarted(cluster: EtcdCluster):
     cluster.wait_for_health()
     leader = cluster.data("status")["leader"]
-    process, _journal = begun(cluster, "wipe", "rejoin-node", str(leader % 3 + 1))
+    process, _journal = cluster.begun(BEGUN.format("wipe"), "rejoin-node", str(leader % 3 + 1))
     cluster.restart(leader)
     assert process.wait(120) == 0
 
@@ -129,31 +119,9 @@ def test_a_corrupt_member_is_rebuilt_while_etcd_refuses_writes(cluster: EtcdClus
     assert cluster.raftctl("verify", "digest").returncode == 14
     assert "corrupt cluster" in cluster.etcdctl("put", "refused", "x", everywhere=True).stderr
     assert "data-agrees" in cluster.raftctl("alarm", "clear", "--yes").stderr
-    cluster.done("rejoin-node", "2", "--yes", "--confirm", "cp")
+    cluster.done("rejoin-node", "2", *YES)
     assert cluster.etcdctl("put", "accepted", "x", everywhere=True).returncode == 0
     assert cluster.data("verify", "digest")["equal"] is True
-
-
-def begun(cluster: EtcdCluster, step: str, *words: str) -> tuple[subprocess.Popen[bytes], Path]:
-    """Start a run, and return it with its journal once this step has begun."""
-    runs = cluster.folder / "state" / "runs"
-    known = {*runs.glob("*.jsonl")}
-    command = [sys.executable, "-m", "raftctl", *words, "--yes", "--confirm", "cp"]
-    process = subprocess.Popen(
-        command, env=environment(cluster.folder), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-    )
-
-    def journal() -> Path | None:
-        new = {*runs.glob("*.jsonl")} - known
-        return next((path for path in new if f'"event":"step_begun","step":"{step}"' in _plain(path)), None)
-
-    return process, wait_until(journal, f"the step {step} has begun")
-
-
-def _plain(path: Path) -> str:
-    """Return the events and steps of a journal, whatever stands between them."""
-    records = [json.loads(line) for line in path.read_text("utf-8").splitlines() if line.endswith("}")]
-    return " ".join(f'"event":"{one["event"]}","step":"{one.get("step")}"' for one in records)
 
 
 @pytest.mark.exhaustive
@@ -162,7 +130,7 @@ def test_with_an_even_number_of_voters_it_returns_as_a_learner_first(tmp_path: P
         cluster.form()
         cluster.add_driver()
         assert "as a learner" in cluster.done("rejoin-node", "2", "--dry-run")
-        cluster.done("rejoin-node", "2", "--yes", "--confirm", "cp")
+        cluster.done("rejoin-node", "2", *YES)
         assert cluster.data("status")["voters"] == 4
 
 
@@ -170,17 +138,11 @@ def test_with_an_even_number_of_voters_it_returns_as_a_learner_first(tmp_path: P
 @pytest.mark.parametrize("is_dead", [False, True])
 def test_a_member_is_replaced_by_one_that_a_person_starts(tmp_path: Path, is_dead: bool):
     with EtcdCluster(tmp_path, 4) as cluster:
-        cluster.start(1, 2, 3, initial=",".join(f"m{number}={cluster.peers[number]}" for number in (1, 2, 3)))
-        cluster.add_context()
-        wait_until(lambda: cluster.raftctl("heartbeat").returncode == 0, "etcd has a leader")
-        wait_until(lambda: cluster.data("status")["failure_tolerance"] == 1, "all members answer")
+        cluster.form_without_the_last()
         if is_dead:
             cluster.kill(3)
-            wait_until(lambda: cluster.raftctl("heartbeat").returncode == 0, "etcd has a leader")
-        words = ["replace-node", "3", "--with", f"m4={cluster.peers[4]}", "--yes", "--confirm", "cp"]
-        with (tmp_path / "output").open("wb") as output:
-            command = [sys.executable, "-m", "raftctl", *words]
-            process = subprocess.Popen(command, env=environment(tmp_path), stdout=output, stderr=output)
+            cluster.wait_for_leader()
+        process, journal = cluster.begun("run_begun", "replace-node", "3", "--with", f"m4={cluster.peers[4]}")
 
         def asked() -> str | None:
             """Return the member list, once a person is asked to start the new one."""
@@ -192,7 +154,6 @@ def test_a_member_is_replaced_by_one_that_a_person_starts(tmp_path: Path, is_dea
         process.kill()
         process.wait()
         cluster.start(4, initial=initial, state="existing")
-        (journal,) = (tmp_path / "state" / "runs").glob("*.jsonl")
         cluster.done("runs", "resume", journal.stem)
         status = cluster.data("status")
         assert (status["voters"], status["failure_tolerance"]) == (3, 1)
@@ -223,7 +184,7 @@ def test_the_loss_that_the_rules_prevent(tmp_path: Path):
         assert wait_until(lambda: cluster.etcdctl("put", "acknowledged", "yes").returncode == 0, "a write")
         cluster.kill(3)
         shutil.rmtree(tmp_path / "m3")
-        refused = cluster.raftctl("rejoin-node", "3", "--yes", "--confirm", "cp")
+        refused = cluster.raftctl("rejoin-node", "3", *YES)
         assert (refused.returncode, "quorum-without-target" in refused.stderr) == (5, True)
 
         cluster.kill(1)
@@ -243,9 +204,7 @@ def test_the_only_endpoint_is_rebuilt_by_a_run_that_is_resumed(tmp_path: Path):
         cluster.done("context", "add", "cp", "--engine", "etcd", "-e", cluster.clients[2])
         cluster.wait_for_health()
         cluster.add_driver()
-        process, journal = begun(cluster, "wipe", "rejoin-node", "2")
-        process.kill()
-        process.wait()
+        journal = cluster.killed(BEGUN.format("wipe"), "rejoin-node", "2")
         (tmp_path / "state" / "known-clusters.json").unlink()  # the journal is sufficient
         cluster.done("runs", "resume", journal.stem)
         assert cluster.data("status")["failure_tolerance"] == 1
@@ -259,3 +218,16 @@ def test_the_timeout_limits_the_start_of_a_member(tmp_path: Path):
         cluster.add_commands({"stop": f"kill -9 {cluster.running[node].pid}", "start": "true"})
         result = cluster.raftctl("rolling-restart", "--only", str(node), "--timeout", "5s", "--yes")
         assert "not observed within 5" in result.stdout + result.stderr
+
+
+@pytest.mark.exhaustive
+def test_a_member_that_hangs_is_not_taken_for_stopped(tmp_path: Path):
+    with EtcdCluster(tmp_path) as cluster:
+        cluster.form()
+        node = cluster.data("status")["leader"] % 3 + 1
+        pid = cluster.running[node].pid
+        cluster.add_commands({"stop": f"kill -STOP {pid}", "start": f"sh -c 'kill -CONT {pid}'"})
+        result = cluster.raftctl(
+            "rolling-restart", "--only", str(node), "--timeout", "8s", "--request-timeout", "2s", "--yes"
+        )
+        assert (result.returncode, "stop the process" in result.stderr) == (8, True)

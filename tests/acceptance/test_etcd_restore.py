@@ -9,12 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.etcd_cluster import CURRENT, EtcdCluster, needs_etcdutl
+from tests.acceptance.etcd_cluster import CURRENT, YES, EtcdCluster, needs_etcdutl
 from tests.acceptance.etcd_control_plane import ControlPlane
 
 pytestmark = [needs_etcdutl, pytest.mark.exhaustive]
 RESTORE = ("backup", "restore", "--etcdutl", str(CURRENT and CURRENT.with_name("etcdutl")))
-YES = ("--yes", "--confirm", "cp")
 
 
 def keys(cluster: EtcdCluster) -> list[str]:

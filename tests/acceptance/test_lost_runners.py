@@ -71,10 +71,7 @@ def test_our_engine(lived_in: LivedIn):
 @needs_etcd
 def test_etcd(tmp_path):
     with EtcdCluster(tmp_path, 4) as cluster:
-        cluster.start(1, 2, 3, initial=cluster.initial.rpartition(",")[0])
-        cluster.add_context()
-        wait_until(lambda: cluster.raftctl("heartbeat").returncode == 0, "etcd has a leader")
-        wait_until(lambda: cluster.data("status")["failure_tolerance"] == 1, "all members answer")
+        cluster.form_without_the_last()
         cluster.add_driver()
 
         def start_when_added(step: str) -> None:

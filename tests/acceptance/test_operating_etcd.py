@@ -2,20 +2,14 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from raftctl.client.etcd.protobuf import encode
-from tests.acceptance.cluster import wait_until
-from tests.acceptance.etcd_cluster import EtcdCluster, environment, needs_etcd, needs_etcdctl
+from tests.acceptance.etcd_cluster import EtcdCluster, needs_etcd, needs_etcdctl
 
-grpc = pytest.importorskip("grpc")
 pytestmark = [needs_etcd, needs_etcdctl]
-_CORRUPT = 2
 
 
 @pytest.fixture(scope="module")
@@ -23,8 +17,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdCluster]:
     with EtcdCluster(tmp_path_factory.mktemp("etcd")) as cluster:
         cluster.form()
         yield cluster
-        for number, pid in pids(cluster).items():
-            (cluster.folder / f"m{number}.pid").write_text(str(pid), "utf-8")  # for `__exit__`
 
 
 def pids(cluster: EtcdCluster) -> dict[int, int]:
@@ -41,24 +33,14 @@ def pids(cluster: EtcdCluster) -> dict[int, int]:
     return found
 
 
-def ids(cluster: EtcdCluster) -> dict[int, str]:
-    return {node["node_id"]: node["status"]["incarnation"] for node in cluster.data("nodes")["nodes"]}
-
-
-def raise_alarm(cluster: EtcdCluster, member_id: str) -> None:
-    with grpc.insecure_channel(cluster.clients[1].partition("://")[2]) as channel:
-        call = channel.unary_unary("/etcdserverpb.Maintenance/Alarm")
-        call(encode({1: 1, 2: int(member_id, 16), 3: _CORRUPT}), timeout=10)
-
-
 @pytest.mark.exhaustive
 def test_all_members_are_restarted_the_leader_last(cluster: EtcdCluster):
-    leader, before, incarnations = cluster.data("status")["leader"], pids(cluster), ids(cluster)
+    leader, before, incarnations = cluster.data("status")["leader"], pids(cluster), cluster.ids()
     receipt = cluster.data("rolling-restart", "--driver", "local", "--yes")
     assert (sorted(receipt["restarted"]), receipt["order"][-1]) == ([1, 2, 3], leader)
     after = pids(cluster)
     assert all(after[number] != before[number] for number in before)
-    assert ids(cluster) == incarnations
+    assert cluster.ids() == incarnations
     status = cluster.data("status")
     assert status["leader"] != leader
     assert [node["name"] for node in status["nodes"]] == ["m1", "m2", "m3"]
@@ -94,8 +76,7 @@ def test_options_of_the_context_are_taken_up_and_wrong_ones_undone(cluster: Etcd
 
 def test_only_healthy_clusters_are_restarted(cluster: EtcdCluster):
     before = pids(cluster)
-    member_id = ids(cluster)[3]
-    raise_alarm(cluster, member_id)
+    cluster.raise_alarm(cluster.ids()[3])
     refused = cluster.raftctl("rolling-restart", "--only", "m1", "--driver", "local", "--yes")
     assert (refused.returncode, "no-alarm" in refused.stderr) == (5, True)
     assert pids(cluster) == before
@@ -113,19 +94,7 @@ def test_explain_and_a_missing_command(cluster: EtcdCluster):
 
 @pytest.mark.exhaustive
 def test_a_restart_that_was_killed_is_resumed(cluster: EtcdCluster):
-    runs, known = cluster.folder / "state" / "runs", {*(cluster.folder / "state" / "runs").glob("*.jsonl")}
-    command = [sys.executable, "-m", "raftctl", "rolling-restart", "--driver", "local", "--yes"]
-    process = subprocess.Popen(
-        command, env=environment(cluster.folder), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-    )
-
-    def stopped() -> Path | None:
-        new = {*runs.glob("*.jsonl")} - known
-        return next((path for path in new if '"stopped_' in path.read_text("utf-8")), None)
-
-    journal = wait_until(stopped, "a member is stopped")
-    process.kill()
-    process.wait()
+    journal = cluster.killed('"stopped_', "rolling-restart", "--driver", "local")
     cluster.done("runs", "resume", journal.stem)
     assert cluster.data("status")["failure_tolerance"] == 1
 
@@ -134,9 +103,9 @@ def test_a_restart_that_was_killed_is_resumed(cluster: EtcdCluster):
 def test_a_corrupt_member_with_two_peer_urls_is_rebuilt(cluster: EtcdCluster, tmp_path: Path):
     """Its alarm makes etcd refuse every write, also that of the lock."""
     urls = f"{cluster.peers[2]},http://127.0.0.2:{cluster.peers[2].rpartition(':')[2]}"
-    old_id = ids(cluster)[2]
+    old_id = cluster.ids()[2]
     assert cluster.etcdctl("member", "update", old_id, f"--peer-urls={urls}", everywhere=True).returncode == 0
-    raise_alarm(cluster, old_id)
+    cluster.raise_alarm(old_id)
     assert cluster.etcdctl("put", "a", "b", everywhere=True).returncode != 0
     backup = tmp_path / "before.db"
     words = ["rejoin-node", "m2", "--driver", "local", "--backup", str(backup), "--yes", "--confirm", "cp"]
@@ -150,7 +119,7 @@ def test_a_corrupt_member_with_two_peer_urls_is_rebuilt(cluster: EtcdCluster, tm
 
 @pytest.mark.exhaustive
 def test_an_alarm_that_a_removed_member_left_is_seen_and_cleared(cluster: EtcdCluster):
-    raise_alarm(cluster, "abc")
+    cluster.raise_alarm("abc")
     assert "of the removed member abc" in cluster.done("status")
     assert "raftctl alarm clear" in cluster.raftctl("doctor").stdout
     cluster.done("alarm", "clear", "--yes")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import bisect
 import time
 
-import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -24,30 +23,30 @@ from raftctl.cluster.observation import NodeError, NodeReport, Observation
 from raftctl.errors import CtlError
 
 
-def healthy():
+def healthy(**changes):
     address = Address(raft="127.0.0.1:9201", management="http://127.0.0.1:9101")
     membership = Membership(configs=((1,),), nodes={1: address}, incarnations={1: ("a",)})
-    status = NodeStatus(cluster="cp", node_id=1, incarnation="a", state="leader", leader=1, membership=membership)
+    status = NodeStatus(cluster="cp", node_id=1, incarnation="a", state="leader", leader=1, membership=membership, **changes)
     return Observation(nodes=(NodeReport(node_id=1, management=address.management, status=status),), is_etcd=True)
 
 
+def diagnoses(observed, **facts):
+    return examine(DoctorInput(before=observed, now=observed, **facts)).found
+
+
 def test_the_remedy_of_a_full_database_of_etcd_names_the_latest_revision():
-    observed = healthy()
     etcd = EtcdStatus(name="m1", revision=24985, size_bytes=95, quota_bytes=100)
     alarm = Alarm(code="nospace", detail="the quota is used up", node=1)
-    status = msgspec.structs.replace(observed.statuses[0], etcd=etcd, alarms=(alarm,))
-    full = Observation(nodes=(msgspec.structs.replace(observed.nodes[0], status=status),), is_etcd=True)
-    fixes = {one.rule: one.fix for one in examine(DoctorInput(before=full, now=full)).found}
+    fixes = {one.rule: one.fix for one in diagnoses(healthy(etcd=etcd, alarms=(alarm,)))}
     assert fixes["alarms"] == fixes["space"]
     assert fixes["alarms"].startswith("raftctl compact --upto 24985, then raftctl defragment")
 
 
 def test_the_old_address_of_a_member_of_etcd_is_no_problem_of_the_cluster():
-    observed = healthy()
     silent = NodeReport(node_id=None, management="http://127.0.0.1:9109", error=NodeError("unreachable", "refused"))
-    after = Observation(nodes=(*observed.nodes, silent), is_etcd=True)
+    after = Observation(nodes=(*healthy().nodes, silent), is_etcd=True)
     endpoints = ("http://127.0.0.1:9101", silent.management)
-    found = examine(DoctorInput(before=after, now=after, context="cp", endpoints=endpoints)).found
+    found = diagnoses(after, context="cp", endpoints=endpoints)
     assert {"endpoints": "raftctl context refresh -c cp"} == {one.rule: one.fix for one in found}
 
 
@@ -55,37 +54,28 @@ def test_the_advice_for_a_lost_quorum_leads_to_the_restore_of_a_survivor():
     assert "raftctl backup restore --from-survivor" in to_restore_quorum(healthy())
 
 
-def diagnoses(**changes):
-    node = healthy().nodes[0]
-    status = msgspec.structs.replace(node.status, **changes)
-    observed = Observation(nodes=(msgspec.structs.replace(node, status=status),), is_etcd=True)
-    return examine(DoctorInput(before=observed, now=observed)).found
-
-
 @pytest.mark.parametrize(
     ("version", "count"),
     [("3.4.16", 2), ("3.4.38", 0), ("3.5.5", 3), ("3.5.25", 1), ("3.5.26", 0), ("3.6.4", 1), ("3.6.5", 0)],
 )
 def test_versions_with_known_faults(version, count):
-    assert [one.rule for one in diagnoses(version=version)] == ["versions"] * count
+    assert [one.rule for one in diagnoses(healthy(version=version))] == ["versions"] * count
 
 
 def test_a_downgrade_in_progress():
-    (found,) = diagnoses(version="3.6.14", etcd=EtcdStatus(downgrade_to="3.5.0"))
+    (found,) = diagnoses(healthy(version="3.6.14", etcd=EtcdStatus(downgrade_to="3.5.0")))
     assert "downgrade to 3.5.0" in found.evidence
 
 
 def test_an_expired_authority_of_etcd_is_not_renewed_by_raftctl(tmp_path):
     (tmp_path / "ca.key").touch()
     ending = [("ca.crt", tmp_path / "ca.crt", 0.0)]
-    (found,) = examine(DoctorInput(before=healthy(), now=healthy(), ending_certificates=ending)).found
+    (found,) = diagnoses(healthy(), ending_certificates=ending)
     assert (found.rule, found.fix) == ("own-certificates", f"renew {tmp_path / 'ca.crt'} where it was made")
 
 
 def found_in(**vitals):
-    observed = healthy()
-    found = examine(DoctorInput(before=observed, now=observed, etcd=Vitals(**vitals))).found
-    return [(one.rule, one.severity) for one in found]
+    return [(one.rule, one.severity) for one in diagnoses(healthy(), etcd=Vitals(**vitals))]
 
 
 @pytest.mark.parametrize(
@@ -166,5 +156,4 @@ def test_a_threshold_is_a_share_or_a_size(count, noise):
 
 
 def test_one_endpoint_is_enough_for_a_context():
-    observed = healthy()
-    assert not examine(DoctorInput(before=observed, now=observed, context="cp", endpoints=("http://localhost:1",))).found
+    assert not diagnoses(healthy(), context="cp", endpoints=("http://localhost:1",))

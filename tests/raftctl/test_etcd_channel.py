@@ -8,12 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from raftctl.client.etcd.channel import Channels, Login
 from raftctl.client.http_types import Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 
-pytest.importorskip("grpc")
+grpc = pytest.importorskip("grpc")
 _TRIES = 8
 _LIMIT_S = 30.0
 """With gRPC's own waits, the eighth try comes after some 40 s."""
@@ -21,8 +22,6 @@ _LIMIT_S = 30.0
 
 @pytest.mark.exhaustive
 def test_a_member_that_is_away_is_tried_again_soon():
-    from raftctl.client.etcd.channel import Channels
-
     tried = threading.Semaphore(0)
     with socket.create_server(("127.0.0.1", 0)) as server:
 
@@ -44,10 +43,6 @@ def test_a_member_that_is_away_is_tried_again_soon():
 
 @pytest.mark.parametrize(("answer", "code"), [("request timed out", "no_leader"), ("authentication failed", "unauthorized")])
 def test_a_login_without_a_leader_is_no_wrong_password(answer, code):
-    import grpc
-
-    from raftctl.client.etcd.channel import Channels, Login
-
     class Member(grpc.GenericRpcHandler):
         def service(self, details):
             text = answer if details.method.endswith("Authenticate") else "user name is empty"
@@ -67,3 +62,9 @@ def test_a_login_without_a_leader_is_no_wrong_password(answer, code):
             channels.close()
             server.stop(None).wait()
     assert failed.value.code == code
+
+
+def test_status_of_a_member_that_hangs_does_not_advise_status(raftctl):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        line = f"status --engine etcd -e 127.0.0.1:{server.getsockname()[1]} --request-timeout 200ms"
+        assert "hint: it may hang, or was started without a quorum" in raftctl(line, code=4).err

@@ -1,13 +1,21 @@
-"""One observation of the replies of several members."""
+"""The client of etcd on the replies of several members: its observation, and what follows from it."""
 
 from __future__ import annotations
 
+import itertools
+
+import pytest
+
+from raftctl.checks.advice import workable
+from raftctl.checks.diagnosis import DoctorInput
+from raftctl.checks.doctor import examine
 from raftctl.checks.etcd.rebuild import data_agrees
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import decode, encode, number
+from raftctl.cluster.models import Expect
 from raftctl.errors import CtlError
 
 MEMBERS = encode({2: [encode({1: 10 + n, 2: f"m{n}", 4: f"http://m{n}:2379", 5: int(n == 3)}) for n in (1, 2, 3)]})
@@ -15,7 +23,7 @@ MEMBERS = encode({2: [encode({1: 10 + n, 2: f"m{n}", 4: f"http://m{n}:2379", 5: 
 
 class Replies:
     """Stands in for `Channels`: three members, of which m3 is a learner. `applied`: of those that
-    answer.
+    answer. `behind`: the members that the URL of a name leads to, in turn.
     """
 
     def __init__(self, applied: dict[str, int], alarms: str = "") -> None:
@@ -24,14 +32,16 @@ class Replies:
         self.cluster = 7
         self.members = MEMBERS
         self.hash_of = None
+        self.behind = {}
 
     def read(self, url: str, method: str, request: bytes = b"", *, within_s: float) -> bytes:
         name = url.removeprefix("http://").removesuffix(":2379")
+        name = next(self.behind[name]) if name in self.behind else name
         if name not in self.applied:
             raise CtlError("unreachable", f"{url}: Connection refused")
         if method == "Cluster/MemberList":
             assert name != "m3", "a learner does not answer that"
-            return self.members
+            return encode({1: encode({2: 10 + int(name[1])})}) + self.members
         if method == "Maintenance/HashKV":
             value, compacted = self.hash_of(name, number(decode(request), 1))
             return encode({1: encode({3: 40}), 2: value, 3: compacted})
@@ -48,12 +58,16 @@ def observe(replies: Replies, *endpoints: str, context: str | None = None):
     return poller(replies, *endpoints, context=context).observe(1.0)
 
 
+def client_of(replies: Replies):
+    client = EtcdClient(replies, poller(replies, "m1"), request_timeout_s=1.0, poll_timeout_s=1.0)
+    client.observe()
+    return client
+
+
 def digests(hash_of):
     replies = Replies({"m1": 90, "m2": 90})
     replies.hash_of = hash_of
-    client = EtcdClient(replies, poller(replies, "m1"), request_timeout_s=1.0, poll_timeout_s=1.0)
-    client.observe()
-    return client.digests([1, 2], None, wait_s=1.0)
+    return client_of(replies).digests([1, 2], None, wait_s=1.0)
 
 
 def test_a_learner_that_is_ahead_does_not_hide_the_members():
@@ -117,3 +131,45 @@ def test_hashes_after_different_compactions_are_unknown():
 
 def test_different_hashes_after_the_same_compaction_differ():
     assert data_agrees(digests(lambda name, _revision: (int(name[1]), 40)), "").verdict == "fail"
+
+
+def test_a_member_that_answered_through_a_balancer_is_asked_at_its_own_url():
+    replies = Replies({"m1": 90, "m2": 90})
+    replies.behind["any"] = itertools.cycle(["m1", "m2"])
+    assert observe(replies, "any").report(1).management == "http://m1:2379"
+
+
+@pytest.mark.parametrize("call", [lambda client: client.defragment(2), lambda client: list(client.snapshot_pieces(2))])
+def test_nothing_is_sent_to_another_member_at_the_same_url(call):
+    replies = Replies({"m1": 90, "m2": 90})
+    client = client_of(replies)
+    replies.behind["m2"] = itertools.repeat("m1")
+    with pytest.raises(CtlError, match="leads to the member b, not to node 2"):
+        call(client)
+
+
+def test_no_member_is_removed_after_the_members_have_changed():
+    replies = Replies({"m1": 90, "m2": 90})
+    client = client_of(replies)
+    replies.members += encode({2: encode({1: 14})})
+    with pytest.raises(CtlError, match="have changed since the plan"):
+        client.remove_member(2, expect=Expect(leader=1), wait_s=0.0)
+
+
+def test_a_leader_that_is_out_of_reach_is_no_lost_quorum():
+    seen = observe(Replies({"m2": 90}), "m2")
+    evidence = {one.rule: one.evidence for one in examine(DoctorInput(before=seen, now=seen)).found}
+    assert "leader" not in evidence
+    assert evidence["quorum"].endswith("writes may be possible")
+
+
+@pytest.mark.parametrize(
+    ("advice", "obstacle"),
+    [
+        ("raftctl rejoin-node 2", "; that is refused at present: 1 other voter up"),
+        ("raftctl compact --upto 40, then raftctl defragment", "; that is refused at present: silent: 3"),
+        ("raftctl member remove 3", ""),
+    ],
+)
+def test_advice_says_which_rule_of_etcd_would_refuse_it(advice, obstacle):
+    assert workable(observe(Replies({"m1": 90, "m2": 90}), "m1"), advice) == advice + obstacle

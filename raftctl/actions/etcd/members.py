@@ -56,7 +56,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
             finding(
                 "one-learner",
                 not membership.learners,
-                f"learners: {listed(membership.learners) or 'none'}",
+                f"learners: {listed(membership.learners)}",
                 "no other learner",
                 hint="promote or remove it first: raftctl member promote N",
                 overridable=True,  # etcd 3.6 has --max-learners
@@ -64,7 +64,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
             finding(
                 "all-answer",
                 not observed.down,
-                f"silent: {listed(observed.down) or 'none'}",
+                f"silent: {listed(observed.down)}",
                 "every member answers",
                 hint="start it or remove it first; etcd accepts a new member meanwhile only from 3.5.30 and 3.6.11 on",
                 overridable=True,

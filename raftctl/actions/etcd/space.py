@@ -8,23 +8,22 @@ import re
 from typing import Final, NamedTuple
 
 from raftctl.actions.action import Action
+from raftctl.actions.digest_comparison import WAIT_S_MAX
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
-from raftctl.checks.etcd.rebuild import data_agrees
+from raftctl.checks.etcd.rebuild import alarm_names, data_agrees
+from raftctl.checks.etcd.space import defragment_rules
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
-from raftctl.cluster.models import ActionReply, EtcdStatus, NodeStatus
+from raftctl.cluster.models import EtcdStatus, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
 from raftctl.text import human_bytes, listed, printable
 
-LAG_MAX: Final = 100
-"""Defragmenting a member while another one catches up has corrupted data before etcd 3.5.23."""
 _THRESHOLD: Final = re.compile(
     r"(?P<number>\d{1,12}(?:\.\d{1,6})?) ?(?:(?P<percent>%)|(?P<unit>[KMG])(?P<binary>i)?B?)", re.IGNORECASE | re.ASCII
 )
-_HASH_WAIT_S: Final = 600.0
 
 
 def compact(client: EtcdClient, observed: Observation, upto: int) -> Action:
@@ -85,13 +84,6 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
     chosen = sorted((status for status in voters if node in {None, status.node_id}), key=lambda one: one.leads)
     if not chosen:
         raise CtlError("node_not_found", f"no member {node} answers", hint="see: raftctl nodes")
-    lags = {other: target.lag for status in observed.statuses for other, target in (status.replication or {}).items()}
-    slow = [other for other, lag in lags.items() if lag > LAG_MAX]
-    rules = [
-        has_leader(observed),
-        finding("all-answer", not observed.down, f"silent: {listed(observed.down) or 'none'}", "every member answers"),
-        finding("all-caught-up", not slow, f"behind: {listed(slow) or 'none'}", f"at most {LAG_MAX} entries behind"),
-    ]
 
     def action(status: NodeStatus) -> Action:
         size = human_bytes(_etcd(status).size_bytes)
@@ -105,7 +97,7 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
             cluster=observed.cluster,
             send=lambda: client.defragment(status.node_id),
             seen=lambda _after: None,
-            findings=rules,
+            findings=defragment_rules(observed),
             steps=[f"{first}node {status.node_id} serves nothing while it rewrites its database of {size}"],
         )
 
@@ -122,11 +114,6 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
         if (etcd := _etcd(status)).quota_bytes and etcd.in_use_bytes > QUOTA_SHARE_MAX * etcd.quota_bytes
     ]
     revision = _etcd(observed.leader).revision if observed.leader is not None else "REVISION"
-    text = listed([code if node is None else f"{code} of node {node}" for node, code in alarms]) or "none"
-
-    def send() -> ActionReply:
-        return client.clear_alarms(alarms)
-
     return Action(
         name="clear_alarms",
         what=f"clearing the alarms of cluster {observed.cluster}",
@@ -134,21 +121,21 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
         requested={"alarms": [{"node": node, "alarm": code} for node, code in alarms]},
         tier=Tier.MODERATE if alarms else Tier.MILD,
         cluster=observed.cluster,
-        send=send,
+        send=lambda: client.clear_alarms(alarms),
         seen=lambda after: None if any(status.alarms for status in after.statuses) else "there is no alarm",
         findings=[
             has_leader(observed),
             finding(
                 "space-free",
                 not full,
-                listed(full) or "enough",
+                listed(full) if full else "enough",
                 f"less than {QUOTA_SHARE_MAX:.0%} of the quota in use",
                 hint=f"raftctl compact --upto {revision}, then raftctl defragment; if that frees too little, "
                 "delete keys and repeat both, or start the members with a larger --quota-backend-bytes",
             ),
             _has_equal_data(client, observed, is_doubted=any(code == "corrupt" for _node, code in alarms)),
         ],
-        steps=[f"alarms: {text}"],
+        steps=[f"alarms: {alarm_names(alarm for status in observed.statuses for alarm in status.alarms)}"],
     )
 
 
@@ -158,7 +145,7 @@ def _has_equal_data(client: EtcdClient, observed: Observation, *, is_doubted: bo
         return finding("data-agrees", True, "corrupt: none", threshold, overridable=True)
     voters = [status.node_id for status in observed.of_members if status.node_id in observed.membership.voters]
     silent = {node: CtlError("unreachable", "it does not answer") for node in observed.down}
-    return data_agrees({**client.digests(voters, None, wait_s=_HASH_WAIT_S), **silent}, threshold, overridable=True)
+    return data_agrees({**client.digests(voters, None, wait_s=WAIT_S_MAX), **silent}, threshold, overridable=True)
 
 
 def _etcd(status: NodeStatus) -> EtcdStatus:

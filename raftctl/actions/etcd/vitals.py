@@ -24,12 +24,18 @@ _READ_FOR_S: Final = 1.0
 """A cluster in trouble should not be given more work than the question is worth."""
 
 
-def vitals_of(session: Session, observed: Observation) -> Vitals:
-    """Return what the members tell. What cannot be found out is left empty."""
+def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> Vitals:
+    """Return what the members tell. What cannot be found out is left empty.
+
+    Args:
+        only_judged: leave out what is shown, and read by no rule: usage, and this machine's certificates.
+    """
     client = cast("EtcdClient", session.client)
     nodes = [status.node_id for status in observed.of_members]
-    metrics = dict(zip(nodes, call_all(client.metrics, nodes), strict=True))
-    certificates = [*_own_certificates(session), *_served_certificates(session, client, observed)]
+    metrics = {node: one for node, one in zip(nodes, call_all(client.metrics, nodes), strict=True) if one is not None}
+    served = _served_certificates(session, client, observed)
+    if only_judged:
+        return Vitals(metrics=metrics, certificates=served)
     usage: list[PrefixUsage] = []
     why = "no member answers"
     if source := min(observed.of_members, key=lambda one: (observed.lag(one.node_id) or 0, one.leads), default=None):
@@ -39,8 +45,7 @@ def vitals_of(session: Session, observed: Observation) -> Vitals:
             usage, why = client.usage(source.node_id, read_for_s), ""
         except CtlError as error:
             why = error.message
-    served = {node: one for node, one in metrics.items() if one is not None}
-    return Vitals(usage=usage, usage_error=why, metrics=served, certificates=certificates)
+    return Vitals(usage=usage, usage_error=why, metrics=metrics, certificates=[*_own_certificates(session), *served])
 
 
 def _own_certificates(session: Session) -> Iterator[CertificateInUse]:
@@ -56,7 +61,7 @@ def _served_certificates(session: Session, client: EtcdClient, observed: Observa
     settings = session.settings
     files = Tls(settings.cacert, settings.cert, settings.key, direct=True)
     places = [(node.node_id, "server", node.management) for node in observed.nodes]
-    places += [(node, "peer", url) for node, url in client.peer_urls.items()]
+    places += [(node, "peer", url) for node, one in sorted(client.listed_members().items()) for url in one.peer_urls[:1]]
 
     def ask(place: tuple[int | None, str, str]) -> CertificateInUse:
         with contextlib.suppress(NotSentError):

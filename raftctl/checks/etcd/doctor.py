@@ -14,7 +14,7 @@ from typing import Final
 from raft_engine.common.certificates import renewal_due, seconds
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
-from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader, to_restore_quorum
+from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.text import expiry, human_bytes, human_ms, human_seconds, listed, node_list, printable
@@ -79,17 +79,14 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
-    if facts.now.leader is None and facts.now.statuses and not facts.now.quorum.unknown:
+    if facts.now.leader is None and facts.now.statuses and not (facts.now.quorum.unknown or facts.now.doubt_of_lost_quorum):
         evidence, fix = no_leader(facts.now)
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=fix)
 
 
 def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
-    quorum = facts.now.quorum
-    if quorum.is_lost:
-        evidence = f"{quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed: writes are impossible"
-        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=to_restore_quorum(facts.now))
-    elif facts.now.nodes and all(node.error is not None and node.error.code == "unreachable" for node in facts.now.nodes):
+    yield from doctor_cluster_rules.RULES["quorum"](facts)
+    if facts.now.nodes and all(node.error is not None and node.error.code == "unreachable" for node in facts.now.nodes):
         evidence = "no member answers; one that was started without a quorum does not until there is one"
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=FROM_A_DATABASE)
 

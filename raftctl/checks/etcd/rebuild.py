@@ -6,14 +6,14 @@ server/etcdserver/api/membership.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown
 from raftctl.checks.limits import LAG_MAX
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.recovery_advice import IF_ALL_CORRUPT, TO_RESTORE_ETCD
 from raftctl.checks.trigger_rules import has_leader
-from raftctl.cluster.models import DigestReply
+from raftctl.cluster.models import Alarm, DigestReply
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.text import counted, listed
@@ -30,12 +30,8 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
     twice = sorted({place for place in places if places.count(place) > 1})
     others = [status for status in observed.of_members if status.node_id != target]
     behind = [status.node_id for status in others if (observed.lag(status.node_id) or 0) > LAG_MAX]
-    alarms = [
-        alarm.code if alarm.node is None else f"{alarm.code} of node {alarm.node}"
-        for status in observed.of_members
-        for alarm in status.alarms
-        if alarm.node != target and alarm.code != "corrupt"  # etcd may blame the wrong one; data-agrees does not
-    ]
+    # etcd may blame the wrong one for corruption; data-agrees does not
+    alarms = [one for status in observed.of_members for one in status.alarms if one.node != target and one.code != "corrupt"]
     return [
         has_leader(observed),
         finding(
@@ -48,20 +44,24 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
         finding(
             "members-settled",
             not membership.learners and not twice,
-            f"learners: {listed(membership.learners) or 'none'}; peer URLs twice: {listed(twice) or 'none'}",
+            f"learners: {listed(membership.learners)}; peer URLs twice: {listed(twice)}",
             "no learner, and every peer URL once",
             hint="raftctl doctor names what is left over",
         ),
         finding(
             "others-healthy",
             not behind and not alarms,
-            f"behind: {listed(behind) or 'none'}; alarms: {listed(alarms) or 'none'}",
+            f"behind: {listed(behind)}; alarms: {alarm_names(alarms)}",
             f"the others are at most {LAG_MAX} entries behind and have no alarm",
             hint="raftctl doctor",
         ),
         data_agrees(digests, "the others have the same data: otherwise it is unknown which is right"),
         no_lock(observed, target, lock_holder),
     ]
+
+
+def alarm_names(alarms: Iterable[Alarm]) -> str:
+    return listed(alarm.code if alarm.node is None else f"{alarm.code} of node {alarm.node}" for alarm in alarms)
 
 
 def data_agrees(digests: Digests, threshold: str, *, overridable: bool = False) -> Finding:
@@ -74,5 +74,5 @@ def data_agrees(digests: Digests, threshold: str, *, overridable: bool = False) 
         return finding(
             "data-agrees", len(hashes) == 1, measured, threshold, hint=f"{hint}; {IF_ALL_CORRUPT}", overridable=overridable
         )
-    why = f"no hash of {listed(missing) or 'any member'}"
+    why = f"no hash of {listed(missing) if missing else 'any member'}"
     return unknown("data-agrees", why, threshold, hint=hint, overridable=overridable)

@@ -45,7 +45,7 @@ def liveness_rules(observed: Observation, listening: Mapping[int, str], restored
     return [
         unknown("members-known", f"something runs at {listed(mute)}", wanted, hint=hint, overridable=True)
         if mute
-        else finding("members-known", True, f"running: {listed(listening) or 'none'}", wanted, overridable=True),
+        else finding("members-known", True, f"running: {listed(listening)}", wanted, overridable=True),
         finding(
             "left-out-stopped",
             not left,
@@ -77,7 +77,7 @@ def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: str
         finding(
             "etcdutl-fits",
             fits,
-            f"etcdutl {version}; members: {listed(theirs) or 'unknown'}",
+            f"etcdutl {version}; members: {listed(theirs) if theirs else 'unknown'}",
             "the same minor version, or 3.5 for 3.4",
             hint=hint,
             overridable=True,

@@ -33,11 +33,16 @@ _OF_TLS: Final = re.compile(r"SSL|TSI|[Hh]andshake|verification")
 _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNORECASE)
 _PROBE_TIMEOUT_S: Final = 2.0
 _LOG_IN_S: Final = 3.0
+_MAY_BE_DONE: Final = "it may have been carried out; see: raftctl status"
+_SILENT: Final = "it may hang, or was started without a quorum: check its log, and start the other members"
 _LOGIN: Final = "see --user with --password-file, and --cert with --key"
-_NO_LOGIN: Final = "start the members that are down; a client certificate needs no login: --cert FILE --key FILE"
+_NO_LEADER: Final = (
+    "no_leader",
+    "runs, but the login timed out: it needs a leader, so the quorum may be lost",
+    "start the members that are down; a client certificate needs no login: --cert FILE --key FILE",
+)
+_NO_VOTER: Final = ("not_an_endpoint", "needs a login, which a learner cannot give", "name a voter: --endpoint URL")
 _BY_TEXT: Final = (
-    ("timed out", "outcome_unknown", "it may have been carried out; see: raftctl status"),
-    ("server stopped", "outcome_unknown", "it may have been carried out; see: raftctl status"),
     ("no leader", "no_leader", "see: raftctl doctor"),
     ("leader changed", "no_leader", "run the command again"),
     ("not leader", "not_leader", "leadership has moved; run the command again"),
@@ -67,10 +72,8 @@ class Login:
         self.token = ""
         self.not_before = 0.0
         """When it is worth trying to log in again."""
-        self.lacks_leader = False
-        """Whether the last login got no answer, as happens without a leader."""
-        self.lacks_voter = False
-        """Whether only learners answered the last login; they check no password."""
+        self.obstacle: tuple[str, str, str] | None = None
+        """Why the last login gave no token: error code, what to say of the member, and a hint."""
 
 
 class Channels:
@@ -136,12 +139,9 @@ class Channels:
                 return call(request, timeout=limit_s, metadata=self._metadata(url))
             except self._grpc.RpcError as error:
                 failed = self._error(error, url, limit_s, is_change=is_change)
-                if self._login is not None and self._login.lacks_leader and "user name is empty" in failed.message:
-                    message = f"{url} runs, but the login timed out: it needs a leader, so the quorum may be lost"
-                    raise CtlError("no_leader", message, hint=_NO_LOGIN) from None
-                if self._login is not None and self._login.lacks_voter and "user name is empty" in failed.message:
-                    message = f"{url} needs a login, which a learner cannot give"
-                    raise CtlError("not_an_endpoint", message, hint="name a voter: --endpoint URL") from None
+                if self._login is not None and self._login.obstacle and "user name is empty" in failed.message:
+                    code, text, hint = self._login.obstacle
+                    raise CtlError(code, f"{url} {text}", hint=hint) from None
                 if failed.code != "unauthorized" or self._login is None or not used or is_last:
                     raise failed from None
                 with self._lock:  # a token ends after some idle minutes
@@ -169,7 +169,7 @@ class Channels:
         down. Without a leader no client can log in, but many versions report their status without a
         login.
         """
-        has_met_learner = login.lacks_voter = False
+        has_met_learner = False
         for place in dict.fromkeys((url, *self._open)):
             call = self._channel(place).unary_unary("/etcdserverpb.Auth/Authenticate")
             try:
@@ -183,12 +183,12 @@ class Channels:
                 if failed.code in {"unauthorized", "forbidden"} and "not enabled" not in failed.message:
                     raise failed from None
                 login.not_before = time.monotonic() + _LOG_IN_S
-                login.lacks_leader = failed.code in {"unreachable", "no_leader"}
+                login.obstacle = _NO_LEADER if failed.code in {"unreachable", "no_leader"} else None
             else:
-                login.lacks_leader = False
+                login.obstacle = None
                 login.token = "".join(texts(decode(reply), 2)[-1:])
             return
-        login.lacks_voter = has_met_learner
+        login.obstacle = _NO_VOTER if has_met_learner else None
 
     def _channel(self, url: str) -> Any:
         if url not in self._open:
@@ -225,16 +225,16 @@ class Channels:
     def _error(self, error: Any, url: str, within_s: float, *, is_change: bool) -> CtlError:
         code = error.code().name
         message = _PLACE.sub("", printable(str(error.details() or code)).rpartition("last error: ")[2])[:_TEXT_MAX]
+        kind, hint = ("outcome_unknown", _MAY_BE_DONE) if is_change else ("unreachable", _SILENT)
         if code == "DEADLINE_EXCEEDED":
-            kind = "outcome_unknown" if is_change else "unreachable"
-            return CtlError(kind, f"{url} did not reply within {within_s:.3g} s", hint="see: raftctl status")
+            return CtlError(kind, f"{url} did not reply within {within_s:.3g} s", hint=hint)
         if code == "UNIMPLEMENTED":
             return CtlError(
                 "not_an_endpoint", f"{url} has no such call: {message}", hint="is it a client URL of etcd 3.4 or later?"
             )
         if "etcdserver" not in message and code == "UNAVAILABLE":
             if is_change and not _NOT_SENT.search(error.details() or ""):
-                return CtlError("outcome_unknown", f"{url} sent no reply: {message}", hint="see: raftctl status")
+                return CtlError(kind, f"{url} sent no reply: {message}", hint=hint)
             if "Socket closed" in message:
                 other = "http" if url.startswith("https:") else "https"
                 return CtlError("unreachable", f"{url} closed the connection", hint=f"it may need {other} in its URL")
@@ -242,10 +242,9 @@ class Channels:
                 return why
             hint = "is it running, and a client URL of etcd? with certificates: --cacert, --cert, --key"
             return CtlError("unreachable", f"{url}: {message}", hint=hint)
-        for part, known, hint in _BY_TEXT:
+        for part, known, advice in (("timed out", kind, hint), ("server stopped", kind, hint), *_BY_TEXT):
             if part in message:
-                known = "unreachable" if known == "outcome_unknown" and not is_change else known  # noqa: PLW2901
-                return CtlError(known, f"{url}: {message}", hint=hint)
+                return CtlError(known, f"{url}: {message}", hint=advice)
         if code in {"UNAUTHENTICATED", "PERMISSION_DENIED"}:
             return CtlError("unauthorized" if code == "UNAUTHENTICATED" else "forbidden", f"{url}: {message}", hint=_LOGIN)
         return CtlError("refused", f"{url}: {message}")
@@ -254,13 +253,10 @@ class Channels:
     def _http(self) -> Http:
         return Http(
             request_timeout_s=_PROBE_TIMEOUT_S,
-            poll_timeout_s=_PROBE_TIMEOUT_S,
             deadline=self._deadline,
-            token=None,
             tls=self._tls,
             read_only=True,
             verbose=self._verbose,
-            changes=self._changes,
         )
 
     def _why_no_tls(self, url: str) -> CtlError | None:

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -11,14 +12,16 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 import msgspec
 
 from raft_engine.common.backup_record import RECORD_KEY
+from raftctl.checks.etcd.space import LAG_MAX
+from raftctl.checks.trigger_rules import best_successor
 from raftctl.client.etcd.alarms import NUMBERS, code_of
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.etcd.messages import Member, Status, hash_of, header_of, members_of, status_of
-from raftctl.client.etcd.naming import node_named, options_to_join
+from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import blobs, decode, encode, number
 from raftctl.client.etcd.usage import usage_of
-from raftctl.client.parallel import call_all
+from raftctl.client.parallel import ask_each
 from raftctl.client.server_sent_events import RawEvent
 from raftctl.cluster import models
 from raftctl.cluster.etcd_vitals import Metrics, PrefixUsage
@@ -38,8 +41,8 @@ _REWRITE_S: Final = 600.0
 _ELECTED_S: Final = 30.0
 _SETTLED_S: Final = 8.0
 """etcd refuses a new member for 5 s after another one has returned."""
-_LAG_MAX: Final = 100
-_PASSING: Final = frozenset({"no_leader", "not_leader", "unreachable", "refused"})
+_PASSING: Final = frozenset({"no_leader", "not_leader", "unreachable", "refused", "outcome_unknown"})
+"""After these errors the same call may soon be accepted."""
 
 
 class EtcdClient:
@@ -48,6 +51,7 @@ class EtcdClient:
     def __init__(self, channels: Channels, poller: Poller, *, request_timeout_s: float, poll_timeout_s: float) -> None:
         self._channels = channels
         self._poller = poller
+        self.identity = poller.identity
         self._request_timeout_s = request_timeout_s
         self._poll_timeout_s = poll_timeout_s
         self._seen: Observation | None = None
@@ -77,25 +81,15 @@ class EtcdClient:
         self._seen = self._poller.observe(within_s)
         return self._seen
 
-    def resume(self, cluster_id: str, urls: Sequence[str]) -> None:
-        """Also look for a cluster where the journal of a run has seen its members."""
-        self._poller.identity.resume(cluster_id, urls)
-
     def follow(self, cluster_id: str, urls: Sequence[str]) -> None:
         """Work with the cluster that a restore has made, and let the context remember it."""
-        self._poller.identity.follow(cluster_id, urls)
+        self.identity.follow(cluster_id, urls)
         self.observe(full_timeout_for=ALL_NODES)
 
     def listed_members(self) -> dict[int, Member]:
         """Return the members by number, as last listed, also without a quorum."""
         poller = self._poller
         return {node: msgspec.structs.replace(one, client_urls=poller.urls_of(one)) for node, one in poller.members.items()}
-
-    def node_named(self, typed: str) -> int:
-        """Return the number of the member that a person means, among those last listed. Raises:
-        CtlError: usage, not_found_here.
-        """
-        return node_named(typed, self._poller.members)
 
     def status(self, node: int) -> NodeStatus:
         observed = self.observe(full_timeout_for=(node,))
@@ -107,13 +101,8 @@ class EtcdClient:
     def heartbeat(self, *, wait_s: float) -> ActionReply:
         """A linearizable read at the leader, for which it asks a quorum."""
         leader = self._leader()
-        request = encode({1: b"\0", 3: 1, 8: 1})
-        self._channels.read(self._poller.urls[leader.node_id], "KV/Range", request, within_s=max(wait_s, _CALL_S))
-        text = f"a quorum confirmed that node {leader.node_id} leads term {leader.term}"
-        return ActionReply(
-            action="heartbeat", node=leader.node_id, changed=True, observed=True, detail=text, leader=leader.node_id,
-            term=leader.term,
-        )  # fmt: skip
+        self._ask(leader.node_id, "KV/Range", encode({1: b"\0", 3: 1, 8: 1}), max(wait_s, _CALL_S))
+        return _done("heartbeat", leader, f"a quorum confirmed that node {leader.node_id} leads term {leader.term}")
 
     def transfer_leader(self, to: int, *, expect: Expect | None, wait_s: float) -> ActionReply:
         """Ask the leader to hand over. While the target is silent, the old leader goes on, and the
@@ -123,21 +112,11 @@ class EtcdClient:
         if expect is not None and expect.leader not in {None, leader.node_id}:
             message = f"node {leader.node_id} leads now, not node {expect.leader}"
             raise CtlError("leadership_lost", message, hint="run the command again")
-        request = encode({1: self._poller.ids[to]})
-        url = self._poller.urls[leader.node_id]
-        self._channels.change(url, "Maintenance/MoveLeader", request, within_s=max(wait_s, _CALL_S))
+        self._change("Maintenance/MoveLeader", encode({1: self._poller.members[to].id}), wait_s)
         return ActionReply(
             action="transfer_leader", node=leader.node_id, requested={"to": to}, changed=True, detail="the leader agreed",
             term=leader.term,
         )  # fmt: skip
-
-    def _leader(self, *, refresh: bool = False) -> NodeStatus:
-        """Return the leader, as last seen or polled again. Raises: CtlError: no_leader."""
-        observed = self.observe() if refresh or self._seen is None else self._seen
-        leader = observed.leader or self.observe(full_timeout_for=range(1)).leader
-        if leader is None:
-            raise CtlError("no_leader", "no member of etcd leads", hint="raftctl doctor")
-        return leader
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
         """Return etcd's own hash (CRC-32C) of each member at one revision, with the revision of its
@@ -146,33 +125,17 @@ class EtcdClient:
         For the revision of a compaction etcd has no hash, or one that it cached before compacting
         and forgets at a restart. So every other try asks for the present revision, 0.
         """
-        urls = {node: self._poller.urls[node] for node in nodes}
-        within_s = max(wait_s, self._request_timeout_s)
 
-        def revision(url: str) -> int | CtlError:
-            try:
-                reply = self._channels.read(url, "Maintenance/Status", within_s=self._request_timeout_s)
-            except CtlError as error:
-                return error
-            return status_of(reply).header.revision
+        def ask(revision: int, node: int) -> DigestReply:
+            reply = self._ask(node, "Maintenance/HashKV", encode({1: revision}), max(wait_s, self._request_timeout_s))
+            return DigestReply(revision or header_of(reply).revision, hash_of(reply), "crc32c")
 
         found: dict[int, DigestReply | CtlError] = {}
         for attempt in range(_TRIES_MAX):
             known = [at] if at is not None else []
             if at is None and attempt % 2 == 0:
-                known = [one for one in call_all(revision, list(urls.values())) if isinstance(one, int)]
-            revision_now = min(known, default=0)
-
-            def ask(node: int, revision: int = revision_now) -> DigestReply | CtlError:
-                request = encode({1: revision})
-                try:
-                    reply = self._channels.read(urls[node], "Maintenance/HashKV", request, within_s=within_s)
-                except CtlError as error:
-                    return error
-                own = hash_of(reply)
-                return DigestReply(revision or header_of(reply).revision, f"{own.hash:08x}-{own.compacted}", "crc32c")
-
-            found = _comparable(dict(zip(nodes, call_all(ask, nodes), strict=True)))
+                known = [one.header.revision for one in ask_each(self._status, nodes).values() if isinstance(one, Status)]
+            found = _comparable(ask_each(functools.partial(ask, min(known, default=0)), nodes))
             if not any(isinstance(reply, CtlError) and reply.code == "digest_not_available" for reply in found.values()):
                 break
         return found
@@ -182,11 +145,6 @@ class EtcdClient:
 
     def metrics(self, node: int) -> Metrics | None:
         return self._channels.metrics(self._poller.urls[node], self._poll_timeout_s)
-
-    @property
-    def peer_urls(self) -> dict[int, str]:
-        """The first peer URL of each member, as last listed."""
-        return {node: url for node, member in sorted(self._poller.members.items()) for url in member.peer_urls[:1]}
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:  # noqa: ARG002 (etcd reports no time)
         return {}
@@ -198,13 +156,12 @@ class EtcdClient:
             url = self._poller.urls.get(node)
             if url is None:
                 raise CtlError("unreachable", f"node {node} does not answer")
-            reported = status_of(self._channels.read(url, "Maintenance/Status", within_s=self._request_timeout_s))
-            numbers = {member: number for number, member in self._poller.ids.items()}
+            reported = self._status_at(url)
             leads = reported.leader == reported.header.member
             state = "leader" if leads else "learner" if reported.is_learner else "follower"
             alarms = sorted(name.lower() for member, name in reported.alarms if member == reported.header.member)
             now: dict[str, object] = {
-                "leader": {"leader": numbers.get(reported.leader), "term": reported.term, "state": state},
+                "leader": {"leader": self._poller.numbers.get(reported.leader), "term": reported.term, "state": state},
                 "term": {"term": reported.term},
                 "alarm": alarms,
             }
@@ -231,45 +188,44 @@ class EtcdClient:
             try:
                 self.add_urls([peer_url], as_learner=True)
             except CtlError as error:
-                if not self.may_pass(error) or not again():
+                if error.code not in _PASSING or not again():
                     raise
             members = self.members()
-        initial = ",".join(
-            f"{name if member.id == added.id else member.name}={url}" for member in members for url in member.peer_urls
+        initial = initial_cluster_of(members, {added.id: name})
+        text = (
+            f"added {name} with the id {added.id:x}; start it with an empty directory and: {options_to_join(name, initial)}"
         )
-        options = options_to_join(name, initial)
-        text = f"added {name} with the id {added.id:x}; start it with an empty directory and: {options}"
         return _done("add_learner", leader, text, effective={"id": f"{added.id:x}", "initial_cluster": initial})
 
-    def set_voters(self, voters: Sequence[int], *, retain: bool, expect: Expect | None, wait_s: float) -> ActionReply:  # noqa: ARG002 (etcd checks neither)
+    def add_urls(self, peer_urls: Sequence[str], *, as_learner: bool) -> None:
+        """Add one member that is reached at all these URLs."""
+        self._change("Cluster/MemberAdd", encode({1: peer_urls, 2: int(as_learner)}))
+
+    def set_voters(self, voters: Sequence[int], *, retain: bool, expect: Expect | None, wait_s: float) -> ActionReply:  # noqa: ARG002 (etcd demotes no voter)
         """Promote the learners among `voters`."""
-        leader = self._leader()
+        leader = self._leader_as_planned(expect)
         for node in sorted({*voters} & {*leader.membership.learners}):
-            request = encode({1: self._poller.ids[node]})
-            self._channels.change(self._url(leader), "Cluster/MemberPromote", request, within_s=max(wait_s, _CALL_S))
+            self._change("Cluster/MemberPromote", encode({1: self._poller.members[node].id}), wait_s)
         return ActionReply(action="change_voters", node=leader.node_id, changed=True, detail="etcd agreed", term=leader.term)
 
-    def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> ActionReply:  # noqa: ARG002 (etcd checks none)
+    def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> ActionReply:
         """Remove a member; a leader hands over first."""
+        request = encode({1: self._poller.members[node].id})
+        self._leader_as_planned(expect)
         leader = self._away_from(node)
-        request = encode({1: self._poller.ids[node]})
-        self._channels.change(self._url(leader), "Cluster/MemberRemove", request, within_s=max(wait_s, _CALL_S))
+        self._change("Cluster/MemberRemove", request, wait_s)
         return ActionReply(action="remove_member", node=leader.node_id, changed=True, detail="etcd agreed", term=leader.term)
 
-    def hand_over(self, node: int) -> None:
-        """Make another voter lead, if this one does."""
-        self._away_from(node)
-
     def members(self) -> tuple[Member, ...]:
-        """Return the members that the leader knows."""
-        url = self._url(self._leader(refresh=True))
-        return members_of(self._channels.read(url, "Cluster/MemberList", encode({1: 1}), within_s=_CALL_S))
+        """Return the members that the present leader knows."""
+        self.observe()
+        return members_of(self._read("Cluster/MemberList", encode({1: 1})))
 
     def place_of(self, node: int) -> dict[str, Any]:
-        """Return name, id and URLs of a member, to rebuild it. Raises: CtlError: refused, it has
+        """Return name, id and URLs of a member as last listed. Raises: CtlError: refused, it has
         never started.
         """
-        member = next(one for one in self.members() if one.id == self._poller.ids[node])
+        member = self._poller.members[node]
         if not member.name:
             raise CtlError("refused", f"node {node} has never started", hint=f"start it, or: raftctl member remove {node}")
         return {
@@ -280,54 +236,23 @@ class EtcdClient:
             "client_url": self._poller.urls.get(node) or self._poller.urls_of(member)[0],
         }
 
-    def remove_id(self, member_id: int) -> None:
-        """Remove a member by its id; one that is gone already is no error."""
-        try:
-            self._channels.change(
-                self._url(self._leader(refresh=True)), "Cluster/MemberRemove", encode({1: member_id}), within_s=_CALL_S
-            )
-        except CtlError as error:
-            if error.code != "node_not_found" and not error.outcome_unknown:
-                raise
-
-    def add_urls(self, peer_urls: Sequence[str], *, as_learner: bool) -> None:
-        """Add one member that is reached at all these URLs."""
-        request = encode({1: peer_urls, 2: int(as_learner)})
-        self._channels.change(self._url(self._leader(refresh=True)), "Cluster/MemberAdd", request, within_s=_CALL_S)
-
-    def promote_if_ready(self, node: int) -> None:
-        """Promote a learner, unless etcd finds that it lacks too much."""
-        request = encode({1: self._poller.ids[node]})
-        try:
-            self._channels.change(self._url(self._leader()), "Cluster/MemberPromote", request, within_s=_CALL_S)
-        except CtlError as error:
-            if not self.may_pass(error):
-                raise
-
-    @staticmethod
-    def may_pass(error: CtlError) -> bool:
-        """Whether the same call may soon be accepted: members elect a leader, or one is not ready
-        yet.
-        """
-        return error.code in _PASSING or error.outcome_unknown
-
     def is_silent(self, url: str) -> bool:
         try:
-            self._ask_status(url)
+            self._status_at(url)
         except CtlError as error:
             return error.code == "unreachable"
         return False
 
     def answers_as(self, url: str, member_id: int) -> bool:
         try:
-            return self._ask_status(url).header.member == member_id
+            return self._status_at(url).header.member == member_id
         except CtlError:
             return False
 
     def cluster_at(self, url: str) -> str | None:
         """Return the id of the cluster that answers at a URL. Raises: CtlError: it refuses this user."""
         try:
-            return f"{self._ask_status(url).header.cluster:x}"
+            return f"{self._status_at(url).header.cluster:x}"
         except CtlError as error:
             if error.code in {"unauthorized", "forbidden"}:
                 raise
@@ -336,7 +261,7 @@ class EtcdClient:
     # -- keys: the lock of runbooks ----------------------------------------------------------------
 
     def kv_get(self, key: bytes, *, consistency: str) -> models.Value:  # noqa: ARG002 (always linearizable)
-        reply = decode(self._channels.read(self._url(self._leader()), "KV/Range", encode({1: key}), within_s=_CALL_S))
+        reply = decode(self._read("KV/Range", encode({1: key})))
         found = [decode(item) for item in blobs(reply, 2)]
         if not found:
             raise CtlError("key_not_found", f"there is no key {key.decode('utf-8', 'replace')}")
@@ -362,8 +287,7 @@ class EtcdClient:
         precondition_failed.
         """
         compare = encode({2: 1, 3: key}) if revision is None else encode({2: 2, 3: key, 6: revision})
-        request = encode({1: compare, 2: operation})
-        reply = self._channels.change(self._url(self._leader()), "KV/Txn", request, within_s=_CALL_S)
+        reply = self._change("KV/Txn", encode({1: compare, 2: operation}))
         if not number(decode(reply), 2):
             raise CtlError("precondition_failed", "the key was changed meanwhile")
         return models.WriteReply(revision=header_of(reply).revision)
@@ -377,7 +301,7 @@ class EtcdClient:
         others = observed.up_without(node)
         if leader.node_id != node or not others:
             return leader
-        self.transfer_leader(min(others, key=lambda one: (observed.lag(one) or 0, one)), expect=None, wait_s=_CALL_S)
+        self.transfer_leader(best_successor(observed, others), expect=None, wait_s=_CALL_S)
         again = poll(_ELECTED_S)
         while (now := self.observe().leader) is None or now.node_id == node:
             if not again():
@@ -388,18 +312,16 @@ class EtcdClient:
 
     def usage(self, node: int, read_for_s: float) -> list[PrefixUsage]:
         """Return keys and bytes by prefix, as one member has them; it needs no quorum."""
-        url = self._poller.urls[node]
-        return usage_of(lambda request: self._channels.read(url, "KV/Range", request, within_s=_CALL_S), read_for_s)
+        return usage_of(functools.partial(self._ask, node, "KV/Range"), read_for_s)
 
     def compact(self, upto: int) -> ActionReply:
         """Delete old revisions. After a lost reply it is asked again, and says if it was done.
         Raises: CtlError: not_observed, the second reply was lost too.
         """
         leader = self._leader()
-        request = encode({1: upto, 2: 1})
         for is_again in (False, True):
             try:
-                self._channels.change(self._url(leader), "KV/Compact", request, within_s=_REWRITE_S)
+                self._change("KV/Compact", encode({1: upto, 2: 1}), _REWRITE_S)
             except CtlError as error:
                 if "has been compacted" in error.message:
                     if is_again:
@@ -419,10 +341,9 @@ class EtcdClient:
         not_observed, it may still be at it.
         """
         self._away_from(node)
-        url = self._poller.urls[node]
-        before = self._ask_status(url).size_bytes
+        before = self._status(node).size_bytes
         try:
-            self._channels.change(url, "Maintenance/Defragment", within_s=_REWRITE_S)
+            self._channels.change(self._poller.urls[node], "Maintenance/Defragment", within_s=_REWRITE_S)
         except CtlError as error:
             if not error.outcome_unknown:
                 raise
@@ -431,10 +352,10 @@ class EtcdClient:
                 "not_observed", f"node {node} may still be rewriting its database: {error.message}", hint=hint
             ) from error
         again = poll(_ELECTED_S)
-        while (lag := self.observe().lag(node)) is None or lag > _LAG_MAX:
+        while (lag := self.observe().lag(node)) is None or lag > LAG_MAX:
             if not again():
                 raise CtlError("not_observed", f"node {node} is defragmented, but has not caught up", hint="raftctl status")
-        after = self._ask_status(url).size_bytes
+        after = self._status(node).size_bytes
         leader = self._leader()
         message = f"its database had {human_bytes(before)}, and has {human_bytes(after)}"
         return _done("defragment", leader, message, node=node, effective={"size_bytes": after, "size_bytes_before": before})
@@ -444,54 +365,80 @@ class EtcdClient:
         no key. Raises: CtlError: writes are still refused.
         """
         leader = self._leader()
-        numbers = {member: number for number, member in self._poller.ids.items()}
-        cleared = self._clear(lambda member, name: code_of(member, name, numbers) in alarms)
-        self._channels.change(self._url(leader), "Lease/LeaseGrant", encode({1: 1}), within_s=_CALL_S)
+        cleared = self.clear_alarms_if(lambda member, name: code_of(member, name, self._poller.numbers) in alarms)
+        self._change("Lease/LeaseGrant", encode({1: 1}))
         what = f"cleared {counted(cleared, 'alarm')}" if cleared else "there was no alarm"
-        text = f"{what}; writes are accepted"
-        return _done("clear_alarms", leader, text)
+        return _done("clear_alarms", leader, f"{what}; writes are accepted")
 
-    def clear_alarms_of(self, member_id: int) -> None:
-        """Clear the alarms of a member that was removed: etcd keeps them, and refuses writes. Those
-        of different data may name any member or none, and end when the one that differed is gone.
-        """
-        self._clear(lambda member, name: member == member_id or name == "corrupt")
-
-    def clear_inherited_alarms(self) -> int:
-        """Clear the alarms that a snapshot has brought along; return how many there were."""
-        return self._clear(lambda member, _name: member not in self._poller.ids.values())
-
-    def _clear(self, is_meant: Callable[[int, str], bool]) -> int:
+    def clear_alarms_if(self, is_meant: Callable[[int, str], bool]) -> int:
         """Return how many alarms were cleared. `is_meant` gets the id of the member and the
         name.
         """
-        url, count = self._url(self._leader(refresh=True)), 0
-        for data in blobs(decode(self._channels.read(url, "Maintenance/Alarm", within_s=_CALL_S)), 2):
+        self.observe()
+        count = 0
+        for data in blobs(decode(self._read("Maintenance/Alarm")), 2):
             member, kind = (number(decode(data), field) for field in (1, 2))
             if is_meant(member, NUMBERS.get(kind, "")):
-                request = encode({1: 2, 2: member, 3: kind})
-                self._channels.change(url, "Maintenance/Alarm", request, within_s=_CALL_S)
+                self._change("Maintenance/Alarm", encode({1: 2, 2: member, 3: kind}))
                 count += 1
         return count
 
     def confirmed_revision(self, node: int) -> int | None:
         """Return a member's revision once it has every acknowledged write; None: that is unknown."""
         try:
-            reply = self._channels.read(self._poller.urls[node], "KV/Range", encode({1: RECORD_KEY}), within_s=_CALL_S)
+            return header_of(self._ask(node, "KV/Range", encode({1: RECORD_KEY}))).revision
         except CtlError:
             return None
-        return header_of(reply).revision
 
     def snapshot_pieces(self, node: int) -> Iterator[bytes]:
         """Yield the snapshot of a member: its database, then the SHA-256 of that."""
+        self._status(node)
         for message in self._channels.stream(self._poller.urls[node], "Maintenance/Snapshot", within_s=_REWRITE_S * 6):
             yield from blobs(decode(message), 3)
 
-    def _ask_status(self, url: str) -> Status:
-        return status_of(self._channels.read(url, "Maintenance/Status", within_s=self._request_timeout_s))
+    # -- one call ----------------------------------------------------------------------------------
 
-    def _url(self, status: NodeStatus) -> str:
-        return self._poller.urls[status.node_id]
+    def _leader(self) -> NodeStatus:
+        """Return the leader, as last seen or polled again. Raises: CtlError: no_leader."""
+        leader = (self._seen or self.observe()).leader or self.observe(full_timeout_for=ALL_NODES).leader
+        if leader is None:
+            raise CtlError("no_leader", "no member of etcd leads", hint="raftctl doctor")
+        return leader
+
+    def _leader_as_planned(self, expect: Expect | None) -> NodeStatus:
+        """Return the leader for a change of members. etcd takes no condition, so the members are
+        polled again. Raises: CtlError: precondition_failed, they are not those of the last poll.
+        """
+        planned = self._leader().membership
+        if expect is not None:
+            self.observe(full_timeout_for=ALL_NODES)
+        now = self._leader().membership
+        if (now.configs, now.incarnations) != (planned.configs, planned.incarnations):
+            raise CtlError("precondition_failed", "the members have changed since the plan", hint="run the command again")
+        return self._leader()
+
+    def _read(self, method: str, request: bytes = b"") -> bytes:
+        return self._channels.read(self._poller.urls[self._leader().node_id], method, request, within_s=_CALL_S)
+
+    def _change(self, method: str, request: bytes, wait_s: float = 0.0) -> bytes:
+        url = self._poller.urls[self._leader().node_id]
+        return self._channels.change(url, method, request, within_s=max(wait_s, _CALL_S))
+
+    def _ask(self, node: int, method: str, request: bytes = b"", within_s: float = _CALL_S) -> bytes:
+        """Return the reply of this member. Raises: CtlError: other_node, another one has replied."""
+        url = self._poller.urls[node]
+        reply = self._channels.read(url, method, request, within_s=within_s)
+        if (member := header_of(reply).member) and self._poller.numbers.get(member) != node:
+            hint = "make the members' own addresses reachable, or give the context one endpoint for each member"
+            raise CtlError("other_node", f"{url} leads to the member {member:x}, not to node {node}", hint=hint)
+        return reply
+
+    def _status(self, node: int) -> Status:
+        """Also the check before a call to one member whose reply names none."""
+        return status_of(self._ask(node, "Maintenance/Status", within_s=self._request_timeout_s))
+
+    def _status_at(self, url: str) -> Status:
+        return status_of(self._channels.read(url, "Maintenance/Status", within_s=self._request_timeout_s))
 
 
 def _comparable(found: Mapping[int, DigestReply | CtlError]) -> dict[int, DigestReply | CtlError]:

@@ -22,7 +22,6 @@ class Header(msgspec.Struct, frozen=True):
     cluster: int = 0
     member: int = 0
     revision: int = 0
-    term: int = 0
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -54,17 +53,10 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     downgrade_to: str = ""
 
 
-class Hash(msgspec.Struct, frozen=True):
-    """`compacted`: the revision of the last compaction; hashes are comparable if it is equal."""
-
-    hash: int
-    compacted: int
-
-
 def header_of(reply: bytes) -> Header:
     parts = blobs(decode(reply), 1)
     fields = decode(parts[-1]) if parts else {}
-    return Header(*(number(fields, field) for field in (1, 2, 3, 4)))
+    return Header(*(number(fields, field) for field in (1, 2, 3)))
 
 
 def status_of(reply: bytes) -> Status:
@@ -87,8 +79,8 @@ def status_of(reply: bytes) -> Status:
     )
 
 
-def members_of(reply: bytes, field: int = 2) -> tuple[Member, ...]:
-    return tuple(_member(data) for data in blobs(decode(reply), field))
+def members_of(reply: bytes) -> tuple[Member, ...]:
+    return tuple(_member(data) for data in blobs(decode(reply), 2))
 
 
 def _member(data: bytes) -> Member:
@@ -97,7 +89,8 @@ def _member(data: bytes) -> Member:
     return Member(number(fields, 1), name, texts(fields, 3), texts(fields, 4), bool(number(fields, 5)))
 
 
-def hash_of(reply: bytes) -> Hash:
+def hash_of(reply: bytes) -> str:
+    """Return the hash with the revision of the last compaction; hashes are comparable if that is equal."""
     fields = decode(reply)
     compacted = number(fields, 3)
-    return Hash(number(fields, 2), 0 if compacted >> 63 else compacted)  # -1: there was none
+    return f"{number(fields, 2):08x}-{0 if compacted >> 63 else compacted}"  # -1: there was none

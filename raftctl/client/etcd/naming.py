@@ -4,7 +4,7 @@ of a new one.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from raftctl.client.etcd.messages import Member
 from raftctl.config.node_number import node_number
@@ -44,12 +44,13 @@ def _described(number: int, member: Member) -> str:
     return f"node {number}, {name}, with the id {member.id:x}"
 
 
-def options_to_join(name: str, initial_cluster: str) -> str:
-    """Return the options with which a person starts a member that was added.
+def initial_cluster_of(members: Iterable[Member], names: Mapping[int, str] | None = None) -> str:
+    """Return the value of --initial-cluster. `names`: by id, of members that have never started."""
+    return ",".join(f"{(names or {}).get(one.id, one.name)}={url}" for one in members for url in one.peer_urls)
 
-    Args:
-        initial_cluster: `NAME=PEER-URL` of all members, separated by commas.
-    """
+
+def options_to_join(name: str, initial_cluster: str) -> str:
+    """Return the options with which a person starts a member that was added."""
     own = ",".join(url for member, _, url in (one.partition("=") for one in initial_cluster.split(",")) if member == name)
     return (
         f"--name {name} --initial-advertise-peer-urls {own} "

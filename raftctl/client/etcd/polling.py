@@ -15,9 +15,9 @@ import msgspec
 from raftctl.client.etcd.alarms import alarms_of
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.etcd.identity import Identity
-from raftctl.client.etcd.messages import Member, Status, members_of, status_of
+from raftctl.client.etcd.messages import Member, Status, header_of, members_of, status_of
 from raftctl.client.etcd.numbering import Numbering
-from raftctl.client.parallel import call_all
+from raftctl.client.parallel import ask_each
 from raftctl.cluster import models
 from raftctl.cluster.observation import NodeError, NodeReport, Observation
 from raftctl.config.endpoint_url import host_and_port
@@ -35,11 +35,12 @@ _RESTORED_APART: Final = (
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """What the member at `url` replied."""
+    """What the member at `url` replied. `is_balancer`: two members have answered there."""
 
     url: str
     status: Status
     members: tuple[Member, ...]
+    is_balancer: bool
 
     @property
     def cluster_id(self) -> str:
@@ -67,8 +68,6 @@ class Poller:
         self.identity = identity
         self.urls: dict[int, str] = {}
         """By number of the member."""
-        self.ids: dict[int, int] = {}
-        """The member id behind each number."""
         self.members: dict[int, Member] = {}
         """By number, as last listed."""
 
@@ -96,15 +95,14 @@ class Poller:
         members = _listed(replies, meant)
         while True:
             own = [reply for reply in replies if reply.cluster_id == meant]
-            answered = {reply.status.header.member for reply in own}
+            answered = {reply.status.header.member for reply in own if not reply.is_balancer}
             urls = [url for member in members if member.id not in answered for url in not_asked(self.urls_of(member))[:1]]
             if not urls:
                 break
             ask_also(urls)
         numbers = self._numbering.of(members)
-        self.ids = {number: member for member, number in numbers.items()}
         self.members = {numbers[member.id]: member for member in members}
-        at = {reply.status.header.member: reply for reply in reversed(own)}
+        at = {reply.status.header.member: reply for reply in sorted(own, key=lambda one: one.is_balancer)[::-1]}
         self.urls |= {numbers[member]: reply.url for member, reply in at.items() if member in numbers}
         members = tuple(msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in members)
         if members:
@@ -125,26 +123,29 @@ class Poller:
         ]
         return Observation(nodes=tuple(sorted(rows, key=lambda row: row.node_id or 1 << 32)), is_etcd=True)
 
+    @property
+    def numbers(self) -> dict[int, int]:
+        """The number of each member id."""
+        return {member.id: number for number, member in self.members.items()}
+
     def urls_of(self, member: Member) -> tuple[str, ...]:
         """Return the client URLs of a member: first where it has answered, last those of loopback."""
-        answered = self.urls.get(next((number for number, one in self.ids.items() if one == member.id), 0))
+        answered = self.urls.get(self.numbers.get(member.id, 0))
         return tuple(sorted(member.client_urls, key=lambda url: (url != answered, _LOOPBACK.search(url) is not None)))
 
     def _ask(self, urls: Sequence[str], within_s: float) -> tuple[list[Reply], dict[str, NodeError]]:
-        def ask(url: str) -> Reply | CtlError:
+        def ask(url: str) -> Reply:
             try:
                 status = status_of(self._channels.read(url, "Maintenance/Status", within_s=within_s))
                 if self._needs_quota and not status.quota_bytes and (metrics := self._channels.metrics(url, within_s)):
                     status = msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
                 reply = b"" if status.is_learner else self._channels.read(url, "Cluster/MemberList", within_s=within_s)
                 members = members_of(reply)  # a learner does not answer that
-            except CtlError as error:
-                return error
+                return Reply(url, status, members, header_of(reply).member not in {0, status.header.member})
             except ValueError as error:
-                return CtlError("not_an_endpoint", f"{url} did not reply like etcd: {error}")
-            return Reply(url, status, members)
+                raise CtlError("not_an_endpoint", f"{url} did not reply like etcd: {error}") from error
 
-        found = dict(zip(urls, call_all(ask, urls), strict=True))
+        found = ask_each(ask, urls)
         failed = {
             url: NodeError(reply.code, reply.message, reply.hint)
             for url, reply in found.items()

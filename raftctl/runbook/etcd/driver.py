@@ -10,9 +10,12 @@ import shlex
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import cast
 
 import msgspec
 
+from raftctl.client.etcd.etcd_client import EtcdClient
+from raftctl.client.listening import accepts_connections
 from raftctl.config.durations import parse_duration
 from raftctl.errors import CtlError, usage
 from raftctl.runbook.drivers.command import TIME_LIMIT_S, check_templates, run_words, warn_of_templates, words_of
@@ -35,6 +38,11 @@ _EXAMPLES = {
 _ARGUMENTS = {"start": "initial_cluster", "load": "retired", "restore": "retired"}
 POLLS_UNTIL_DOWN = 3
 """A single reply may get lost."""
+CONNECT_S = 2.0
+
+
+def client_of(run: Run) -> EtcdClient:
+    return cast("EtcdClient", run.client)
 
 
 def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool, loads: bool = False) -> str:
@@ -99,7 +107,7 @@ class MemberDriver:
     """The driver of one member. `asks`: whether a person has to act.
 
     Args:
-        client_url: of the member.
+        member: as `EtcdClient.place_of` returns it, with `new_id` once it has one.
         limit_s: how long to wait until a stop or a start is observed.
         wipes: as for `member_driver`.
         as_before: start it with the command line with which it ran.
@@ -110,7 +118,7 @@ class MemberDriver:
         run: Run,
         node: int,
         name: str,
-        client_url: str,
+        member: Mapping[str, str],
         limit_s: float,
         *,
         wipes: bool = True,
@@ -120,23 +128,38 @@ class MemberDriver:
         process = run.fact(f"process_{node}", MemberProcess)
         if as_before and process is not None and process.before is not None:
             process = msgspec.structs.replace(process, words=process.before)
-        self._local = LocalMember(process, client_url) if name == "local" and process is not None else None
+        self._local = LocalMember(process, member["client_url"]) if name == "local" and process is not None else None
         self._pod = run.fact(f"process_pod_{node}", StaticPod)
         self._run = run
         self._node = node
         self._limit_s = limit_s
+        self._member = member
+        self._id = member.get("new_id", member["old_id"])
         self.asks = name == "manual" or (self._pod is not None and self._pod.data_dir is None)
 
-    def act(
-        self, verbs: str, values: Mapping[str, str], request: str, seen: Callable[[], bool] | None = None, *, polls: int = 1
-    ) -> None:
+    def stop(self, request: str) -> None:
+        """Return when it is stopped. One that hangs does not answer either, but accepts connections."""
+
+        def is_stopped() -> bool:
+            is_silent = client_of(self._run).is_silent(self._member["client_url"])
+            return is_silent and not accepts_connections(self._member["peer_url"], CONNECT_S)
+
+        self.act("stop", request, is_stopped, polls=POLLS_UNTIL_DOWN)
+
+    def answers(self) -> bool:
+        """Whether the member answers under its id."""
+        return client_of(self._run).answers_as(self._member["client_url"], int(self._id, 16))
+
+    def act(self, verbs: str, request: str, seen: Callable[[], bool] | None = None, *, polls: int = 1, **more: str) -> None:
         """Do `verbs`, separated by spaces, and wait until `seen` is true `polls` times in a row.
 
         Args:
-            values: the placeholders of commands; for `load` also `archive`, the file that it reads.
             request: what a person is asked to do.
+            more: further placeholders of commands; for `load` also `archive`, the file that it reads.
         Raises: CtlError: command_failed, not_observed.
         """
+        values = {name: self._run.facts.get(name, "") for name in ("cluster", "initial_cluster")}
+        values |= {"name": self._member["name"], "member_id": self._id, **more}
         if self.asks:
             self._run.output.say(printable(f"please {request}"))
         for verb in verbs.split():

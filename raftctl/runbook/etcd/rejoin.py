@@ -10,39 +10,40 @@ Source: Raft paper 5.2 and 5.4 (a vote and an acknowledged entry are kept); diss
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.actions.digest_comparison import check_allowed
+from raftctl.actions.digest_comparison import WAIT_S_MAX, check_allowed
 from raftctl.actions.etcd.snapshot import save
-from raftctl.checks.etcd.rebuild import Digests, rebuild_rules
-from raftctl.checks.findings import LockHolder
+from raftctl.checks.etcd.rebuild import rebuild_rules
+from raftctl.checks.etcd.space import LAG_MAX
+from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.trigger_rules import check_member
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.messages import Member
-from raftctl.client.etcd.naming import options_to_join
+from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.selection import with_driver
-from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts, how_driven
+from raftctl.runbook.etcd.driver import MemberDriver, client_of, driver_facts, how_driven
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
+from raftctl.runbook.steps.goal import reach, retry_on_leader_change
+from raftctl.runbook.steps.leadership import hand_over
 from raftctl.session import Session
 from raftctl.text import counted, human_bytes, printable
 
-T = TypeVar("T")
 _SETTLED_S: Final = 30.0
 """etcd refuses a new member for 5 s after another one has returned."""
 _NEW_ID_S: Final = 1.2
 """The id of a member is made of its URL and the time in seconds."""
-LAG_MAX: Final = 100
-_HASH_WAIT_S: Final = 600.0
+_PASSING: Final = frozenset({"refused", "node_not_found"})
+"""etcd is not ready for a change of members, or has just carried it out."""
 _COPY_S: Final = 3600.0
 
 
@@ -62,7 +63,7 @@ class EtcdRejoin(Runbook):
 
     def __init__(self, params: EtcdRejoinParams) -> None:
         self.params: EtcdRejoinParams = params
-        self.node = self._node = params.node
+        self.node: int = params.node
         self.command = with_driver(f"raftctl rejoin-node {params.node}", [params.driver])
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the context has the names)
@@ -70,33 +71,30 @@ class EtcdRejoin(Runbook):
         facts = progress.facts
         if "remove" not in progress.begun:
             return None  # a stopped member is rebuilt like any other
-        name = session.settings.node(self._node).member
+        name = session.settings.node(self.node).member
         if name not in {None, facts["name"]}:
             place = f"contexts.{session.settings.context_name}.nodes"
             raise CtlError(
                 "refused",
-                printable(f"an unfinished run rebuilds {facts['name']} as node {self._node}, but here that is {name}"),
-                hint=printable(f'number the members as that run did: member = "{facts["name"]}" in [{place}.{self._node}]'),
+                printable(f"an unfinished run rebuilds {facts['name']} as node {self.node}, but here that is {name}"),
+                hint=printable(f'number the members as that run did: member = "{facts["name"]}" in [{place}.{self.node}]'),
             )
-        return msgspec.structs.replace(progress, facts=facts | driver_facts(session, self._node, self.params.driver, facts))
+        return msgspec.structs.replace(progress, facts=facts | driver_facts(session, self.node, self.params.driver, facts))
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (the progress is sufficient)
         return {"members-settled"} if "add" in progress.begun else ()
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        node = self._node
-        check_member(observed, node)
+        node = self.node
+        findings = rules_before_removal(session, observed, node, lock_holder)
         client = cast("EtcdClient", session.client)
-        others = [status.node_id for status in observed.of_members if status.node_id != node]
-        digests: Digests = client.digests(others, None, wait_s=session.deadline.server_wait_s(_HASH_WAIT_S))
-        check_allowed(digests)
         voters = len(observed.membership.voters)
         role = "voter" if voters % 2 else "learner"
         facts = {"cluster": observed.cluster, "as_learner": role == "learner"}
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
             member = client.place_of(node)
             facts |= member | driver_facts(session, node, self.params.driver, member)
-            facts["members_before"] = initial_cluster(client.members(), member["name"])
+            facts["members_before"] = initial_cluster_of(client.listed_members().values())
         steps = [
             f"save a snapshot{f' to {self.params.backup}' if self.params.backup else ''}; if node {node} leads, it hands over",
             f"stop node {node}",
@@ -110,14 +108,14 @@ class EtcdRejoin(Runbook):
         return Plan(
             cluster=observed.cluster,
             what=f"rebuilding node {node} of cluster {observed.cluster} from the others",
-            findings=rebuild_rules(observed, node, digests, lock_holder),
+            findings=findings,
             steps=steps,
             node=node,
             facts=facts,
         )
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the facts are sufficient)
-        node = self._node
+        node = self.node
         return [
             Step(name="preflight", title="Check all rules again, and save a snapshot", do=self._prepare),
             Step(
@@ -130,16 +128,16 @@ class EtcdRejoin(Runbook):
             Step(name="add", title=f"Add node {node} again", do=add_again),
             Step(name="start", title=f"Start node {node}", do=self._start),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
-            Step(name="prove", title="Compare the data of all members", do=self._prove),
+            Step(name="prove", title="Compare the data of all members", do=lambda run: prove_equal(run, node)),
         ]
 
     def _prepare(self, run: Run) -> Facts:
         client = client_of(run)
         observed = client.observe(full_timeout_for=ALL_NODES)
-        up, needed = observed.up_without(self._node), len(observed.membership.voters) // 2 + 1
+        up, needed = observed.up_without(self.node), len(observed.membership.voters) // 2 + 1
         if len(up) < needed:
             raise CtlError("refused", f"other voters that are up now: {len(up)}, needed: {needed}", hint="raftctl status")
-        client.hand_over(self._node)
+        hand_over(run, self.node)
         path = Path(self.params.backup) if self.params.backup else runs_path() / f"{run.run_id}.db"
         size, sha256 = save(_renewing(run, client.snapshot_pieces(up[0])), path)
         return {"backup": str(path), "sha256": sha256, "summary": f"{human_bytes(size)} in {path}"}
@@ -152,27 +150,25 @@ class EtcdRejoin(Runbook):
                 raise CtlError("refused", message, hint=f"check it: raftctl verify digest; to rebuild it: {self.command}")
 
     def _stop(self, run: Run) -> Facts:
-        seen = functools.partial(client_of(run).is_silent, run.facts["client_url"])
-        request = f"stop the process of node {self._node} ({run.facts['name']}), and keep it stopped"
-        self._driver(run).act("stop", _values(run), request, seen, polls=POLLS_UNTIL_DOWN)
-        return {"summary": f"node {self._node} is silent"}
+        self._driver(run).stop(f"stop the process of node {self.node} ({run.facts['name']}), and keep it stopped")
+        return {"summary": f"node {self.node} is silent"}
 
     def _start_again(self, run: Run) -> None:
         """With its old data: only while its old id is a member."""
-        request = f"start the process of node {self._node} again, with its old data"
-        members = run.facts.get("members_before") or initial_cluster(client_of(run).members(), run.facts["name"])
-        self._driver(run, as_before=True).act("start", _values(run) | {"initial_cluster": members}, request)
+        request = f"start the process of node {self.node} again, with its old data"
+        members = run.facts.get("members_before") or initial_cluster_of(client_of(run).members())
+        self._driver(run, as_before=True).act("start", request, initial_cluster=members)
 
     def why_no_undo(self, run: Run) -> str | None:
-        return why_removed_for_good(run, f"the old id of node {self._node}")
+        return why_removed_for_good(run, f"the old id of node {self.node}")
 
     def _wipe(self, run: Run) -> Facts:
         request = (
-            f"move the data directory of node {self._node} ({run.facts['name']}) away, and that of --wal-dir, if it has one; "
+            f"move the data directory of node {self.node} ({run.facts['name']}) away, and that of --wal-dir, if it has one; "
             "the next step continues at once"
         )
         if not self._is_typed(run):
-            self._driver(run).act("wipe", _values(run), request)
+            self._driver(run).act("wipe", request)
         again = run.poll(_NEW_ID_S)
         while again():
             pass
@@ -183,40 +179,25 @@ class EtcdRejoin(Runbook):
         return self.params.driver == "kubeadm" and self._driver(run).asks
 
     def _start(self, run: Run) -> Facts:
-        client, facts = client_of(run), run.facts
+        driver, facts = self._driver(run), run.facts
         request = (
-            f"start node {self._node} with an empty directory and: "
-            f"{options_to_join(facts['name'], facts['initial_cluster'])}"
+            f"start node {self.node} with an empty directory and: {options_to_join(facts['name'], facts['initial_cluster'])}"
         )
-        seen = functools.partial(client.answers_as, facts["client_url"], int(facts["new_id"], 16))
-        if not seen():  # a resumed run may have started it
+        if not driver.answers():  # a resumed run may have started it
             verbs = "start"
             if facts.get("wipes_at_start"):
-                is_new = any(f"{member.id:x}" == facts["new_id"] and not member.name for member in client.members())
+                is_new = (member := with_id(client_of(run).members(), facts["new_id"])) is not None and not member.name
                 verbs = "wipe start" if is_new else verbs  # what it holds under the new id must stay
-                request = f"go to node {self._node} ({facts['name']}): {'empty its directory, and ' * is_new}start it"
-            self._driver(run).act(verbs, _values(run), request, seen)
-        return {"summary": f"node {self._node} answers as {facts['new_id']}"}
+                request = f"go to node {self.node} ({facts['name']}): {'empty its directory, and ' * is_new}start it"
+            driver.act(verbs, request, driver.answers)
+        return {"summary": f"node {self.node} answers as {facts['new_id']}"}
 
     def _catch_up(self, run: Run) -> Facts:
-        client = client_of(run)
-        again = run.poll(self.params.timeout_s)
-        while True:
-            observed = client.observe()
-            lag = observed.lag(self._node)
-            if lag is not None and lag <= LAG_MAX:
-                if self._node in observed.membership.voters:
-                    return {"summary": f"node {self._node} is a voter, {lag} entries behind"}
-                client.promote_if_ready(self._node)
-            if not again():
-                raise CtlError("needs_attention", f"node {self._node} has not caught up (lag: {lag})", hint="raftctl status")
-
-    def _prove(self, run: Run) -> Facts:
-        return prove_equal(run, self._node)
+        _node, lag = catch_up(run, f"node {self.node}", self.params.timeout_s)
+        return {"summary": f"node {self.node} is a voter, {lag} entries behind"}
 
     def _driver(self, run: Run, *, as_before: bool = False) -> MemberDriver:
-        url = run.facts["client_url"]
-        return MemberDriver(run, self._node, self.params.driver, url, self.params.timeout_s, as_before=as_before)
+        return MemberDriver(run, self.node, self.params.driver, run.facts, self.params.timeout_s, as_before=as_before)
 
     def receipt(self, run: Run) -> Facts:
         return {name: run.facts.get(name) for name in ("name", "old_id", "new_id", "backup", "sha256", "hash")}
@@ -229,30 +210,21 @@ class EtcdRejoin(Runbook):
         ]
 
 
-def client_of(run: Run) -> EtcdClient:
-    return cast("EtcdClient", run.client)
-
-
-def _values(run: Run) -> dict[str, str]:
-    """The placeholders of commands."""
-    facts = run.facts
-    return {
-        "cluster": facts["cluster"],
-        "name": facts["name"],
-        "member_id": facts.get("new_id", facts["old_id"]),
-        "initial_cluster": facts.get("initial_cluster", ""),
-    }
-
-
-def with_id(members: Sequence[Member], member_id: str) -> Member | None:
-    return next((member for member in members if f"{member.id:x}" == member_id), None)
-
-
-def initial_cluster(members: Sequence[Member], name: str) -> str:
-    """Return the value of --initial-cluster: all members; `name`: of the one that has never
-    started.
+def rules_before_removal(
+    session: Session, observed: Observation, node: int, lock_holder: LockHolder | None
+) -> list[Finding]:
+    """Return the rules, with the hashes of the others. Raises: CtlError: there is no such member, or
+    this user may not ask for hashes.
     """
-    return ",".join(f"{member.name or name}={url}" for member in members for url in member.peer_urls)
+    check_member(observed, node)
+    others = [status.node_id for status in observed.of_members if status.node_id != node]
+    digests = session.client.digests(others, None, wait_s=session.deadline.server_wait_s(WAIT_S_MAX))
+    check_allowed(digests)
+    return rebuild_rules(observed, node, digests, lock_holder)
+
+
+def with_id(members: Iterable[Member], member_id: str) -> Member | None:
+    return next((member for member in members if f"{member.id:x}" == member_id), None)
 
 
 def _renewing(run: Run, pieces: Iterable[bytes]) -> Iterator[bytes]:
@@ -271,69 +243,83 @@ def why_removed_for_good(run: Run, what: str) -> str | None:
     return f"{what} is removed, and etcd refuses its old directory for ever" if is_removed else None
 
 
-def until_accepted(run: Run, attempt: Callable[[], T | None]) -> T:
-    """Repeat `attempt` until it returns something, also while members elect a leader or have just
-    returned. Raises: CtlError: its last error; not_observed.
-    """
-    again, message = run.poll(_SETTLED_S, every_s=1.0), ""
-    while True:
-        error = CtlError("not_observed", f"etcd shows no change within {_SETTLED_S:g} s", hint="raftctl status")
-        try:
-            if (found := attempt()) is not None:
-                return found
-        except CtlError as refused:
-            if not client_of(run).may_pass(refused):
-                raise
-            error = refused
-            if error.message != message:
-                message = error.message
-                run.note(message)
-        if not again():
-            raise error
+def _listed(run: Run, is_meant: Callable[[Member], bool]) -> int:
+    """Return the number of a member in the last poll, 0 if there is none."""
+    return next((node for node, member in client_of(run).listed_members().items() if is_meant(member)), 0)
+
+
+def remove(run: Run, is_meant: Callable[[Member], bool], what: str) -> None:
+    """Return when there is a leader, and no such member."""
+
+    def act(_observed: Observation) -> None:
+        if node := _listed(run, is_meant):
+            run.client.remove_member(node, expect=None, wait_s=0.0)  # the request names its id
+
+    def is_gone(observed: Observation) -> bool:
+        return observed.leader is not None and not _listed(run, is_meant)
+
+    reach(run, is_gone, act, f"{what} is not seen to be removed", within_s=_SETTLED_S, passing=_PASSING)
+
+
+def clear_alarms(run: Run, is_meant: Callable[[int, str], bool]) -> None:
+    """`is_meant`: as for `EtcdClient.clear_alarms_if`."""
+    retry_on_leader_change(run, lambda: client_of(run).clear_alarms_if(is_meant), within_s=_SETTLED_S, passing=_PASSING)
 
 
 def remove_old(run: Run) -> Facts:
-    """Remove the member `old_id` with its alarms, and see that it is gone."""
-    client, old_id = client_of(run), run.facts["old_id"]
-
-    def removed() -> Facts | None:
-        if with_id(client.members(), old_id) is not None:
-            client.remove_id(int(old_id, 16))
-            if with_id(client.members(), old_id) is not None:
-                return None
-        client.clear_alarms_of(int(old_id, 16))
-        return {"summary": f"{old_id} is no longer a member"}
-
-    return until_accepted(run, removed)
+    """Remove the member `old_id` with its alarms: etcd keeps them, and refuses writes. Those of
+    different data may name any member or none, and end when the one that differed is gone.
+    """
+    old_id = run.facts["old_id"]
+    remove(run, lambda member: member.id == int(old_id, 16), old_id)
+    clear_alarms(run, lambda member, name: member == int(old_id, 16) or name == "corrupt")
+    return {"summary": f"{old_id} is no longer a member"}
 
 
 def add_again(run: Run) -> Facts:
-    """Add the peer URLs. They can be added only once, so a lost reply shows in the list."""
-    client = client_of(run)
+    """Add the peer URLs. They can be added only once, so a repetition adds nothing."""
+    client, name = client_of(run), run.facts["name"]
     urls: Sequence[str] = run.facts.get("peer_urls") or [run.facts["peer_url"]]
 
-    def added() -> Facts | None:
-        members = client.members()
-        member = next((one for one in members if {*urls} & {*one.peer_urls}), None)
-        if member is None:
-            client.add_urls(urls, as_learner=run.facts["as_learner"])
-            members = client.members()
-            member = next((one for one in members if {*urls} & {*one.peer_urls}), None)
-        if member is None:
-            return None
-        new_id = f"{member.id:x}"
-        if member.name and "wipe" in run.progress.done:
-            message = f"{member.name} was started as {new_id} outside this run, which has emptied its directory since"
-            raise CtlError("needs_attention", message, hint=f"raftctl member remove {member.name} --yes")
-        if new_id == run.facts["old_id"]:
-            raise CtlError("needs_attention", f"the id {new_id} was given again", hint="remove it, then resume")
-        return {
-            "new_id": new_id,
-            "initial_cluster": initial_cluster(members, run.facts["name"]),
-            "summary": f"its new id is {new_id}",
-        }
+    def added() -> int:
+        return _listed(run, lambda member: bool({*urls} & {*member.peer_urls}))
 
-    return until_accepted(run, added)
+    reach(
+        run,
+        lambda observed: observed.leader is not None and bool(added()),
+        lambda _observed: client.add_urls(urls, as_learner=run.facts["as_learner"]),
+        f"{name} is not seen to be added",
+        within_s=_SETTLED_S,
+        passing=_PASSING,
+    )
+    members = client.listed_members()
+    member = members[added()]
+    new_id = f"{member.id:x}"
+    if member.name and "wipe" in run.progress.done:
+        message = f"{member.name} was started as {new_id} outside this run, which has emptied its directory since"
+        raise CtlError("needs_attention", message, hint=f"raftctl member remove {member.name} --yes")
+    if new_id == run.facts["old_id"]:
+        raise CtlError("needs_attention", f"the id {new_id} was given again", hint="remove it, then resume")
+    initial = initial_cluster_of(members.values(), {member.id: name})
+    return {"new_id": new_id, "initial_cluster": initial, "summary": f"its new id is {new_id}"}
+
+
+def catch_up(run: Run, what: str, timeout_s: float) -> tuple[int, int | None]:
+    """Return number and lag of the member `new_id`, once it has caught up and votes."""
+
+    def new() -> int:
+        return _listed(run, lambda member: f"{member.id:x}" == run.facts["new_id"])
+
+    def is_close(observed: Observation, role: str) -> bool:
+        return (lag := observed.lag(new())) is not None and lag <= LAG_MAX and observed.role(new()) == role
+
+    def promote(observed: Observation) -> None:
+        if is_close(observed, "learner"):
+            run.client.set_voters([new()], retain=False, expect=None, wait_s=0.0)
+
+    late = f"{what} has not caught up"
+    observed = reach(run, lambda seen: is_close(seen, "voter"), promote, late, within_s=timeout_s, passing=_PASSING)
+    return new(), observed.lag(new())
 
 
 def prove_equal(run: Run, *needed: int) -> Facts:
@@ -343,7 +329,7 @@ def prove_equal(run: Run, *needed: int) -> Facts:
     client = client_of(run)
     observed = client.observe(full_timeout_for=ALL_NODES)
     nodes = [status.node_id for status in observed.of_members]
-    found = client.digests(nodes, None, wait_s=_HASH_WAIT_S)
+    found = client.digests(nodes, None, wait_s=WAIT_S_MAX)
     hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
     if not {*needed} <= {*hashes} or len(hashes) < min(2, len(observed.membership.voters)):
         raise CtlError("needs_attention", "too few members returned a hash, so nothing is proved", hint="raftctl status")

@@ -10,35 +10,31 @@ member).
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final, cast
+from typing import Any, cast
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.actions.digest_comparison import check_allowed
 from raftctl.actions.etcd.members import parse_member
-from raftctl.checks.etcd.rebuild import rebuild_rules
 from raftctl.checks.findings import LockHolder, finding
-from raftctl.checks.trigger_rules import check_member
 from raftctl.client.etcd.etcd_client import EtcdClient
-from raftctl.client.etcd.naming import options_to_join
+from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError
+from raftctl.runbook.etcd.driver import client_of
 from raftctl.runbook.etcd.rejoin import (
-    LAG_MAX,
     add_again,
-    client_of,
-    initial_cluster,
+    catch_up,
     prove_equal,
+    remove,
     remove_old,
+    rules_before_removal,
     why_removed_for_good,
     with_id,
 )
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.steps.goal import reach
 from raftctl.session import Session
 from raftctl.text import for_shell, human_seconds
-
-_HASH_WAIT_S: Final = 600.0
 
 
 class EtcdReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,11 +60,7 @@ class EtcdReplace(Runbook):
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         old, (name, url) = self.params.old, parse_member(self.params.new)
-        check_member(observed, old)
-        client = cast("EtcdClient", session.client)
-        others = [status.node_id for status in observed.of_members if status.node_id != old]
-        digests = client.digests(others, None, wait_s=session.deadline.server_wait_s(_HASH_WAIT_S))
-        check_allowed(digests)
+        findings = rules_before_removal(session, observed, old, lock_holder)
         has_alarm = any(
             alarm.node == old or alarm.code == "corrupt" for status in observed.of_members for alarm in status.alarms
         )
@@ -78,77 +70,62 @@ class EtcdReplace(Runbook):
         facts: Facts = {"cluster": observed.cluster, "old_first": old_first, "name": name, "peer_url": url}
         facts["as_learner"] = not old_first or len(observed.membership.voters) % 2 == 0
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
-            facts["old_id"] = client.place_of(old)["old_id"]
-        remove, join = (
-            f"remove node {old}",
-            [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"],
-        )
+            facts["old_id"] = cast("EtcdClient", session.client).place_of(old)["old_id"]
+        leave, join = f"remove node {old}", [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"]
         is_free = url.partition("://")[2] not in places and name not in names
         return Plan(
             cluster=observed.cluster,
             what=f"replacing node {old} of cluster {observed.cluster} with {name}",
             findings=[
-                *rebuild_rules(observed, old, digests, lock_holder),
+                *findings,
                 finding("new-member", is_free, "free" if is_free else "in use", "no member has this name or peer URL"),
             ],
-            steps=[*([remove, *join] if old_first else [*join, remove]), "compare the data of all members"],
+            steps=[*([leave, *join] if old_first else [*join, leave]), "compare the data of all members"],
             node=old,
             facts=facts,
         )
 
     def steps(self, run: Run) -> Sequence[Step]:
         name = run.facts["name"]
-        remove = Step(name="remove", title=f"Remove node {self.params.old}", do=self._remove)
+        leave = Step(name="remove", title=f"Remove node {self.params.old}", do=remove_old)
         join = [
             Step(name="add", title=f"Add {name}", do=add_again, undo=self._take_back),
             Step(name="start", title=f"Start {name}", do=self._start),
             Step(name="catch-up", title=f"Wait until {name} has caught up", do=self._catch_up),
         ]
         prove = Step(name="prove", title="Compare the data of all members", do=self._prove)
-        return [remove, *join, prove] if run.facts["old_first"] else [*join, remove, prove]
+        return [leave, *join, prove] if run.facts["old_first"] else [*join, leave, prove]
 
     def why_no_undo(self, run: Run) -> str | None:
         return why_removed_for_good(run, f"node {self.params.old}")
 
     def _take_back(self, run: Run) -> None:
-        url = run.facts["peer_url"]
-        for member in client_of(run).members():
-            if url in member.peer_urls:
-                client_of(run).remove_id(member.id)
-
-    def _remove(self, run: Run) -> Facts:
-        client = client_of(run)
-        if with_id(client.members(), run.facts["old_id"]) is not None:
-            client.hand_over(self.params.old)
-        return remove_old(run)
+        remove(run, lambda member: run.facts["peer_url"] in member.peer_urls, run.facts["name"])
 
     def _start(self, run: Run) -> Facts:
         """It is known to run once it has published its name."""
         client, facts = client_of(run), run.facts
-        initial = initial_cluster(client.members(), run.facts["name"])
+        initial = initial_cluster_of(client.members(), {int(facts["new_id"], 16): facts["name"]})
         run.output.say(
             f"please start {facts['name']} with an empty directory and: {options_to_join(facts['name'], initial)}; "
             f"waiting for {human_seconds(self.params.timeout_s)}"
         )
-        again = run.poll(self.params.timeout_s, every_s=0.5)
-        while (member := with_id(client.members(), facts["new_id"])) is None or not member.name:
-            if not again():
-                raise CtlError("not_observed", f"{facts['name']} was not started in time", hint="raftctl status")
-        return {"summary": f"{member.name} has started"}
+
+        def has_started(_observed: Observation) -> bool:
+            return (member := with_id(client.listed_members().values(), facts["new_id"])) is not None and bool(member.name)
+
+        reach(
+            run,
+            has_started,
+            lambda _observed: None,
+            f"{facts['name']} was not started in time",
+            within_s=self.params.timeout_s,
+        )
+        return {"summary": f"{facts['name']} has started"}
 
     def _catch_up(self, run: Run) -> Facts:
-        client = client_of(run)
-        again = run.poll(self.params.timeout_s)
-        while True:
-            observed = client.observe()
-            node = next((status.node_id for status in observed.statuses if status.incarnation == run.facts["new_id"]), None)
-            lag = None if node is None else observed.lag(node)
-            if node is not None and lag is not None and lag <= LAG_MAX:
-                if node in observed.membership.voters:
-                    return {"new_node": node, "summary": f"it is node {node}, a voter, {lag} entries behind"}
-                client.promote_if_ready(node)
-            if not again():
-                raise CtlError("needs_attention", f"{run.facts['name']} has not caught up", hint="raftctl status")
+        node, lag = catch_up(run, run.facts["name"], self.params.timeout_s)
+        return {"new_node": node, "summary": f"it is node {node}, a voter, {lag} entries behind"}
 
     def _prove(self, run: Run) -> Facts:
         return prove_equal(run, run.facts["new_node"])

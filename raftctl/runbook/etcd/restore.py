@@ -25,6 +25,7 @@ from raftctl.checks.findings import Finding, LockHolder, finding, refusal, unkno
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
 from raftctl.client.etcd.messages import Member
+from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import call_all
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -32,9 +33,9 @@ from raftctl.config.editing import add_context
 from raftctl.errors import CtlError, ExitCode
 from raftctl.runbook.builtin.rolling_restart import NO_NODE
 from raftctl.runbook.drivers.command import SEEN_S
-from raftctl.runbook.etcd.driver import POLLS_UNTIL_DOWN, MemberDriver, driver_facts, how_driven
+from raftctl.runbook.etcd.driver import CONNECT_S, POLLS_UNTIL_DOWN, MemberDriver, client_of, driver_facts, how_driven
 from raftctl.runbook.etcd.etcdutl import TO_GET_ETCDUTL, Etcdutl
-from raftctl.runbook.etcd.rejoin import client_of, initial_cluster, prove_equal, until_accepted
+from raftctl.runbook.etcd.rejoin import clear_alarms, prove_equal
 from raftctl.runbook.framework import AWAITS_OPERATOR, Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import RunFile, read_runs, runs_path
 from raftctl.session import Session
@@ -42,7 +43,6 @@ from raftctl.text import for_shell, human_bytes, human_seconds, listed, node_lis
 
 BUMP: Final = 1_000_000_000
 """etcd's own advice: more than a week of writes at 1500 a second."""
-_CONNECT_S: Final = 2.0
 
 
 class SnapshotFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -96,8 +96,7 @@ class EtcdRestore(Runbook):
             "retired": time.strftime(f"retired-%Y%m%dT%H%M%SZ-{secrets.randbelow(10_000)}", time.gmtime()),
         }
         for node, member in params.members.items():
-            place = {"name": member.name, "client_url": member.client_urls[0], "peer_url": member.peer_urls[0]}
-            facts |= driver_facts(session, node, params.drivers[node], place)
+            facts |= driver_facts(session, node, params.drivers[node], _place_of(member))
         unfinished = [run.run_id for run in earlier if run.next_commands]
         size = max(file.size_bytes if file else 0, best.etcd.size_bytes if best and best.etcd else 0)
         findings = [
@@ -105,7 +104,7 @@ class EtcdRestore(Runbook):
             *liveness_rules(observed, listening, self._nodes),
             *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
             _has_space(size * (len(self._nodes) + 2)),
-            finding("no-other-restore", not unfinished, listed(unfinished) or "none", "no unfinished one", overridable=True),
+            finding("no-other-restore", not unfinished, listed(unfinished), "no unfinished one", overridable=True),
             no_lock(observed, NO_NODE, lock_holder),
         ]
         source = f"{file.path} (revision {file.revision})" if file else "that snapshot"
@@ -184,7 +183,8 @@ class EtcdRestore(Runbook):
         params, facts = self.params, run.facts
         snapshot = Path(params.file.path if params.file else facts["backup"])
         restored = params.etcdutl.revision_of(snapshot, run.poll)
-        options = ["--initial-cluster", self._initial_cluster, "--initial-cluster-token", facts["token"]]
+        initial = initial_cluster_of(params.members[node] for node in self._nodes)
+        options = ["--initial-cluster", initial, "--initial-cluster-token", facts["token"]]
         options += (
             ["--bump-revision", str(max(1, facts["revision"] - restored)), "--mark-compacted"] if facts["revision"] else []
         )
@@ -247,7 +247,8 @@ class EtcdRestore(Runbook):
     def _prove(self, run: Run) -> Facts:
         client = client_of(run)
         self._follow(run)
-        until_accepted(run, client.clear_inherited_alarms)
+        # those that the snapshot has brought along
+        clear_alarms(run, lambda member, _name: all(member != one.id for one in client.listed_members().values()))
         proof = prove_equal(run, *client.listed_members())
         revision = min(status.etcd.revision if status.etcd else 0 for status in client.observe().statuses)
         if revision < run.facts["revision"]:
@@ -307,20 +308,18 @@ class EtcdRestore(Runbook):
     def _act(self, run: Run, node: int, verbs: str, request: str = "", *, as_before: bool = False) -> MemberDriver:
         member, driver = self.params.members[node], self._driver(run, node, as_before=as_before)
         everyone = [*self.params.members.values(), *(self.params.left_out.values() if as_before else ())]
-        values = {
-            "cluster": run.facts["cluster"],
-            "name": member.name,
-            "member_id": f"{member.id:x}",
-            "initial_cluster": initial_cluster(everyone, ""),
-            "retired": run.facts["retired"],
-            "archive": str(_archives(run) / f"{node}.tar"),
-        }
-        driver.act(verbs, values, f"go to node {node} ({member.name}): {request}")
+        driver.act(
+            verbs,
+            f"go to node {node} ({member.name}): {request}",
+            initial_cluster=initial_cluster_of(everyone),
+            retired=run.facts["retired"],
+            archive=str(_archives(run) / f"{node}.tar"),
+        )
         return driver
 
     def _driver(self, run: Run, node: int, *, as_before: bool = False) -> MemberDriver:
-        url, params = self.params.members[node].client_urls[0], self.params
-        return MemberDriver(run, node, params.drivers[node], url, params.timeout_s, wipes=False, as_before=as_before)
+        member, params = _place_of(self.params.members[node]), self.params
+        return MemberDriver(run, node, params.drivers[node], member, params.timeout_s, wipes=False, as_before=as_before)
 
     def _driven(self, run: Run) -> list[int]:
         """Return the members that need no person."""
@@ -352,7 +351,7 @@ class EtcdRestore(Runbook):
     def _listening(members: Mapping[int, Member]) -> dict[int, str]:
         """Return an address of each member that runs. Without a quorum it may answer no request."""
         places = [(node, url) for node, one in sorted(members.items()) for url in (*one.peer_urls, one.client_urls[0])]
-        found = call_all(lambda place: accepts_connections(place[1], _CONNECT_S), places) if places else []
+        found = call_all(lambda place: accepts_connections(place[1], CONNECT_S), places)
         return dict(place for place, is_open in zip(places, found, strict=True) if is_open)
 
     def _not_restored(self, run: Run) -> list[int]:
@@ -367,10 +366,6 @@ class EtcdRestore(Runbook):
         """Return the id that etcd derives (server/etcdserver/api/membership: NewMember, genID)."""
         texts = ["".join(sorted(member.peer_urls)) + run.facts["token"] for member in self.params.members.values()]
         return f"{int.from_bytes(_id_of(b''.join(sorted(_id_of(text.encode()) for text in texts)))):x}"
-
-    @property
-    def _initial_cluster(self) -> str:
-        return initial_cluster([self.params.members[node] for node in self._nodes], "")
 
     def receipt(self, run: Run) -> Facts:
         names = ("cluster_id", "snapshot", "snapshot_revision", "backup", "retired", "hash")
@@ -387,6 +382,15 @@ class EtcdRestore(Runbook):
             f"  old data:  {data['retired']} in each data directory",
             *([f"  snapshot:  {data['backup']}"] if data["backup"] else []),
         ]
+
+
+def _place_of(member: Member) -> dict[str, str]:
+    return {
+        "name": member.name,
+        "old_id": f"{member.id:x}",
+        "client_url": member.client_urls[0],
+        "peer_url": member.peer_urls[0],
+    }
 
 
 def _restores(cluster: str) -> list[RunFile]:
