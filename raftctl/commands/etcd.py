@@ -6,15 +6,17 @@ from typing import Annotated, BinaryIO, Final, cast
 
 import typer
 
+from raftctl.actions.action import Plan
 from raftctl.actions.etcd import space as etcd_space
 from raftctl.actions.etcd.snapshot import save, snapshot_path, source_of, verify
-from raftctl.actions.perform import perform
+from raftctl.actions.perform import approve, perform
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import ALL_NODES
 from raftctl.commands.options import node_option
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import for_shell, human_bytes, node_list, printable
 
@@ -84,10 +86,11 @@ def save_snapshot(
     """Save and verify an etcd snapshot, by default from a follower."""
     client = client_of(session, "raftctl backup save FILE")
     path = snapshot_path(file)
-    chosen = source_of(session.observe_with_leader(), node).node_id
-    if session.flags.dry_run:
-        text = f"would save a snapshot by node {chosen} to {printable(file)}"
-        session.output.show("plan", {"node": chosen, "path": str(path)}, [text], names=[path])
+    observed = session.observe_with_leader()
+    chosen = source_of(observed, node).node_id
+    what, details = f"save a snapshot by node {chosen} to {printable(file)}", {"path": str(path)}
+    plan = Plan(name="save_snapshot", what=what, cluster=observed.cluster, tier=Tier.MILD, node=chosen, details=details)
+    if not approve(session, plan):
         return
     size, sha256 = save(client.snapshot_pieces(chosen), path)
     text = f"saved by node {chosen}: {printable(str(path))} ({human_bytes(size)}, sha256 {sha256})"

@@ -119,6 +119,7 @@ def test_a_silent_member_is_a_row_and_a_finding(tmp_path: Path):
 
 def test_a_snapshot_is_saved_with_its_hash(cluster: EtcdCluster, tmp_path: Path):
     for words in (["snapshot", "save"], ["backup", "save"]):
+        assert cluster.raftctl(*words, str(tmp_path / "other.db"), "--confirm", "other").returncode == 5
         saved = cluster.data(*words, str(tmp_path / "cp.db"))
         content = (tmp_path / "cp.db").read_bytes()
         assert content[-32:] == hashlib.sha256(content[:-32]).digest()
