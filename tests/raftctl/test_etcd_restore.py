@@ -81,6 +81,7 @@ def test_a_version_that_cannot_bump_says_what_happens():
     assert refusal([msgspec.structs.replace(fits, verdict=bumped.verdict), bumped], "it").hint == bumped.hint
     assert (bumped.verdict, bumped.overridable) == ("fail", True)
     assert "keys that no longer exist" in bumped.measured
+    assert fits.measured.endswith("members: unknown")
 
 
 def test_only_the_member_of_the_manifest_is_on_this_machine(tmp_path):
