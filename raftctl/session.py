@@ -27,7 +27,7 @@ from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.file import ConfigFile
 from raftctl.config.node_number import node_number
 from raftctl.config.paths import config_path
-from raftctl.config.settings import Engine, Flags, OutputFormat, Settings
+from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.deadline import Deadline, TimeoutMeaning, timeout_meaning_of
 from raftctl.errors import CtlError, ExitCode
@@ -310,10 +310,6 @@ class Invocation:
 
         function(session, **{name: known(value) for name, value in values.items()})
         signals.ignore_all()
-
-    def begin_json(self) -> None:
-        """Print errors as JSON: the command line is invalid, but asks for JSON."""
-        self.begin(Flags(output=OutputFormat.JSON))
 
 
 def no_answer_error(observed: Observation) -> CtlError:

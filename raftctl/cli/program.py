@@ -16,6 +16,7 @@ from raftctl.cli import completion
 from raftctl.cli.app import root
 from raftctl.cli.command_table import COMMANDS
 from raftctl.cli.other_tools import EQUIVALENTS
+from raftctl.config.settings import Flags, OutputFormat
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
 from raftctl.session import Invocation
@@ -99,7 +100,7 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
     message = error.format_message().replace("Value error, ", "")  # a prefix of the validator
     wants_json = any(word in {"json", "jsonl", "-ojson", "-ojsonl", "--output=json", "--output=jsonl"} for word in arguments)
     if wants_json:
-        current.begin_json()
+        current.begin(Flags(output=OutputFormat.JSON))  # the line is invalid, but asks for JSON
     if context is not None and message == context.get_help():
         if not wants_json:
             sys.stderr.write(message + "\n")

@@ -41,7 +41,7 @@ def _lines(root: Any, context: Any) -> Iterator[str]:
 
 def _tree(name: str, command: Any, context: Any) -> Iterator[str]:
     """A command, or all commands of a group."""
-    if command.callback is not None and getattr(command.callback, "raftctl_function", None) is not None:
+    if getattr(command.callback, "raftctl_function", None) is not None:
         yield from _command(name, command, context)
     for sub, subcommand in getattr(command, "commands", {}).items():
         yield from _tree(f"{name} {sub}", subcommand, context)

@@ -23,7 +23,7 @@ from raftctl.client.discovery import Discovery
 from raftctl.client.endpoint_selection import EndpointSelector
 from raftctl.client.http import Http, NoTimeLeftError, no_node_answers
 from raftctl.client.http_types import Reply
-from raftctl.client.parallel import call_all
+from raftctl.client.parallel import ask_each
 from raftctl.client.replies import (
     GAVE_UP,
     cannot_serve,
@@ -102,14 +102,11 @@ class HttpClusterClient:
         """Ask several nodes at once; return the reply or the error of each."""
         urls = {node: self._nodes.url_of(node) for node in nodes}
 
-        def ask(node: int) -> Reply | CtlError:
-            try:
-                return send_to_node(self._http, node, "GET", urls[node] + path, headers=headers, wait_s=wait_s)
-            except CtlError as error:
-                return error
+        def ask(node: int) -> Reply:
+            return send_to_node(self._http, node, "GET", urls[node] + path, headers=headers, wait_s=wait_s)
 
         # decoded here: the first use of a type by msgspec is not thread-safe
-        return {node: _or_error(reply, kind, urls[node]) for node, reply in zip(nodes, call_all(ask, nodes), strict=True)}
+        return {node: _or_error(reply, kind, urls[node]) for node, reply in ask_each(ask, nodes).items()}
 
     def statuses_at(self, urls: Sequence[str]) -> Mapping[str, NodeStatus | CtlError]:
         return self._nodes.statuses_at(urls)
@@ -118,20 +115,15 @@ class HttpClusterClient:
         """The `date` header is cut off to whole seconds, so the result is a range of one second and
         the round trip.
         """
-
         urls = {node: self._nodes.url_of(node) for node in nodes}
 
         def ask(node: int) -> tuple[float, float] | None:
             begun = time.time()
-            try:
-                reply = send_to_node(self._http, node, "GET", urls[node] + "/livez", within_s=self._http.poll_timeout_s)
-            except CtlError:
-                return None
+            reply = send_to_node(self._http, node, "GET", urls[node] + "/livez", within_s=self._http.poll_timeout_s)
             node_time = _unix_time(reply.headers.get("date", ""))
             return None if node_time is None else (node_time - time.time(), node_time + 1.0 - begun)
 
-        found = call_all(ask, nodes)
-        return {node: clock for node, clock in zip(nodes, found, strict=True) if clock is not None}
+        return {node: clock for node, clock in ask_each(ask, nodes).items() if isinstance(clock, tuple)}
 
     def listen(self, node: int, last_id: str | None) -> Iterator[RawEvent]:
         headers = {"accept": "text/event-stream"} | ({} if last_id is None else {"last-event-id": last_id})
@@ -174,19 +166,16 @@ class HttpClusterClient:
 
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> models.ActionReply:
         path = f"/v1/membership/{node}?wait={_duration(wait_s)}"
-        return self._to_leader("DELETE", path, models.ActionReply, _expectation(expect), wait_s=wait_s)
+        return self._call(None, "DELETE", path, models.ActionReply, _expectation(expect), wait_s=wait_s)
 
     # -- changes -----------------------------------------------------------------------------------
 
     def init(self, members: Mapping[int, Address], *, wait_s: float) -> models.ActionReply:
         body = {"members": {str(node_id): msgspec.to_builtins(address) for node_id, address in members.items()}}
         path = f"/v1/init?wait={_duration(wait_s)}"
-        url = self._initiator(members)
-        return decoded(self._send(None, url, "POST", path, body, wait_s), models.ActionReply, url)
-
-    def _initiator(self, members: Mapping[int, Address]) -> str:
         places = {host_and_port(address.management) for address in members.values()}
-        return next((url for url in self._nodes.endpoints if host_and_port(url) in places), self._nodes.endpoints[0])
+        url = next((url for url in self._nodes.endpoints if host_and_port(url) in places), self._nodes.endpoints[0])
+        return decoded(self._send(None, url, "POST", path, body, wait_s), models.ActionReply, url)
 
     def abort_init(self) -> models.ActionReply:
         url = self._nodes.endpoints[0]
@@ -201,7 +190,7 @@ class HttpClusterClient:
         if digest:
             body["digest"] = True
         path = f"/v1/barrier?wait={_duration(wait_s)}"
-        return self._to_leader("POST", path, models.BarrierReply, body | _expectation(expect), wait_s=wait_s)
+        return self._call(None, "POST", path, models.BarrierReply, body | _expectation(expect), wait_s=wait_s)
 
     def stop_raft(self, node: int) -> models.ActionReply:
         return self._act(node, "/v1/node/stop-raft", {}, None, 0.0)
@@ -391,14 +380,11 @@ class HttpClusterClient:
         """Send a change. `node` None: to the leader."""
         if wait_s > 0:
             path = f"{path}?wait={_duration(wait_s)}"
-        whole = dict(body) | _expectation(expect)
-        if node is None:
-            return self._to_leader("POST", path, models.ActionReply, whole, wait_s=wait_s)
-        return self._call(node, "POST", path, models.ActionReply, whole, wait_s=wait_s)
+        return self._call(node, "POST", path, models.ActionReply, {**body, **_expectation(expect)}, wait_s=wait_s)
 
     def _call(
         self,
-        node: int,
+        node: int | None,
         method: str,
         path: str,
         kind: type[T],
@@ -406,8 +392,17 @@ class HttpClusterClient:
         *,
         wait_s: float = 0.0,
     ) -> T:
-        url = self._nodes.url_of(node) if method == "GET" else self._nodes.url_to_change(node)
-        return decoded(self._send(node, url, method, path, body, wait_s), kind, url)
+        """Return the decoded reply of a node. None: of the leader, which is followed once."""
+        nodes = self._nodes
+        if node is not None:
+            url = nodes.url_of(node) if method == "GET" else nodes.url_to_change(node)
+            return decoded(self._send(node, url, method, path, body, wait_s), kind, url)
+        url = nodes.url_of(nodes.leader())
+        reply = self._send(nodes.leader(), url, method, path, body, wait_s)
+        if reply.status == 421:
+            url = nodes.leader_of(reply, url)
+            reply = self._send(nodes.leader(), url, method, path, body, wait_s)
+        return decoded(reply, kind, url)
 
     def _send(
         self, node: int | None, url: str, method: str, path: str, body: Mapping[str, object] | None, wait_s: float
@@ -419,14 +414,6 @@ class HttpClusterClient:
         send = self._http.send if node is None else partial(send_to_node, self._http, node)
         reply = send(method, url + path, body=content, headers=None if body is None else _JSON, wait_s=wait_s)
         return require_explanation(reply, method, url)
-
-    def _to_leader(self, method: str, path: str, kind: type[T], body: Mapping[str, object], *, wait_s: float) -> T:
-        url = self._nodes.url_of(self._nodes.leader())
-        reply = self._send(self._nodes.leader(), url, method, path, body, wait_s)
-        if reply.status == 421:
-            url = self._nodes.leader_of(reply, url)
-            reply = self._send(self._nodes.leader(), url, method, path, body, wait_s)
-        return decoded(reply, kind, url)
 
 
 def _no_answer(silent: Sequence[CtlError]) -> CtlError:

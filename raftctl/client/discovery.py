@@ -281,8 +281,6 @@ class Discovery:
 
     def _ask_all(self, urls: Sequence[str], within_s: float) -> dict[str, Answer]:
         """Return the status of each node, or its error."""
-        if not urls:
-            return {}
         replies = call_all(lambda url: self.get(url + _STATUS, within_s=within_s), urls)
         return {url: self._answer(reply, url) for url, reply in zip(urls, replies, strict=True)}
 
@@ -415,7 +413,7 @@ def _is_silent(answer: Answer) -> bool:
 
 def _silent_leader(answers: Mapping[str, Answer], members: Mapping[int, Address]) -> str | None:
     """Return the URL of the leader of the latest term, if it was polled and did not answer."""
-    answered = [status for status, _raw in answers.values() if not isinstance(status, CtlError)]
+    answered = _statuses(answers).values()
     term = max((status.term for status in answered), default=0)
     for status in answered:
         address = members.get(status.leader or 0) if status.term == term else None
@@ -459,21 +457,13 @@ def _reports(
     rows: dict[int, NodeReport] = {}
     nameless: list[NodeReport] = []
     for url, (answer, raw) in answers.items():
+        node_id = names.get(url) if isinstance(answer, CtlError) else answer.node_id
+        raft = members[node_id].raft if node_id is not None and node_id in members else ""
         if isinstance(answer, CtlError):
-            report = NodeReport(
-                node_id=names.get(url),
-                management=url,
-                raft=_raft(members, names.get(url)),
-                error=NodeError(_code(answer), answer.message, answer.hint),
-            )
+            error = NodeError(_code(answer), answer.message, answer.hint)
+            report = NodeReport(node_id=node_id, management=url, raft=raft, error=error)
         else:
-            report = NodeReport(
-                node_id=answer.node_id,
-                management=via.get(url, url),
-                raft=_raft(members, answer.node_id),
-                status=answer,
-                raw=raw,
-            )
+            report = NodeReport(node_id=node_id, management=via.get(url, url), raft=raft, status=answer, raw=raw)
         known = rows.get(report.node_id or 0)
         if report.node_id is None:
             nameless.append(report)
@@ -486,8 +476,3 @@ def _code(error: CtlError) -> str:
     if isinstance(error, SupersededError):
         return SUPERSEDED
     return NO_TIME if isinstance(error, NoTimeLeftError) else error.code
-
-
-def _raft(members: Mapping[int, Address], node_id: int | None) -> str:
-    address = members.get(node_id) if node_id is not None else None
-    return address.raft if address is not None else ""

@@ -218,15 +218,10 @@ class Http:
         try:
             yield
         except (NotSentError, NoReplyError) as error:
-            raise self._of_tls(error, url) or _translated(error, method, url, cut_by) from error
-
-    def _of_tls(self, error: NotSentError | NoReplyError, url: str) -> CtlError | None:
-        if is_plain(url):
-            return None
-        why = explained(error, url, self._tls)
-        if why is not None:
-            self._reload_changed_files()
-        return why
+            if not is_plain(url) and (why := explained(error, url, self._tls)) is not None:
+                self._reload_changed_files()
+                raise why from error
+            raise _translated(error, method, url, cut_by) from error
 
     def _reload_changed_files(self) -> None:
         """A long command can outlive a certificate or an authority."""
@@ -248,12 +243,10 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
         return CtlError("unauthorized", f"{url}: the token or certificate is not accepted ({why})")
     if isinstance(error, StatusError) and error.status == 403:
         return CtlError("forbidden", f"{url}: access is forbidden ({why})")
-    if isinstance(error, NotSentError) and cut_by is not None and why.startswith(NO_CONNECTION):
+    if cut_by is not None and (why.startswith(NO_CONNECTION) if isinstance(error, NotSentError) else method == "GET"):
         return NoTimeLeftError(f"{url}: {why}, and no time was left for more", cut_by)
     if isinstance(error, NotSentError):
         return CtlError("unreachable", f"{url}: {why}", hint=ENDPOINT_HINT if why.startswith(NO_HOST) else IS_IT_THERE)
-    if method == "GET" and cut_by is not None:
-        return NoTimeLeftError(f"{url}: {why}, and no time was left for more", cut_by)
     if method == "GET":
         return CtlError("unreachable", f"{url}: {why}")
     message = f"{method} {url} was sent, but there was no reply: {why}"

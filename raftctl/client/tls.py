@@ -9,7 +9,7 @@ import contextlib
 import re
 import ssl
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +20,7 @@ from raftctl.client.http_types import NO_TLS_FILES, Tls
 from raftctl.client.parallel import ParallelCalls
 from raftctl.client.transport import NoReplyError, NotSentError, Transport, cause_of
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.reading import as_config_error
 from raftctl.credentials.renewal import folder_of, renewing
 from raftctl.errors import CtlError
 
@@ -32,17 +33,8 @@ def context_of(files: Tls) -> ssl.SSLContext:
 
     Raises: CtlError: config, a file cannot be used.
     """
-    with _as_config_error():
+    with as_config_error():
         return client_context(read_credentials(files.cert, files.key, files.cacert))
-
-
-@contextlib.contextmanager
-def _as_config_error() -> Iterator[None]:
-    """Raises: CtlError: config, a file cannot be used."""
-    try:
-        yield
-    except TlsFileError as error:
-        raise CtlError("config", str(error), hint=error.hint) from error
 
 
 def stamps_of(files: Tls) -> tuple[Stamp, ...]:
@@ -59,7 +51,7 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
 
     Raises: CtlError: config, a file cannot be used.
     """
-    with _as_config_error():
+    with as_config_error():
         own = read_credentials(files.cert, files.key, files.cacert)
     now, found = time.time(), []
     if files.cert is not None:
@@ -126,7 +118,7 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
         about = presented(url, files, within_s)
     except NotSentError as error:
         why = explained(error, url, files)
-        if why is None or _is_closed(error):
+        if why is None or isinstance(cause_of(error), ssl.SSLEOFError | ConnectionError):  # closed without a reason
             why = CtlError("unreachable", f"{url}: {error}", hint="it may speak no TLS")
         raise why from error
     try:
@@ -151,11 +143,6 @@ def speak_no_tls(urls: Sequence[str]) -> bool:
     probes = ParallelCalls(is_plaintext)
     probes.add(urls)
     return next((answer for _url, answer in iter(probes.next, None) if answer is not None), False)
-
-
-def _is_closed(error: BaseException) -> bool:
-    """Whether the server ended the connection without a reason."""
-    return isinstance(cause_of(error), ssl.SSLEOFError | ConnectionError)
 
 
 def presented(url: str, files: Tls, within_s: float) -> Certificate:

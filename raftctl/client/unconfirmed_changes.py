@@ -10,16 +10,15 @@ import re
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from http import HTTPStatus
 from typing import Final
 
 from raftctl.errors import CtlError
 from raftctl.text import listed
 
-_ACCEPTED: Final = 202
-_FAILED: Final = 500
-_FAILED_BEHIND: Final = 502
-_TIMED_OUT: Final = 504
-_OPEN: Final = frozenset({_ACCEPTED, _FAILED, _FAILED_BEHIND, _TIMED_OUT})
+_OPEN: Final = frozenset(
+    {HTTPStatus.ACCEPTED, HTTPStatus.INTERNAL_SERVER_ERROR, HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT}
+)
 """HTTP statuses after which the change may still take effect."""
 _BOOKKEEPING: Final = re.compile(r"/v1/(kv/raftctl%2F|barrier|backup)|Txn|Lease")
 """Requests that leave nothing but raftctl's own records."""
@@ -46,7 +45,7 @@ class UnconfirmedChanges:
         arrived changes nothing.
         """
         if method == "GET":
-            yield _ignore
+            yield lambda _status: None
             return
         self._on_change()
         what = f"{method} {url}"
@@ -93,7 +92,3 @@ def operator() -> str:
 
 def operator_and_host() -> str:
     return f"{operator()}@{socket.gethostname()}"
-
-
-def _ignore(_status: int) -> None:
-    """A GET changes nothing."""

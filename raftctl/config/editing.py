@@ -37,12 +37,15 @@ def check_name(name: str) -> str:
 
 
 @contextmanager
-def _editing(name: str, *, forgets: bool = True) -> Iterator[tuple[Path, str, ConfigFile]]:
+def _editing(name: str, *, forgets: bool = True, may_be_new: bool = False) -> Iterator[tuple[Path, str, ConfigFile]]:
     """Yield the file's path, text and meaning under its lock; then forget the context's cluster."""
     path = config_path()
     with exclusive(path):
         text = text_of(path)
-        yield path, text, parse(text, path)
+        config = parse(text, path)
+        if name not in config.contexts and not may_be_new:
+            raise no_such_context(name, config)
+        yield path, text, config
     if forgets:
         remember(name, None)
 
@@ -53,8 +56,6 @@ def use_context(name: str) -> None:
     Raises: CtlError: there is no such context.
     """
     with _editing(name) as (path, text, config):
-        if name not in config.contexts:
-            raise no_such_context(name, config)
         document = tomlkit.parse(text)
         _set_current(document, name)
         _replace(path, tomlkit.dumps(document), msgspec.structs.replace(config, current_context=name))
@@ -62,7 +63,7 @@ def use_context(name: str) -> None:
 
 def add_context(name: str, entry: ContextEntry, *, replace: bool = False) -> bool:
     """Add a context. It becomes the current one if there is none; return whether it is."""
-    with _editing(name) as (path, text, config):
+    with _editing(name, may_be_new=True) as (path, text, config):
         check_name(name)
         if name in config.contexts and not replace:
             raise CtlError(
@@ -76,8 +77,6 @@ def add_context(name: str, entry: ContextEntry, *, replace: bool = False) -> boo
 def change_context(name: str, change: Callable[[ContextEntry], ContextEntry]) -> None:
     """Change a context as it is now, whatever was read earlier. It stays pinned to its cluster."""
     with _editing(name, forgets=False) as (path, text, config):
-        if name not in config.contexts:
-            raise no_such_context(name, config)
         _put(path, text, config, name, change(config.contexts[name]))
 
 
@@ -105,8 +104,6 @@ def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEnt
 def remove_context(name: str) -> None:
     """Remove a context. If it was the current one, there is none afterwards."""
     with _editing(name) as (path, text, config):
-        if name not in config.contexts:
-            raise no_such_context(name, config)
         current = config.current_context if config.current_context != name else None
         rest = {other: entry for other, entry in config.contexts.items() if other != name}
         document = tomlkit.parse(text)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
 from raft_engine.common import text as common
+from raft_engine.common.tls import TlsFileError
 from raftctl.errors import CtlError
 
 STANDARD_INPUT: Final = "-"
@@ -36,15 +39,20 @@ def decoded(data: bytes, name: str) -> str:
     """Return the text of a file named `name`. Raises: CtlError: config, naming line and
     character.
     """
-    try:
+    with as_config_error():
         return common.decode(data, name)
-    except common.UnreadableTextError as error:
-        raise CtlError("config", str(error), hint=error.hint) from error
 
 
 def parse_toml(text: str, name: str) -> dict[str, Any]:
     """Return a TOML document. Raises: CtlError: config, naming the line."""
-    try:
+    with as_config_error():
         return common.parse_toml(text, name)
-    except common.UnreadableTextError as error:
+
+
+@contextlib.contextmanager
+def as_config_error() -> Iterator[None]:
+    """Raises: CtlError: config, a reader of `raft_engine.common` cannot use a file."""
+    try:
+        yield
+    except (common.UnreadableTextError, TlsFileError) as error:
         raise CtlError("config", str(error), hint=error.hint) from error

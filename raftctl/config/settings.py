@@ -143,7 +143,7 @@ class Settings:
             return named
         if self.flags.endpoint or variable("ENDPOINT"):
             return None
-        return _config().current_context or None if os.path.exists(config_path()) else None  # noqa: PTH110 (raises no error)
+        return read_config().current_context or None if os.path.exists(config_path()) else None  # noqa: PTH110 (raises no error)
 
     @functools.cached_property
     def context(self) -> ContextEntry | None:
@@ -151,23 +151,18 @@ class Settings:
         name = self.context_name
         if name is None:
             return None
-        config = self._config or _config()
+        config = self._config or read_config()
         if name not in config.contexts:
             raise no_such_context(name, config)
         entry = config.contexts[name]
-        where = f"{config_path()}: contexts.{name}"
-        for key, time in (
-            ("timeout", entry.timeout),
-            ("request-timeout", entry.request_timeout),
-            ("backup-max-age", entry.backup_max_age),
-        ):
-            if time is not None:
-                parse_duration(time, f"{where}.{key}", may_be_zero=key == "timeout", code="config")
+        for key in ("timeout", "request_timeout", "backup_max_age"):
+            if (time := getattr(entry, key)) is not None:
+                parse_duration(time, self._key(key), may_be_zero=key == "timeout", code="config")
         for node_id, node in entry.nodes.items():
             if node.time_limit is not None:
-                parse_duration(node.time_limit, f"{where}.nodes.{node_id}.time-limit", code="config")
+                parse_duration(node.time_limit, self._key(f"nodes.{node_id}.time-limit"), code="config")
         if entry.output is not None:
-            _one_of(OutputFormat, Written(entry.output, f"{where}.output"))
+            _one_of(OutputFormat, Written(entry.output, self._key("output")))
         return entry
 
     @functools.cached_property
@@ -233,7 +228,7 @@ class Settings:
         if self.context is None:
             written = self._of_etcdctl("endpoints")
             return (_parts(written.text), written.where) if written is not None else ((), "")
-        return _parts(" ".join(self.context.endpoints)), f"{config_path()}: contexts.{self.context_name}.endpoints"
+        return _parts(" ".join(self.context.endpoints)), self._key("endpoints")
 
     def _written(self, name: str) -> Written | None:
         """Return a setting from its option, else its variable, else the context."""
@@ -322,13 +317,7 @@ class Settings:
         if self.flags.token_file is None and from_env is not None:
             return _one_token(from_env, "RAFTCTL_TOKEN")
         path = self.token_file
-        if path is None:
-            return None
-        try:
-            text = read_text(path)
-        except FileNotFoundError as error:
-            raise CtlError("config", f"the token file {path} cannot be read: {error.strerror}") from error
-        return _one_token(text, f"the token file {path}")
+        return None if path is None else _one_token(_secret_in(path, "token"), f"the token file {path}")
 
     @functools.cached_property
     def engine(self) -> Engine:
@@ -354,10 +343,7 @@ class Settings:
             return from_env
         if path is None:
             raise CtlError("config", f"the user {self.user} needs a password", hint="name its file: --password-file FILE")
-        try:
-            return read_text(path).rstrip("\r\n")
-        except FileNotFoundError as error:
-            raise CtlError("config", f"the password file {path} cannot be read: {error.strerror}") from error
+        return _secret_in(path, "password").rstrip("\r\n")
 
     @property
     def secret_files(self) -> list[Path]:
@@ -428,6 +414,13 @@ def _parts(text: str) -> list[str]:
     return text.replace(",", " ").replace(";", " ").split()
 
 
+def _secret_in(path: Path, what: str) -> str:
+    try:
+        return read_text(path)
+    except FileNotFoundError as error:
+        raise CtlError("config", f"the {what} file {path} cannot be read: {error.strerror}") from error
+
+
 def _one_token(text: str, where: str) -> str:
     """Return the token in `text`. Raises: CtlError: config; never quotes it."""
     token = unquoted(text).removeprefix("Bearer ").strip()
@@ -436,8 +429,3 @@ def _one_token(text: str, where: str) -> str:
         what = "is empty" if not words else f"holds {words} words" if words > 1 else "contains invalid characters"
         raise CtlError("config", f"{where} {what}; it must hold one token", hint="write the token alone, on one line")
     return token
-
-
-def _config() -> ConfigFile:
-    """Return the configuration file, read only where something is in it."""
-    return read_config()

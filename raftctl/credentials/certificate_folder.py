@@ -19,9 +19,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificates
-from raft_engine.common.tls import TlsFileError, is_domain, read_credentials
+from raft_engine.common.tls import is_domain, read_credentials
 from raft_engine.common.token_lines import TokenLine
 from raftctl.config.locking import exclusive
+from raftctl.config.reading import as_config_error
 from raftctl.credentials.certificates import Pair, UnusableError, first_of, new_authority, new_certificate
 from raftctl.credentials.machine_folder import SETTINGS_FILE
 from raftctl.credentials.renewal import cert_command, renewing
@@ -313,10 +314,8 @@ def checked_domain(text: str) -> str:
 
 def certificates_in(path: Path) -> Sequence[Certificate]:
     """Return the certificates of a file. Raises: CtlError: config."""
-    try:
+    with as_config_error():
         return read_credentials(None, None, path).authorities
-    except TlsFileError as error:
-        raise CtlError("config", str(error), hint=error.hint) from error
 
 
 def _read(path: Path) -> bytes:

@@ -79,8 +79,7 @@ def write(
 
 
 def _write_one(path: Path, file: NewFile) -> None:
-    with contextlib.suppress(FileNotFoundError):
-        path.unlink()  # of a process with the same id that was killed
+    path.unlink(missing_ok=True)  # of a process with the same id that was killed
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, file.mode)
     with os.fdopen(descriptor, "wb") as opened:
         opened.write(file.contents)

@@ -76,9 +76,9 @@ class Output:
             signals.block_interrupts()  # the outcome is known: Ctrl-C must not change the exit code
         match self._settings.output:
             case OutputFormat.JSON:
-                self._write_document(kind, data, indent=2)
+                self._write_documents(kind, [data], indent=2)
             case OutputFormat.JSONL:
-                self._write_lines(kind, [data] if items is None else items)
+                self._write_documents(kind, [data] if items is None else items)
             case OutputFormat.NAME:
                 self._write("".join(f"{printable(str(name))}\n" for name in names))
             case OutputFormat.TABLE | OutputFormat.WIDE:
@@ -105,7 +105,7 @@ class Output:
                 self._write("".join(f"{',' if place else between}{_ITEM_INDENT}{text}" for place, text in enumerate(texts)))
                 between = "," if texts else between
             elif output is OutputFormat.JSONL:
-                self._write_lines(kind, page.items)
+                self._write_documents(kind, page.items)
             elif output is OutputFormat.NAME:
                 self._write("\n".join([*cell_texts(page.names), ""]))
             else:
@@ -133,7 +133,7 @@ class Output:
         """
         match self._settings.output:
             case OutputFormat.JSON | OutputFormat.JSONL:
-                self._write_document(kind, data, indent=None)
+                self._write_documents(kind, [data])
             case OutputFormat.NAME:
                 self._write(f"{printable(name)}\n")
             case OutputFormat.TABLE | OutputFormat.WIDE:
@@ -141,15 +141,11 @@ class Output:
         if self._lost_by is not None:
             raise self._lost_by
 
-    def _write_lines(self, kind: str, items: Iterable[object]) -> None:
-        """Write a document on one line for each item."""
+    def _write_documents(self, kind: str, items: Iterable[object], indent: int | None = None) -> None:
+        """Write a document for each item; without an indent, on one line."""
         name, at = self._settings.context_name, document.now()
         whole = (document.document(kind, name, item, self.warnings, at) for item in items)
-        self._write("".join(document.as_text(one, indent=None) + "\n" for one in whole))
-
-    def _write_document(self, kind: str, data: object, indent: int | None) -> None:
-        whole = document.document(kind, self._settings.context_name, data, self.warnings, document.now())
-        self._write(document.as_text(whole, indent=indent) + "\n")
+        self._write("".join(document.as_text(one, indent=indent) + "\n" for one in whole))
 
     def _drawn(self, part: Table | str, stream: TextIO) -> str:
         if isinstance(part, str):
@@ -164,7 +160,7 @@ class Output:
 
     def line(self, text: str, tone: Tone = Tone.PLAIN) -> str:
         """Return a coloured line for a view. `text` must be printable."""
-        return paint(text, tone, color=self._colors(sys.stdout))
+        return paint(text, tone, color=self.colors_stdout)
 
     def raw(self, data: bytes) -> None:
         """Write raw bytes; on a terminal as text without control characters."""
@@ -231,7 +227,7 @@ class Output:
 
     def tone(self, text: str, tone: Tone) -> str:
         """Return `text` coloured for stderr."""
-        return paint(text, tone, color=self._colors(sys.stderr))
+        return paint(text, tone, color=self.colors_stderr)
 
     def error(self, error: CtlError) -> None:
         """Print `error:` and `hint:`, or a document with `-o json`."""

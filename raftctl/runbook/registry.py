@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -22,59 +22,29 @@ from raftctl.runbook.framework import Runbook
 from raftctl.runbook.journal import Record
 from raftctl.runbook.toml.runbook import FileParams, FileRunbook
 
+P = TypeVar("P")
+
 
 def _rejoin(params: Mapping[str, Any]) -> Runbook:
     typed = msgspec.convert(params, RejoinParams)
     return RejoinBlank(typed) if typed.blank else Rejoin(typed)
 
 
-def _etcd_rejoin(params: Mapping[str, Any]) -> Runbook:
-    return EtcdRejoin(msgspec.convert(params, EtcdRejoinParams, strict=False))
-
-
-def _etcd_replace(params: Mapping[str, Any]) -> Runbook:
-    return EtcdReplace(msgspec.convert(params, EtcdReplaceParams, strict=False))
-
-
-def _etcd_restart(params: Mapping[str, Any]) -> Runbook:
-    return EtcdRestart(msgspec.convert(params, RestartParams, strict=False))
-
-
-def _etcd_restore(params: Mapping[str, Any]) -> Runbook:
-    return EtcdRestore(msgspec.convert(params, EtcdRestoreParams, strict=False))
-
-
-def _drain(params: Mapping[str, Any]) -> Runbook:
-    return Drain(msgspec.convert(params, DrainParams))
-
-
-def _rolling_restart(params: Mapping[str, Any]) -> Runbook:
-    return RollingRestart(msgspec.convert(params, RestartParams, strict=False))
-
-
-def _replace_node(params: Mapping[str, Any]) -> Runbook:
-    return ReplaceNode(msgspec.convert(params, ReplaceParams))
-
-
-def _recover_finish(params: Mapping[str, Any]) -> Runbook:
-    return FinishRecovery(msgspec.convert(params, GrowParams, strict=False))
-
-
-def _file(params: Mapping[str, Any]) -> Runbook:
-    return FileRunbook(msgspec.convert(params, FileParams, strict=False))
+def _of(runbook: Callable[[P], Runbook], kind: type[P]) -> Callable[[Mapping[str, Any]], Runbook]:
+    return lambda params: runbook(msgspec.convert(params, kind, strict=False))
 
 
 RUNBOOKS: Final[Mapping[str, Callable[[Mapping[str, Any]], Runbook]]] = {
     "rejoin-node": _rejoin,
-    "replace-node": _replace_node,
-    "etcd-rejoin-node": _etcd_rejoin,
-    "etcd-replace-node": _etcd_replace,
-    "etcd-rolling-restart": _etcd_restart,
-    "etcd-restore": _etcd_restore,
-    "rolling-restart": _rolling_restart,
-    "drain": _drain,
-    "recover-finish": _recover_finish,
-    "runbook": _file,
+    "replace-node": _of(ReplaceNode, ReplaceParams),
+    "etcd-rejoin-node": _of(EtcdRejoin, EtcdRejoinParams),
+    "etcd-replace-node": _of(EtcdReplace, EtcdReplaceParams),
+    "etcd-rolling-restart": _of(EtcdRestart, RestartParams),
+    "etcd-restore": _of(EtcdRestore, EtcdRestoreParams),
+    "rolling-restart": _of(RollingRestart, RestartParams),
+    "drain": _of(Drain, DrainParams),
+    "recover-finish": _of(FinishRecovery, GrowParams),
+    "runbook": _of(FileRunbook, FileParams),
 }
 
 

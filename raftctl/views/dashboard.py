@@ -14,12 +14,11 @@ import termios
 import time
 import tty
 from collections.abc import Sequence
-from types import TracebackType
 from typing import Any, Final, Self
 
 from raftctl import signals
 from raftctl.output.folding import folded
-from raftctl.output.tables import Tone, paint
+from raftctl.output.tables import Column, Table, Tone, paint, plain
 from raftctl.text import human_ms, printable
 from raftctl.views.cluster import STATE_TONES, condition_tone
 from raftctl.views.samples import NodeSample, Sample, Sampler, sparkline
@@ -88,16 +87,15 @@ def _commit(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> s
 
 
 def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> list[Line]:
-    cells = [_cells(node) for node in sample.nodes]
-    widths = [max(len(row[at]) for row in [_TITLES, *cells]) for at in range(len(_TITLES))]
-    left = width - sum(widths) - 2 * len(widths)
+    columns = [Column(title, right=title not in {"ROLE", "STATE"}) for title in _TITLES]
+    head, *rows = plain(Table(columns, [_cells(node) for node in sample.nodes])).split("\n")
+    left = width - len(head) - 2
     history = min(30, left // 2) if width >= _NARROW and left > 20 else 0
-    head = _row(_TITLES, widths)
     if history:
         head += "  " + "LAG OVER TIME".ljust(history)
     found: list[Line] = [(head + "  NOTE" if left > 8 else head, Tone.STRONG)]
-    for node, row in zip(sample.nodes, cells, strict=True):
-        text = _row(row, widths)
+    for node, row in zip(sample.nodes, rows, strict=True):
+        text = row
         if history:
             line = sparkline(list(sampler.lags.get(node.node or 0, ())), history, full=_FULL_LAG, unicode=unicode)
             text += "  " + line.ljust(history)
@@ -107,14 +105,6 @@ def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> li
         if not fits:
             found += [(part, tone) for part in folded(f"      {printable(node.note)}", width, " " * 6).split("\n")]
     return found
-
-
-def _row(cells: Sequence[str], widths: Sequence[int]) -> str:
-    words = {1, 2}
-    return "  ".join(
-        cell.ljust(width) if at in words else cell.rjust(width)
-        for at, (cell, width) in enumerate(zip(cells, widths, strict=True))
-    )
 
 
 def _cells(node: NodeSample) -> tuple[str, ...]:
@@ -168,7 +158,7 @@ class Screen:
             tty.setcbreak(sys.stdin.fileno())
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    def __exit__(self, *_error: object) -> None:
         if self._typing is not None:
             termios.tcsetattr(sys.stdin.fileno(), termios.TCSAFLUSH, self._typing)
         sys.stdout.write(_LEAVE)

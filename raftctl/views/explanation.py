@@ -75,7 +75,7 @@ def explained(explanation: Explanation) -> list[Table | str | Cell]:
         "",
         _elections_table(explanation.elections),
         "",
-        *_lines_of_data(explanation.data_to_send),
+        *([_line_of_data(one) for one in explanation.data_to_send] or ["data to send: none"]),
     ]
     if explanation.undo:
         view.append(f"undo: {printable(explanation.undo)}")
@@ -114,10 +114,6 @@ def _elections_table(elections: Sequence[Elections]) -> Table:
             votes = listed(candidate.votes) if candidate.votes else "-"
             rows.append([election.when if number == 0 else "", str(candidate.node), can, votes, candidate.why])
     return Table([Column("NEXT ELECTION"), Column("NODE", right=True), Column(""), Column("VOTES"), Column("WHY")], rows)
-
-
-def _lines_of_data(data_to_send: Sequence[DataToSend]) -> list[str]:
-    return [_line_of_data(one) for one in data_to_send] or ["data to send: none"]
 
 
 def _line_of_data(one: DataToSend) -> str:

@@ -31,8 +31,8 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
     """Add a learner, which may be started afterwards. `member`: `NAME=PEER-URL`."""
     name, url = parse_member(member)
     membership = observed.membership
-    places = {address.raft: node for node, address in membership.nodes.items()}
-    same = [node.node_id for node in observed.nodes if node.status and node.status.etcd and node.status.etcd.name == name]
+    places = dict.fromkeys(address.raft for address in membership.nodes.values())
+    same = [status.node_id for status in observed.statuses if status.etcd and status.etcd.name == name]
     return Action(
         name="add_learner",
         what=f"adding {name} to cluster {observed.cluster} as a learner",
@@ -41,16 +41,14 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
         tier=Tier.MODERATE,
         cluster=observed.cluster,
         send=lambda: client.add_member(name, url),
-        seen=lambda after: f"{url} is a learner" if _is_member(after, url) else None,
+        seen=lambda after: f"{url} is a learner" if has_peer_url(after, url) else None,
         findings=[
             has_leader(observed),
-            finding(
-                "not-a-member", url.partition("://")[2] not in places, f"peer URLs: {listed(places)}", "another peer URL"
-            ),
+            finding("not-a-member", not has_peer_url(observed, url), f"peer URLs: {listed(places)}", "another peer URL"),
             finding(
                 "name-free",
                 not same,
-                f"{node_list(filter(None, same), 'has', 'have')} it" if same else "free",
+                node_list(same, "has it", "have it") if same else "free",
                 f"no member is called {name}",
             ),
             finding(
@@ -74,7 +72,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
     )
 
 
-def _is_member(observed: Observation, url: str) -> bool:
+def has_peer_url(observed: Observation, url: str) -> bool:
     return url.partition("://")[2] in {address.raft for address in observed.membership.nodes.values()}
 
 

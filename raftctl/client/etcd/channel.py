@@ -111,11 +111,11 @@ class Channels:
             answered(200)
             return reply
 
-    def stream(self, url: str, method: str, request: bytes = b"", *, within_s: float) -> Iterator[bytes]:
+    def stream(self, url: str, method: str, *, within_s: float) -> Iterator[bytes]:
         """Yield the messages of a streamed reply. Raises: CtlError: it broke off."""
         call = self._channel(url).unary_stream(f"/etcdserverpb.{method}")
         try:
-            yield from call(request, timeout=self._limit_s(url, within_s), metadata=self._metadata(url))
+            yield from call(b"", timeout=self._limit_s(url, within_s), metadata=self._metadata(url))
         except self._grpc.RpcError as error:
             raise self._error(error, url, within_s, is_change=False) from None
 

@@ -152,6 +152,7 @@ class EtcdClient:
     def listen(self, node: int, last_id: str | None) -> Iterator[RawEvent]:  # noqa: ARG002 (etcd keeps no events)
         """Poll the member, and yield what changed."""
         before: dict[str, object] = {}
+        raised: set[str] = set()
         while True:
             url = self._poller.urls.get(node)
             if url is None:
@@ -159,21 +160,22 @@ class EtcdClient:
             reported = self._status_at(url)
             leads = reported.leader == reported.header.member
             state = "leader" if leads else "learner" if reported.is_learner else "follower"
-            alarms = sorted(name.lower() for member, name in reported.alarms if member == reported.header.member)
+            alarms = {name.lower() for member, name in reported.alarms if member == reported.header.member}
             now: dict[str, object] = {
                 "leader": {"leader": self._poller.numbers.get(reported.leader), "term": reported.term, "state": state},
                 "term": {"term": reported.term},
-                "alarm": alarms,
             }
             if not before:
                 status = {"state": state, "term": reported.term, "applied": models.LogId(reported.term, 0, reported.applied)}
                 yield RawEvent("", "status", msgspec.json.encode(status))
-                before = now | {"alarm": []}
+                before = now
             for kind in ("term", "leader"):
                 if now[kind] != before[kind]:
                     yield RawEvent("", kind, msgspec.json.encode(now[kind]))
-            yield from _alarm_events(before["alarm"], alarms)
-            before = now
+            for code in sorted(alarms ^ raised):
+                fields = {"code": code, "detail": "see raftctl doctor", "raised": code in alarms}
+                yield RawEvent("", "alarm", msgspec.json.encode(fields))
+            before, raised = now, alarms
             time.sleep(_POLL_S)
 
     # -- members -----------------------------------------------------------------------------------
@@ -463,10 +465,3 @@ def _done(
         action=action, node=node or leader.node_id, changed=True, observed=True, detail=text, effective=effective or {},
         leader=leader.node_id, term=leader.term,
     )  # fmt: skip
-
-
-def _alarm_events(before: Any, now: Sequence[str]) -> Iterator[RawEvent]:
-    for code in sorted({*before, *now}):
-        if (code in before) != (code in now):
-            fields = {"code": code, "detail": "see raftctl doctor", "raised": code in now}
-            yield RawEvent("", "alarm", msgspec.json.encode(fields))

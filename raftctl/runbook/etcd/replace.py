@@ -15,7 +15,7 @@ from typing import Any, cast
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.actions.etcd.members import parse_member
+from raftctl.actions.etcd.members import has_peer_url, parse_member
 from raftctl.checks.findings import LockHolder, finding
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
@@ -65,14 +65,13 @@ class EtcdReplace(Runbook):
             alarm.node == old or alarm.code == "corrupt" for status in observed.of_members for alarm in status.alarms
         )
         old_first = has_alarm or observed.status(old) is None
-        places = {address.raft for address in observed.membership.nodes.values()}
         names = {status.etcd.name for status in observed.statuses if status.etcd is not None}
         facts: Facts = {"cluster": observed.cluster, "old_first": old_first, "name": name, "peer_url": url}
         facts["as_learner"] = not old_first or len(observed.membership.voters) % 2 == 0
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
             facts["old_id"] = cast("EtcdClient", session.client).place_of(old)["old_id"]
         leave, join = f"remove node {old}", [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"]
-        is_free = url.partition("://")[2] not in places and name not in names
+        is_free = not has_peer_url(observed, url) and name not in names
         return Plan(
             cluster=observed.cluster,
             what=f"replacing node {old} of cluster {observed.cluster} with {name}",
