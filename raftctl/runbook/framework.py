@@ -100,7 +100,8 @@ def _nothing(_run: Run) -> None:
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):
     """One step; see the rules above. `undo` None: there is nothing to undo. `nodes`: those that it
-    works on, besides the `node` of its runbook.
+    works on, besides the `node` of its runbook. `why_gone`: says if the node that `undo` would work
+    on is not there any more; see `steps/node_outage.py`.
     """
 
     name: str
@@ -110,6 +111,7 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     verify: Callable[[Run], None] = _nothing
     undo: Callable[[Run], None] | None = None
     nodes: Sequence[int] = ()
+    why_gone: Callable[[Observation], str] | None = None
 
 
 class Runbook(abc.ABC):
@@ -335,13 +337,15 @@ class Run:
         steps = [step for step in reversed(runbook.steps(self)) if step.name in self.progress.begun]
         to_undo = [step for step in steps if step.undo is not None]
         try:
+            gone = self._gone(to_undo)
+            to_undo = [step for step in to_undo if step.name not in gone]
             reason = runbook.why_no_undo(self) if to_undo else None
         except CtlError as trouble:
             message = f"{what} ({error.message}), and it is unknown whether it can be undone: {trouble.message}"
             return self.needs_attention(runbook, CtlError("needs_attention", message))
         if reason is not None:
             return self._past_point_of_no_return(runbook, error, reason)
-        if not to_undo and error.exit_code is ExitCode.ATTENTION:
+        if not to_undo and not gone and error.exit_code is ExitCode.ATTENTION:
             return self.needs_attention(runbook, error)  # its steps stay: the run can be continued or given up
         if steps:
             self.write("undoing", why=error.message)
@@ -360,14 +364,23 @@ class Run:
                 message = f"{what} ({error.message}), and undoing '{step.title}' also failed: {trouble.message}"
                 return self.needs_attention(runbook, CtlError("needs_attention", message))
             self.write("undo_done", step=step.name)
-        return self._undone(what, error, [step.title for step in to_undo])
+        return self._undone(what, error, [step.title for step in to_undo], sorted({*gone.values()}))
 
-    def _undone(self, what: str, error: CtlError, undone: Sequence[str]) -> CtlError:
+    def _gone(self, steps: Sequence[Step]) -> dict[str, str]:
+        """Return, by step, why its node is not there any more. Such an undo would fail for ever."""
+        asks = {step.name: step.why_gone for step in steps if step.why_gone is not None}
+        if not asks:
+            return {}
+        observed = self.client.observe()
+        return {name: why for name, ask in asks.items() if (why := ask(observed))}
+
+    def _undone(self, what: str, error: CtlError, undone: Sequence[str], gone: Sequence[str]) -> CtlError:
         text = f"undone: {'; '.join(undone)}" if undone else "nothing had to be undone"
+        text += "".join(f"; {why}, and is left as it is" for why in gone)
         if error.code == "interrupted":
             return self.ended(CtlError(error.code, f"{error.message}; {text}"))
         is_late_refusal = self.session.changes.has_changed and error.exit_code in _REFUSALS
-        if not undone and error.code != "aborted" and not is_late_refusal:
+        if not undone and not gone and error.code != "aborted" and not is_late_refusal:
             return self.ended(error)
         message = f"{what}: {error.message}; {text}"
         return self.ended(CtlError("undone", message, hint=error.hint, rule_ids=error.rule_ids, measured=error.measured))

@@ -160,7 +160,8 @@ def _judge_effects(world, command):
 
 
 def _judge_undo(world, command):
-    for node, machine in world.machines.items():
+    for node in world.members:
+        machine = world.machine(node)
         if machine.stopped_by is command.origin and machine.node is not None and machine.metrics is None:
             world.fail("not undone", f"{command} says that all is undone, but the engine of node {node} is stopped")
         if machine.wiped_by is command.origin and machine.metrics is not None and machine.metrics.recovery is not None:

@@ -419,6 +419,16 @@ def test_stop_that_is_forbidden_leaves_nothing_to_attend_to(cluster, raftctl):
     assert WELL == cluster.state_of(3)
 
 
+def test_proof_does_not_wait_for_a_node_that_receives_nothing(cluster, raftctl):
+    def behind(_request: httpx.Request) -> httpx.Response:
+        cluster.nodes[3]["applied"] = log_id(100)
+        cluster.target(3)["state"] = "unreachable"
+        return problem(504, "timed_out")
+
+    cluster.answers("/v1/digest", *[behind] * 6, method="GET", node=3)
+    assert "does not receive entry" in raftctl(LINE, code=9).err
+
+
 def test_with_two_voters_way_b_is_refused_and_says_what_is_left(cluster: RejoinCluster, raftctl):
     cluster.voters = [1, 3]
     del cluster.nodes[2], cluster.incarnations[2]

@@ -42,6 +42,27 @@ def test_runs_are_listed_with_what_became_of_them(raftctl, stuck):
     assert [stuck] == raftctl("runs list -o name").out.split()
 
 
+@pytest.mark.parametrize("verb", ["resume", "abort"])
+@pytest.mark.parametrize("why", ["is no longer a member", "has another data directory now"])
+def test_run_whose_node_is_gone_ends_and_leaves_it_alone(raftctl, cluster, stuck, verb, why):
+    if "member" in why:
+        cluster.voters = [1, 2]
+        cluster.lead(1)
+    else:
+        cluster.lose(3)
+    cluster.requests.clear()
+    got = raftctl(f"runs {verb} {stuck} -o json", code=8 if verb == "resume" else 0)
+    assert f"node 3 {why}, and is left as it is" in got.out + got.err
+    assert [] == cluster.levers()
+    assert [run.outcome for run in read_runs()] == ["undone"]
+
+
+def test_stopped_run_does_not_hide_a_broken_link_of_its_node(raftctl, cluster, stuck):
+    cluster.nodes[3]["state"] = "follower"
+    cluster.target(3)["state"] = "unreachable"
+    assert "links" in [one["rule"] for one in raftctl("doctor -o json", code=10).data["findings"]]
+
+
 def test_without_runs_only_a_note_is_printed(raftctl):
     result = raftctl("runs list")
     assert ("", "no runs yet\n") == (result.out, result.err)

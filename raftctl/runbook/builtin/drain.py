@@ -9,6 +9,7 @@ Source: openraft `runtime_config().elect`.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -21,7 +22,7 @@ from raftctl.output.prompt import Tier
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps.goal import reach
 from raftctl.runbook.steps.leadership import hand_over
-from raftctl.runbook.steps.node_outage import away_rules, check_rules, target_member
+from raftctl.runbook.steps.node_outage import away_rules, check_rules, target_member, why_gone
 from raftctl.session import Session
 
 _WAIT_S = 10.0
@@ -79,6 +80,7 @@ class Drain(Runbook):
                 title=f"Keep node {node} from campaigning",
                 do=self._disable_elections,
                 undo=self._enable_elections_again,
+                why_gone=partial(why_gone, node),
             ),
             Step(
                 name="hand-over",

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -45,6 +46,7 @@ from raftctl.runbook.steps.leadership import (
     hand_over,
     leader_without,
 )
+from raftctl.runbook.steps.node_outage import why_gone
 from raftctl.session import Session
 from raftctl.text import human_bytes, human_seconds, node_list
 
@@ -120,6 +122,7 @@ class Rejoin(Runbook):
 
     def steps(self, run: Run) -> Sequence[Step]:
         node = self._target
+        gone = partial(why_gone, node, incarnation=run.facts["incarnation"])
         first = Step(
             name="transfer",
             title=f"Transfer leadership from node {node} to another voter",
@@ -135,12 +138,14 @@ class Rejoin(Runbook):
                 do=self._stop,
                 verify=self._is_silent,
                 undo=self._start_again,
+                why_gone=gone,
             ),
             Step(
                 name="protect",
                 title=f"Write a barrier, and permit node {node} to rejoin with less data",
                 do=self._protect,
                 undo=self._revoke_permission,
+                why_gone=gone,
             ),
             Step(
                 name="wipe",
@@ -148,8 +153,16 @@ class Rejoin(Runbook):
                 do=self._wipe,
                 verify=lambda run: wipe.check_wiped(run, node),
                 undo=lambda run: wipe.take_back(run, node, self._driver(run)),
+                why_gone=gone,
             ),
-            Step(name="start", title=f"Start node {node}", do=self._start, verify=self._is_up, undo=self._stop_again),
+            Step(
+                name="start",
+                title=f"Start node {node}",
+                do=self._start,
+                verify=self._is_up,
+                undo=self._stop_again,
+                why_gone=gone,
+            ),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
             Step(
                 name="prove",

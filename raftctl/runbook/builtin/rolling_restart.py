@@ -29,7 +29,7 @@ from raftctl.runbook.drivers.interface import Driver, status_if_up
 from raftctl.runbook.drivers.selection import check_driver, driver_of, with_driver
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps.leadership import hand_over, wait_for_writes
-from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy
+from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy, why_gone
 from raftctl.session import Session
 from raftctl.text import are, node_list
 
@@ -97,6 +97,7 @@ class RollingRestart(Runbook):
             do=partial(self._restart, node=node),
             undo=partial(self._ensure_running, node=node),
             nodes=[node],
+            why_gone=partial(why_gone, node),
         )
 
     def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:

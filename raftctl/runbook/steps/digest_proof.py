@@ -9,6 +9,7 @@ Source: docs/rejoin.md.
 
 from __future__ import annotations
 
+import math
 import time
 from typing import Final
 
@@ -123,18 +124,24 @@ def _digests_at(run: Run, nodes: list[int], index: int) -> dict[int, DigestReply
     found: dict[int, DigestReply] = {}
     again = run.poll(PROOF_S, every_s=0.2)
     while True:
-        late: list[CtlError] = []
+        late: dict[int, CtlError] = {}
         for node, reply in run.client.digests(
             [node for node in nodes if node not in found], index, wait_s=DIGEST_WAIT_S
         ).items():
             if isinstance(reply, DigestReply):
                 found[node] = reply
             elif reply.code == "timed_out":
-                late.append(reply)
+                late[node] = reply
             else:
                 raise reply
         if not late:
             return found
-        run.note(f"{late[0].message}; still waiting")
+        observed = run.client.observe(full_timeout_for=late)
+        for node in late:
+            status = observed.status(node)
+            if status is not None and index_of(status.applied) < index and not observed.has_caught_up(node, math.inf):
+                raise CtlError("digest_not_available", f"node {node} does not receive entry {index}")
+        first = next(iter(late.values()))
+        run.note(f"{first.message}; still waiting")
         if not again():
-            raise late[0]
+            raise first

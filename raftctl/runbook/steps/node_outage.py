@@ -20,6 +20,7 @@ from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Facts, Run
 from raftctl.runbook.steps.catch_up import LAG_SMALL
+from raftctl.runbook.steps.goal import is_settled
 from raftctl.text import are, human_seconds
 
 _POLL_EVERY_S: Final = 0.2
@@ -68,6 +69,16 @@ def target_member(observed: Observation, node: int) -> Finding:
         hint = f"start node {node} first, or restart it if it hangs; raftctl doctor shows its problems"
         return finding("target-member", False, f"node {node}: {measured}", "the node runs", hint=hint)
     return finding("target-member", True, f"a {observed.role(node)}, {status.state}", f"node {node} is a member and runs")
+
+
+def why_gone(node: int, observed: Observation, *, incarnation: str = "") -> str:
+    """Return why the node that a run began with is no more; empty if it may be there."""
+    if is_settled(observed) and observed.role(node) == "-":
+        return f"node {node} is no longer a member"
+    status = observed.status(node)
+    if incarnation and status is not None and status.incarnation != incarnation:
+        return f"node {node} has another data directory now"
+    return ""
 
 
 def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:

@@ -85,8 +85,6 @@ def why_not_taken_back(run: Run, target: int) -> str | None:
     status = status_if_up(run.client, target)
     if status is None:
         return None  # the node is down, so its files decide
-    if status.incarnation != run.facts["incarnation"]:
-        return f"node {target} has another incarnation, so its vote is lost"
     if status.engine_run == order.engine_run:
         return None  # its engine has not run since
     if status.recovering is None:

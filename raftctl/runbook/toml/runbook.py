@@ -31,7 +31,7 @@ from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.shell_syntax import check_program
 from raftctl.runbook.shell_values import check_harmless, fill_parameters
 from raftctl.runbook.steps.goal import retry_on_leader_change
-from raftctl.runbook.steps.node_outage import all_healthy, not_healthy, wait_until_healthy
+from raftctl.runbook.steps.node_outage import all_healthy, not_healthy, wait_until_healthy, why_gone
 from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, filled, nodes_of, parse, place_of
 from raftctl.session import Session
 from raftctl.text import for_shell, human_seconds, node_list
@@ -171,6 +171,7 @@ class FileRunbook(Runbook):
             do=partial(self._do, entry=entry, node=node, number=number),
             undo=self._undo_of(entry, node),
             nodes=[] if node is None else [node],
+            why_gone=partial(why_gone, node or 0) if entry.do in {"drain", "restart"} else None,
         )
 
     def commands(self, cluster: str) -> list[str]:
