@@ -339,7 +339,7 @@ class Run:
         try:
             gone = self._gone(to_undo)
             to_undo = [step for step in to_undo if step.name not in gone]
-            reason = runbook.why_no_undo(self) if to_undo else None
+            reason = runbook.why_no_undo(self) if to_undo and not gone else None
         except CtlError as trouble:
             message = f"{what} ({error.message}), and it is unknown whether it can be undone: {trouble.message}"
             return self.needs_attention(runbook, CtlError("needs_attention", message))

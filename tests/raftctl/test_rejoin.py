@@ -429,6 +429,21 @@ def test_proof_does_not_wait_for_a_node_that_receives_nothing(cluster, raftctl):
     assert "does not receive entry" in raftctl(LINE, code=9).err
 
 
+@pytest.mark.parametrize(("change", "code"), [("demoted", 0), ("lost again", 8)])
+def test_blank_rejoin_ends_whatever_became_of_the_admitted_node(cluster, raftctl, change, code):
+    def meanwhile(_request: httpx.Request) -> None:
+        if cluster.incarnations[3] == ["b" * 32] and change == "demoted":
+            cluster.voters, cluster.learners = [1, 2], [3]
+            cluster._configure()
+        elif len(cluster.incarnations[3]) == 2 and change == "lost again":
+            cluster.nodes[3]["incarnation"] = "d" * 32
+
+    cluster.lose(3)
+    cluster.alarm_lasts = 10
+    cluster.hooks.append(meanwhile)
+    raftctl(BLANK, code=code)
+
+
 def test_with_two_voters_way_b_is_refused_and_says_what_is_left(cluster: RejoinCluster, raftctl):
     cluster.voters = [1, 3]
     del cluster.nodes[2], cluster.incarnations[2]

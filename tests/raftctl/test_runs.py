@@ -53,7 +53,8 @@ def test_run_whose_node_is_gone_ends_and_leaves_it_alone(raftctl, cluster, stuck
     cluster.requests.clear()
     got = raftctl(f"runs {verb} {stuck} -o json", code=8 if verb == "resume" else 0)
     assert f"node 3 {why}, and is left as it is" in got.out + got.err
-    assert [] == cluster.levers()
+    assert {*cluster.levers()} <= {"/v1/trigger/allow-next-revert"}
+    assert not any(target["revert_armed"] for target in cluster.nodes[1]["replication"].values())
     assert [run.outcome for run in read_runs()] == ["undone"]
 
 

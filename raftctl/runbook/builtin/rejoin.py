@@ -122,7 +122,7 @@ class Rejoin(Runbook):
 
     def steps(self, run: Run) -> Sequence[Step]:
         node = self._target
-        gone = partial(why_gone, node, incarnation=run.facts["incarnation"])
+        gone = partial(self._why_gone, run)
         first = Step(
             name="transfer",
             title=f"Transfer leadership from node {node} to another voter",
@@ -145,7 +145,6 @@ class Rejoin(Runbook):
                 title=f"Write a barrier, and permit node {node} to rejoin with less data",
                 do=self._protect,
                 undo=self._revoke_permission,
-                why_gone=gone,
             ),
             Step(
                 name="wipe",
@@ -182,6 +181,9 @@ class Rejoin(Runbook):
             f"node {self._target} recovers by itself while it runs; once it answers, {run.how_to_continue(self, way_back=way_back)}; "
             f"what was done: raftctl runs show {run.run_id}"
         )
+
+    def _why_gone(self, run: Run, observed: Observation) -> str:
+        return why_gone(self._target, observed, incarnation=run.facts["incarnation"])
 
     def _driver(self, run: Run) -> Driver:
         return driver_of(run, self._target, self.params.driver, str(run.facts["cluster"]), self.params.timeout_s, wipes=True)
@@ -272,7 +274,7 @@ class Rejoin(Runbook):
         return retry_on_leader_change(run, attempt)
 
     def _revoke_permission(self, run: Run) -> None:
-        if run.facts.get("ran_wiped"):
+        if run.facts.get("ran_wiped") and not self._why_gone(run, run.client.observe()):
             allow_revert(run, self._target)  # it lost what it acknowledged since, so the leader must ignore that
         else:
             disarm(run, self._target)

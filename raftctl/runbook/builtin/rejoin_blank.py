@@ -32,7 +32,7 @@ from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, Watch, p
 from raftctl.runbook.steps.digest_proof import prove_equal
 from raftctl.runbook.steps.goal import is_settled, retry_on_leader_change
 from raftctl.runbook.steps.leadership import ARM_TTL_S, disarm, leader_without
-from raftctl.runbook.steps.node_outage import check_rules
+from raftctl.runbook.steps.node_outage import check_rules, why_gone
 from raftctl.session import Session
 from raftctl.text import human_seconds
 from raftctl.views.catch_up import show_catch_up
@@ -191,18 +191,18 @@ class RejoinBlank(Runbook):
         applied = index_of(status.applied) if status is not None else 0
         seconds = round(time.monotonic() - watch.begun, 3)
         caught_up = CatchUp(seconds, applied, observed.lag(self._target) or 0, watch.snapshot_bytes, 0)
+        role = "votes again" if observed.role(self._target) == "voter" else "has caught up, and was demoted meanwhile"
         return {
             "catch_up": msgspec.to_builtins(caught_up),
-            "summary": f"node {self._target} votes again, after {human_seconds(seconds)}",
+            "summary": f"node {self._target} {role}, after {human_seconds(seconds)}",
         }
 
     def _is_replaced(self, run: Run, observed: Observation) -> bool:
         """The committed configuration names only the new incarnation, and the node follows and
         knows that it was admitted.
         """
-        membership = observed.membership
-        incarnations = membership.incarnations.get(self._target, ())
-        is_only = list(incarnations) == [run.facts["incarnation"]] and self._target in membership.voters
+        incarnations = observed.membership.incarnations.get(self._target, ())
+        is_only = list(incarnations) == [run.facts["incarnation"]]
         status = observed.status(self._target)
         knows_it = status is None or all(alarm.code != "not_admitted" for alarm in status.alarms)
         return is_only and is_settled(observed) and observed.has_caught_up(self._target, LAG_SMALL) and knows_it
@@ -212,7 +212,10 @@ class RejoinBlank(Runbook):
         return {"permission_unused": unused, "summary": "it is revoked" if unused else "it was used"}
 
     def why_no_undo(self, run: Run) -> str | None:
-        if "incarnation" in run.facts and self._is_admitted(run, run.client.observe()):
+        if "incarnation" not in run.facts:
+            return None
+        observed = run.client.observe()
+        if self._is_admitted(run, observed) and not why_gone(self._target, observed, incarnation=run.facts["incarnation"]):
             return f"the configuration contains the new incarnation of node {self._target}, and every leader finishes the change"
         return None
 
