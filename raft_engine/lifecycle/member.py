@@ -31,7 +31,7 @@ from raft_engine.lifecycle.last_contact import note_contacts
 from raft_engine.lifecycle.moved_members import write_down
 from raft_engine.lifecycle.replaced_clusters import ReplacedClusters
 from raft_engine.lifecycle.stopped_status import StoppedStatus
-from raft_engine.storage.directory.address_file import read_moved
+from raft_engine.storage.directory.address_file import read_moved, write_moved
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Identity
@@ -115,7 +115,8 @@ class Member:
         self._forwarded = forwarded
         self._tls = tls or NodeTls()
         self._status = status
-        self._moved: Mapping[NodeId, NodeAddress] = {}
+        self._moved: dict[NodeId, str] = {}
+        """Raft addresses that override the configuration; shared with the transport."""
         self._lock = asyncio.Lock()
         self._stopped = StoppedStatus(
             lambda: TcpTransport(
@@ -298,7 +299,8 @@ class Member:
             await asyncio.to_thread(self.data_dir.name_boot, secrets.token_hex(8))
             self._is_boot_named = True
         await asyncio.to_thread(self._open_stores)
-        self._moved = moved = await asyncio.to_thread(read_moved, self.data_dir.path, Files())
+        moved = await asyncio.to_thread(read_moved, self.data_dir.path, Files())
+        self._moved = {node_id: address.raft for node_id, address in moved.items()}
         transport = TcpTransport(
             self.identity.cluster,
             lambda: self.identity.cluster_id,
@@ -311,7 +313,7 @@ class Member:
             forwarded=self._forwarded,
             status=self._status,
             tls=self._tls,
-            moved={node_id: address.raft for node_id, address in moved.items()},
+            moved=self._moved,
             backoff_min_ms=self._config.reconnect_backoff_min_ms,
             backoff_max_ms=self._config.reconnect_backoff_max_ms,
         )
@@ -348,7 +350,9 @@ class Member:
 
     async def _write_down_moved(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
         with contextlib.suppress(RaftError):  # the engine ends: the next start goes on
-            await write_down(raft, self.data_dir.path, moved)
+            await write_down(raft, moved)
+            self._moved.clear()  # a later move is in the configuration alone
+            await asyncio.to_thread(write_moved, self.data_dir.path, {}, Files())
 
     def _other_voters(self) -> dict[PeerId, str]:
         """Return the raft addresses of the other voters in the newest stored configuration."""
@@ -500,7 +504,7 @@ class Member:
             TransportError: It does not answer in time.
             OlderMemberError: It runs an earlier version.
         """
-        raft_address = self._moved.get(node_id, address).raft
+        raft_address = self._moved.get(node_id, address.raft)
         hello = StatusHello(WIRE_VERSION, self.identity.cluster, self.identity.cluster_id, *self.me)
         try:
             return await member_status(raft_address, hello, ASK_TIMEOUT_S, self._tls, node_id)

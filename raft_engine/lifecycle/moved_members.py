@@ -5,16 +5,12 @@ no leader.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 from collections.abc import Mapping
-from pathlib import Path
 
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
-from raft_engine.storage.directory.address_file import write_moved
-from raft_engine.storage.files import Files
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 
@@ -23,19 +19,18 @@ logger = logging.getLogger("raft_engine.node")
 RETRY_S = 1.0
 
 
-async def write_down(raft: Raft, directory: Path, moved: Mapping[NodeId, NodeAddress]) -> None:
-    """Return when the committed configuration has all new addresses. The file is then removed.
+async def write_down(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
+    """Return when the newest configuration has all new addresses, and is committed.
 
     May raise Fatal.
     """
     while True:
         version, seen = raft.version, raft.metrics()
-        nodes = seen.committed_membership.membership.nodes
+        nodes = seen.membership.membership.nodes
         differing: dict[int, NodeAddress] = {
             node_id: address for node_id, address in moved.items() if nodes.get(node_id, address) != address
         }
-        if nodes and not differing:
-            await asyncio.to_thread(write_moved, directory, {}, Files())
+        if nodes and not differing and seen.membership == seen.committed_membership:
             logger.info("the cluster knows the new addresses of node %s", ", ".join(map(str, sorted(moved))))
             return
         if raft.is_leader and differing:

@@ -4,11 +4,48 @@ raft_engine/lifecycle/moved_members.py.
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
 from raft_engine import Member
 from raft_engine.__main__ import main
+from raft_engine.errors import Stopped
+from raft_engine.lifecycle.moved_members import write_down
 from raft_engine.storage.directory.address_file import NAME
+from raft_engine.types.metrics import ReplicationState
+from tests.management.wire import until
 from tests.ports import free_ports
 from tests.service.services import Services
+
+
+async def test_address_given_offline_yields_to_a_later_move(tmp_path):
+    services = Services(tmp_path)
+    await services.start()
+    await (await services.leader()).client_write(b"5")
+    await services.stop()
+    words = [f"{node_id}={address.raft},{address.management}" for node_id, address in services.members.items()]
+    for node_id in services.members:
+        assert 0 == main(["set-address", "--directory", str(tmp_path / str(node_id)), *words])
+    await services.start()
+    leader = await services.leader()
+    await until(lambda: not [*tmp_path.glob(f"*/{NAME}")])
+    await leader.client_write(b"1")
+    other = next(node_id for node_id, raft in services.rafts.items() if raft is not leader)
+    nowhere = Member(f"127.0.0.1:{free_ports(1)[0]}", services.members[other].management)
+    await leader.change_membership(set_addresses={other: nowhere})
+    await leader.wait(120).metrics(lambda seen: seen.replication[other].state is ReplicationState.UNREACHABLE, "no link")
+    await services.stop()
+
+
+async def test_address_is_kept_until_it_has_replaced_an_uncommitted_one():
+    right, wrong = ({2: Member(f"h:{port}", "http://h:9101")} for port in (7101, 7102))
+    seen = Mock()
+    seen.committed_membership.membership.nodes, seen.membership.membership.nodes = right, wrong
+    raft = Mock(metrics=lambda: seen, change_membership=AsyncMock(), wait_change=AsyncMock(side_effect=Stopped("ended")))
+    with pytest.raises(Stopped):
+        await write_down(raft, right)
+    raft.change_membership.assert_awaited_once_with(set_addresses=right)
 
 
 async def test_a_cluster_whose_members_all_moved_at_once_finds_itself_again(tmp_path, capsys):
