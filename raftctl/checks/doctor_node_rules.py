@@ -253,6 +253,8 @@ def _whose_permission(facts: DoctorInput, node: int) -> str:
         if f"-rejoin-node-{node}-" in run:
             return f"run {run} granted it: {', or: '.join(commands)}"
     status = facts.now.status(node)
+    if _is_new_incarnation(facts, node):
+        return "none: the leader uses it when it next connects to the node's new data directory"
     if status is not None and status.recovering is not None:
         return f"the node is being rebuilt and needs it; afterwards: raftctl allow-next-revert --to {node} --no-allow"
     return f"raftctl allow-next-revert --to {node} --no-allow, unless a rejoin is running on another machine"

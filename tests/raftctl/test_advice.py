@@ -33,6 +33,7 @@ def test_advice_does_not_repeat_a_rejoin_that_is_permitted_already(cluster, raft
     cluster.target(3).update(revert_armed=True)
     cluster._admit = lambda: None
     assert "--blank; that is refused at present: node 3 already has permission" in fixes(raftctl, "life")[0]
+    assert "--no-allow" not in fixes(raftctl, "armed")[0]
 
 
 def test_advice_says_what_stands_in_its_way(cluster, raftctl):
