@@ -274,11 +274,13 @@ def draw_manner(world, rng, line):
     if line[0] in _LOCAL and line[:2] != ["context", "refresh"]:
         return words, manner
     confirmation = rng.choices(("all", "terminal", "declined", "yes", "none", "dry", "other"), (50, 26, 4, 7, 2, 8, 2))[0]
+    known = world.desks[0].state / "known-clusters.json"
+    is_bound = known.exists() and world.cluster_id in known.read_text()  # else --confirm chooses the context's cluster
     words += {
         "all": ["--yes", "--confirm", CLUSTER],
         "yes": ["--yes"],
         "dry": ["--dry-run", *maybe(rng, 0.5, "--yes", "--confirm", CLUSTER)],
-        "other": ["--yes", "--confirm", "billing"],
+        "other": ["--yes", "--confirm", "billing" if is_bound else "payroll"],
     }.get(confirmation, [])
     manner["answer"] = {"terminal": "yes", "declined": "no"}.get(confirmation)
     words += rng.choice([[], [], ["-o", "json"], ["-o", "json"], ["-o", rng.choice(("wide", "name", "jsonl"))]])
