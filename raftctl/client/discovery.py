@@ -70,7 +70,7 @@ class Discovery:
             answers = self._ask_each(self._http.full_timeout_s)
         meant = self.identity.id
         answers = self._of_one_cluster(answers)
-        if meant and self.identity.id != meant:  # a recovered cluster: its members were not polled
+        if self.identity.id != meant and (meant or self.strangers):  # the members of another cluster were polled
             return self.observe(full_timeout_for=full_timeout_for)
         via = self._through_balancers(answers)
         members = _members(answers.values())

@@ -73,6 +73,14 @@ def test_the_name_in_a_confirmation_says_which_is_meant(mixed, raftctl):
     raftctl("kv put key value --confirm other", code=5)
 
 
+def test_all_members_of_the_confirmed_cluster_are_found(mixed, raftctl):
+    mixed.voters = [1, 2]
+    for node in mixed.voters:
+        mixed.nodes[node]["membership"] = mixed.membership()
+    raftctl(f"snapshot --all --confirm demo -e {url(3)} -e {url(1)}")
+    assert [1, 2] == [node for _, node, _, _ in mixed.mutations]
+
+
 def test_the_cluster_of_a_context_is_remembered_when_only_a_stranger_answers(cluster, raftctl):
     raftctl("status")
     stray(cluster, 3)
