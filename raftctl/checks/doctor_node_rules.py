@@ -103,6 +103,9 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
         if facts.now.is_new_incarnation(status):
             evidence = f"its data directory is new (incarnation {status.incarnation[:8]}, expected {incarnations[-1][:8]})"
             fix = for_new_incarnation(facts.now, status.node_id)
+            if (known := facts.now.moved_from(status.node_id)) is not None:  # no leader would find it
+                evidence += f", and it advertises {status.advertised.raft} instead of {known}"
+                fix = f"first {_move_back(facts, facts.now.membership.nodes[status.node_id], status)}"
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
         elif status.bootstrap_state != "started" and (facts.now.membership.configs or not facts.now.has_other_cluster):
             fix = to_add(status) if facts.now.membership.configs else "raftctl init"

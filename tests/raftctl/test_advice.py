@@ -36,6 +36,12 @@ def test_advice_does_not_repeat_a_rejoin_that_is_permitted_already(cluster, raft
     assert "--no-allow" not in fixes(raftctl, "armed")[0]
 
 
+def test_blank_node_at_another_address_is_given_that_first(cluster, raftctl):
+    cluster.lose(3)
+    cluster.nodes[3]["advertised"] = {"raft": "127.0.0.1:9303", "management": url(3)}
+    assert fixes(raftctl, "life")[0].endswith(f"raftctl member set-address 3=127.0.0.1:9303,{url(3)}")
+
+
 def test_advice_says_what_stands_in_its_way(cluster, raftctl):
     cluster.lose(3)
     cluster.target(2).update(revert_armed=True)
