@@ -61,8 +61,8 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
 
 
 def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
-    if one.rule == "links" and (not run.running or run.id in facts.unfinished_runs):
-        return False  # no step cuts a link for long, and the run may need it to go on
+    if one.rule in {"links", "life"} and (not run.running or run.id in facts.unfinished_runs):
+        return False  # no step leaves that behind, and the run may be unable to go on until it is mended
     if one.rule in _OF_THE_CLUSTER:
         return facts.now.absences.keys() <= {*run.nodes}
     if any(node.node_id == one.node and node.error and node.error.code == "not_started" for node in facts.now.nodes):

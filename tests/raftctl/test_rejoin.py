@@ -444,6 +444,16 @@ def test_blank_rejoin_ends_whatever_became_of_the_admitted_node(cluster, raftctl
     raftctl(BLANK, code=code)
 
 
+def test_other_incarnation_that_runs_in_place_of_the_stopped_one_is_not_stopped(cluster, raftctl):
+    def replaced(_request: httpx.Request) -> None:
+        if any(b'"protect"' in body and b'"done":["preflight","stop"]' in body for body, _ in cluster.keys.values()):
+            cluster.nodes[3] |= {"state": "follower", "incarnation": "b" * 32}
+
+    cluster.hooks.append(replaced)
+    raftctl(LINE, code=8)
+    assert cluster.levers() == ["/v1/node/stop-raft"]
+
+
 def test_with_two_voters_way_b_is_refused_and_says_what_is_left(cluster: RejoinCluster, raftctl):
     cluster.voters = [1, 3]
     del cluster.nodes[2], cluster.incarnations[2]

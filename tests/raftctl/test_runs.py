@@ -64,6 +64,12 @@ def test_stopped_run_does_not_hide_a_broken_link_of_its_node(raftctl, cluster, s
     assert "links" in [one["rule"] for one in raftctl("doctor -o json", code=10).data["findings"]]
 
 
+def test_stopped_run_does_not_hide_a_lost_disk_of_its_node(raftctl, cluster, stuck):
+    cluster.lose(3)
+    cluster.target(3)["revert_armed"] = False
+    assert "life" in [one["rule"] for one in raftctl("doctor -o json", code=10).data["findings"]]
+
+
 def test_without_runs_only_a_note_is_printed(raftctl):
     result = raftctl("runs list")
     assert ("", "no runs yet\n") == (result.out, result.err)

@@ -217,6 +217,7 @@ class Rejoin(Runbook):
     def _stop(self, run: Run) -> Facts:
         """Record the run of the engine that ends here: the wipe applies to it alone."""
         status = status_if_up(run.client, self._target)
+        self._check_identity(run, status, may_be_silent=True)
         if status is not None and status.leads and not status.stopped:  # it was elected since the plan
             hand_over(run, self._target)
         if status is not None:
