@@ -60,6 +60,10 @@ def released(request, tmp_path) -> Path:
 
 
 def source_of(commit: str, tmp_path: Path) -> Path:
+    """Unpack a commit once for all tests of this process, which then share its bytecode."""
+    source = tmp_path.parent / f"released-{commit}"
+    if source.exists():
+        return source
     # the compiled build lies in a subdirectory of the clone, for which git would look into the
     # archive
     clone = ROOT.parent if ROOT.name == ".compiled" else ROOT
@@ -69,8 +73,8 @@ def source_of(commit: str, tmp_path: Path) -> Path:
     if archive.returncode:
         pytest.skip(f"needs the history of the repository: {archive.stderr.decode().strip()}")
     with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
-        files.extractall(tmp_path / "released", filter="data")
-    return tmp_path / "released"
+        files.extractall(source, filter="data")
+    return source
 
 
 def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:
@@ -80,13 +84,13 @@ def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize("released", RELEASED, indirect=True)
 def wait_until_caught_up(cluster, node):
     """Beside writers the nodes may never be at rest."""
     upto = cluster.leader().status()["committed"]["index"]
     node.wait(lambda status: (status["applied"] or {"index": 0})["index"] >= upto, "it has caught up")
 
 
+@pytest.mark.parametrize("released", RELEASED, indirect=True)
 def test_a_cluster_is_upgraded_node_by_node_and_loses_nothing(make_cluster, released: Path):
     cluster = make_cluster()
     for node in cluster:
