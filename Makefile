@@ -92,7 +92,7 @@ quick: $(TOOLS) ## The tests that start no cluster of processes
 	@rm -rf $(SANDBOX)
 
 acceptance: $(TOOLS) $(NEEDED_BY_BUILD) ## Three real processes, killed, cut off and filled up; BUILD=compiled: on the compiled build
-	@$(IN_SANDBOX) $(PYTHON_OF_BUILD) -m pytest -q -p no:cacheprovider -n 3 --dist loadfile tests/acceptance
+	@$(IN_SANDBOX) $(PYTHON_OF_BUILD) -m pytest -q -p no:cacheprovider -n 4 --dist loadfile --no-loadscope-reorder tests/acceptance
 	@rm -rf $(SANDBOX)
 
 verify: $(TOOLS) ## Style, types, layers, generated files; changes no file

@@ -651,10 +651,13 @@ class Load:
 
     A write whose outcome is unknown is asked again with the same key and value: whichever attempt
     took effect, the key has that value or, if it was never acknowledged, may be missing.
+
+    Writers run at full speed while a test waits in `more`. Otherwise each pauses for `pause_s`
+    between writes, which leaves the processors to what the test does meanwhile.
     """
 
     def __init__(
-        self, cluster: Cluster, prefix: str, writers: int = 2, tls: ssl.SSLContext | None = None, pause_s: float = 0.0
+        self, cluster: Cluster, prefix: str, writers: int = 2, tls: ssl.SSLContext | None = None, pause_s: float = 0.05
     ) -> None:
         self._pause_s = pause_s
         self.cluster = cluster
@@ -666,6 +669,7 @@ class Load:
         self.unexpected: list[str] = []
         self._changed = threading.Condition()
         self._stop = threading.Event()
+        self._awaited = threading.Event()
         self._threads = [threading.Thread(target=self._write, args=(writer,), daemon=True) for writer in range(writers)]
 
     def __enter__(self) -> Self:
@@ -681,9 +685,11 @@ class Load:
 
     def more(self, count: int) -> None:
         """Wait until `count` more writes were acknowledged."""
+        self._awaited.set()
         with self._changed:
             goal = len(self.acknowledged) + count
             reached = self._changed.wait_for(lambda: len(self.acknowledged) >= goal or self.unexpected, DEADLINE_S)
+        self._awaited.clear()
         assert self.unexpected == []
         assert reached, f"only {len(self.acknowledged)} of {goal} writes were acknowledged"
 
@@ -691,7 +697,7 @@ class Load:
         with httpx.Client(timeout=3, headers=self.headers, trust_env=False, verify=self.tls or NO_AUTHORITIES) as client:
             number = 0
             at = writer
-            while not self._stop.wait(self._pause_s):
+            while not self._stop.is_set():
                 urls = [node.url for node in list(self.cluster.nodes.values())]
                 key, value = f"{self.prefix}{writer}-{number:06}", b"%d:%d:" % (writer, number) + b"v" * 100
                 try:
@@ -706,6 +712,7 @@ class Load:
                         self.revisions[key] = reply.json()["revision"]
                         self.acknowledged[key] = value
                         self._changed.notify_all()
+                    self._awaited.wait(self._pause_s)
                 elif reply.status_code in {421, 503, 504} or reply.json().get("code") == "fatal":
                     leader = (reply.json().get("leader") or {}).get("management")
                     at = urls.index(leader) if leader in urls and reply.status_code == 421 else at + 1

@@ -14,11 +14,13 @@ from tests.acceptance.lived_in import LivedIn
 from tests.ports import free_sandbox_port
 
 ClusterMaker = Callable[..., Cluster]
+LONG = ("documented_operations", "rejoin_interrupted", "rejoin_cut_off", "lost_runners", "documented_recovery", "etcd_")
+"""Files that take minutes. Begun last, one of them would keep all other workers waiting."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Leave tests that start a cluster of their own to `make test-all`, unless they are marked
-    `essential`.
+    `essential`, and put the long files first.
     """
     for item in items:
         if Path(__file__).parent in item.path.parents:
@@ -27,6 +29,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
                 "essential"
             ):
                 item.add_marker(pytest.mark.exhaustive)
+    items.sort(key=lambda item: not item.nodeid.removeprefix("tests/acceptance/test_").startswith(LONG))
 
 
 @pytest.hookimpl(tryfirst=True)

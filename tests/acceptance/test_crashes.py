@@ -25,7 +25,7 @@ def cluster(make_cluster: ClusterMaker) -> Cluster:
 
 @pytest.mark.parametrize("victim", [1, 2, 3])
 def test_killing_a_node_under_load_loses_no_acknowledged_write(cluster: Cluster, victim: int):
-    with Load(cluster, "load/") as load:
+    with Load(cluster, "load/", pause_s=0) as load:
         load.more(50)
         cluster[victim].kill()
         load.more(50)
@@ -36,7 +36,7 @@ def test_killing_a_node_under_load_loses_no_acknowledged_write(cluster: Cluster,
 
 
 def test_killing_the_leader_again_and_again_loses_no_acknowledged_write(cluster: Cluster):
-    with Load(cluster, "load/") as load:
+    with Load(cluster, "load/", pause_s=0) as load:
         for _ in range(3):
             load.more(30)
             leader = cluster.leader()
@@ -48,7 +48,7 @@ def test_killing_the_leader_again_and_again_loses_no_acknowledged_write(cluster:
 
 @pytest.mark.essential
 def test_killing_all_nodes_at_once_under_load_loses_no_acknowledged_write(cluster: Cluster):
-    with Load(cluster, "load/") as load:
+    with Load(cluster, "load/", pause_s=0) as load:
         load.more(100)
         for node in cluster:
             assert node.process is not None
@@ -65,7 +65,7 @@ def test_killing_all_nodes_at_once_under_load_loses_no_acknowledged_write(cluste
 def test_killing_nodes_while_snapshots_are_built_loses_no_acknowledged_write(make_cluster: ClusterMaker):
     cluster = make_cluster(**QUICK, snapshot_logs_since_last=20, max_in_snapshot_log_to_keep=5)
     cluster.begin()
-    with Load(cluster, "load/") as load:
+    with Load(cluster, "load/", pause_s=0) as load:
         for node in cluster:
             before = (node.status()["snapshot"] or {"index": 0})["index"]
             node.wait(
@@ -81,7 +81,7 @@ def test_killing_nodes_while_snapshots_are_built_loses_no_acknowledged_write(mak
 def test_a_paused_leader_is_replaced_and_follows_when_it_wakes_up(cluster: Cluster):
     old = cluster.leader()
     others = [node.node_id for node in cluster if node is not old]
-    with Load(cluster, "load/") as load:
+    with Load(cluster, "load/", pause_s=0) as load:
         load.more(20)
         old.pause()
         new = cluster.leader(among=others)

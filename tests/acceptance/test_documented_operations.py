@@ -90,7 +90,7 @@ def site(request, lived_in: LivedIn, monkeypatch) -> Iterator[Site]:
 @pytest.fixture
 def cluster(site: Site) -> Iterator[LivedIn]:
     """The cluster under a writer."""
-    with Load(site.cluster, f"load-{next(_numbers)}/", writers=1, pause_s=0.05) as load:
+    with Load(site.cluster, f"load-{next(_numbers)}/", writers=1) as load:
         load.more(1)
         yield site.cluster
         load.more(1)

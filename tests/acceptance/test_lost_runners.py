@@ -46,7 +46,7 @@ def test_our_engine(lived_in: LivedIn):
             found = lived_in.raftctl("doctor", "-o", "json", code=10).data["findings"]
             assert [one["fix"] for one in found if one["severity"] == "bad"] == ["raftctl rejoin-node 3"]
 
-    with Load(lived_in, "lost/", writers=1, pause_s=0.05) as load:
+    with Load(lived_in, "lost/", writers=1) as load:
         finish(lived_in, "preflight stop protect wipe start catch-up prove disarm", "rejoin-node 3", see_the_advice)
         finish(lived_in, "preflight mute hand-over", "drain 2")
         finish(lived_in, "restart-1 restart-2 restart-3", "rolling-restart")
