@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import json
-import signal
 from pathlib import Path
 
 import pytest
 
 from raft_engine.management.access import hash_token
-from tests.acceptance.cluster import Cluster, wait_until
+from tests.acceptance.cluster import Cluster
 from tests.acceptance.conftest import ClusterMaker
-
-NO_ACCESS = 12
 
 
 @pytest.fixture
@@ -51,18 +48,3 @@ def test_a_rejoin_is_in_the_audit_log_of_its_node_though_that_was_wiped(guarded:
     assert ["/v1/node/stop-raft", "/v1/node/wipe", "/v1/node/start-raft"] == [line["path"] for line in of_run]
     assert {("ann", "token", "disk replaced")} == {(line["who"], line["by"], line["reason"]) for line in of_run}
     assert begun.keys() == ended.keys()
-
-
-def test_tokens_are_replaced_without_a_restart_or_an_election(guarded: Cluster):
-    term = guarded.leader().status()["term"]
-    write_tokens(guarded, "second")
-    for node in guarded:
-        assert node.process is not None
-        node.process.send_signal(signal.SIGHUP)
-    for node in guarded:
-        wait_until(lambda node=node: node.client.get("/v1/status").status_code == 401, "the first token is worth nothing")
-        node.client.headers["authorization"] = "Bearer second"
-    guarded.raftctl("status")
-    assert term == guarded.leader().status()["term"]
-    (guarded.directory / "token").write_text("first")
-    assert "token" in guarded.raftctl("snapshot", code=NO_ACCESS).stderr

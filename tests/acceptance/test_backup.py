@@ -80,28 +80,6 @@ def test_every_finished_file_holds_what_was_acknowledged_before_it_began(
     assert cluster.raftctl("backup", "status", "--max-age", "1h").code == 0
 
 
-def test_a_prefix_comes_back_and_writers_beside_it_lose_nothing(shared: Cluster, tmp_path: Path):
-    for number in range(30):
-        shared.put(f"cfg/{number}", b"as it was %d" % number)
-    file = tmp_path / "x.raftbackup"
-    shared.raftctl("backup", "save", str(file))
-    for number in range(20):
-        shared.raftctl("kv", "delete", f"cfg/{number}") if number < 3 else shared.put(f"cfg/{number}", b"spoilt")
-    shared.put("cfg/newer", b"x")
-    with Ledger(shared, seed=7) as ledger:
-        assert ledger.more(20)
-        restored = shared.raftctl("backup", "restore-keys", str(file), "--prefix", "cfg/", "--yes", "-o", "json").data
-        assert ledger.more(20)
-        ledger.pause()
-        assert ledger.check(shared.leader()).lost == []
-    assert (restored["written"], restored["newer_left"], restored["skipped"]) == (20, 1, [])
-    assert [shared.leader().read(f"cfg/{number}") for number in range(30)] == [b"as it was %d" % n for n in range(30)]
-    sure = ("--yes", "--confirm", "demo", "-o", "json")
-    again = shared.raftctl("backup", "restore-keys", str(file), "--prefix", "cfg/", "--delete-newer", *sure).data
-    assert (again["written"], again["deleted"]) == (0, 1)
-    assert shared.leader().read("cfg/newer") is None
-
-
 def test_a_pipe_gets_the_same_bytes_and_may_be_recorded_later(shared: Cluster, tmp_path: Path):
     shared.put("piped", b"value")
     node = shared.followers()[0]

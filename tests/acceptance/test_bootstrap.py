@@ -71,16 +71,7 @@ def test_init_with_members_under_each_others_ids_is_refused(make_cluster: Cluste
 
 
 @pytest.mark.essential
-def test_a_bootstrap_section_forms_the_cluster_without_a_command(make_cluster: ClusterMaker):
-    cluster = make_cluster(**QUICK)
-    for node in cluster:
-        node.extra = bootstrap_section(cluster)
-        cluster.write_config(node)
-    cluster.start()
-    cluster.put("a", b"1")
-
-
-def test_a_wiped_node_with_a_bootstrap_section_does_not_found_a_second_cluster(make_cluster: ClusterMaker):
+def test_a_bootstrap_section_forms_one_cluster_and_no_second_after_a_wipe(make_cluster: ClusterMaker):
     cluster = make_cluster(**QUICK)
     for node in cluster:
         node.extra = bootstrap_section(cluster)

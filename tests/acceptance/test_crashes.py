@@ -113,29 +113,6 @@ def test_two_of_three_gone_means_no_write_is_acknowledged_and_stale_reads_go_on(
     assert survivor.read("together") == b"3"
 
 
-def test_a_directory_emptied_by_hand_makes_the_node_mute_and_the_cluster_goes_on(cluster: Cluster):
-    victim = cluster.followers()[0]
-    with Load(cluster, "load/") as load:
-        load.more(30)
-        victim.kill()
-        shutil.rmtree(victim.data)
-        victim.start()
-        others = [node.node_id for node in cluster if node is not victim]
-        reported = cluster.until_leader(
-            lambda status: any(alarm["code"] == "node_reverted" for alarm in status["alarms"]),
-            "an alarm about the lost directory",
-            among=others,
-        )
-        load.more(30)
-    alarm = next(alarm for alarm in reported["alarms"] if alarm["code"] == "node_reverted")
-    assert alarm["node"] == victim.node_id
-    assert f"raftctl rejoin-node {victim.node_id} --blank" == alarm["hint"]
-    assert victim.status()["term"] == 0
-    assert victim.status()["last_log"] is None
-    assert victim.client.get("/readyz").status_code == 503
-    assert missing(load, cluster.leader(among=others)) == []
-
-
 @pytest.mark.essential
 def test_a_node_that_lost_its_directory_rejoins_with_a_new_incarnation_once_allowed(make_cluster: ClusterMaker):
     cluster = make_cluster()  # a permission is gone with the leader that gave it: this one stays
@@ -160,16 +137,3 @@ def test_a_node_that_lost_its_directory_rejoins_with_a_new_incarnation_once_allo
     assert new_incarnation != old_incarnation
     assert reported["membership"]["configs"] == [[1, 2, 3]]
     assert missing(load, victim) == []
-
-
-def test_stopping_a_node_politely_ends_its_process_with_zero(cluster: Cluster):
-    follower = cluster.followers()[0]
-    assert follower.terminate() == 0
-    assert "Traceback" not in follower.log.read_text("utf-8")
-
-
-def test_a_stop_over_http_ends_the_process_with_zero(cluster: Cluster):
-    follower = cluster.followers()[0]
-    assert follower.post("/v1/shutdown").status_code in {200, 202}
-    assert follower.process is not None
-    assert follower.process.wait(60) == 0

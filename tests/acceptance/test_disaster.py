@@ -160,31 +160,6 @@ def test_lost_nodes_that_never_stopped_raise_an_alarm_everywhere(cluster: Cluste
     wait_until(lambda: take_writes(lost), "neither was stopped")
 
 
-def test_everything_is_destroyed_and_a_backup_is_left(cluster: Cluster):
-    with Load(cluster, "load/") as load:
-        load.more(100)
-    cluster.raftctl("backup", "save", "last.raftbackup")
-    for node in cluster:
-        node.kill()
-        node.data.rename(node.directory / "lost")
-    cluster.start()
-
-    members = [option for node in cluster for option in ("--member", f"{node.node_id}={node.raft_address},{node.url}")]
-    result = cluster.raftctl("backup", "restore", "last.raftbackup", *members, "--yes", "-o", "json").data
-    assert result["voters"] == [1, 2, 3]
-    cluster.settled()
-    cluster.raftctl("health")
-    with Load(cluster, "later/") as later:
-        later.more(20)
-    for node in cluster:
-        assert missing(load, node) == []
-        assert missing(later, node) == []
-    assert min(later.revisions.values()) > max(load.revisions.values())
-    again = cluster.raftctl("backup", "restore", "last.raftbackup", *members[:2], "--yes", "-o", "json").data
-    assert (again["cluster_id"], again["voters"]) == (result["cluster_id"], [1, 2, 3])
-    assert again["restored_earlier"]
-
-
 def test_a_member_that_lost_its_disk_is_not_restored_beside_its_cluster(cluster: Cluster):
     cluster.raftctl("backup", "save", "last.raftbackup")
     node = cluster.followers()[0]

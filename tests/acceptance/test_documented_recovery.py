@@ -249,6 +249,9 @@ def test_everything_is_gone(lived_in: LivedIn):
     lived_in.start_empty(*VOTERS)
     with reading(lived_in, "disaster.md", EVERYTHING) as page:
         page.next()
+    again = page.type(f"raftctl backup restore orders.raftbackup --member {lived_in.address(1)} -o json").data
+    assert (again["restored_earlier"], again["voters"]) == (True, [1, 2, 3])
+    assert lived_in.leader().status()["last_log"]["index"] > max(load.revisions.values())
     assert lived_in.raftctl("kv", "get", "config/a").stdout.strip() == "value of a"
     assert_sound(lived_in, load, saved)
 

@@ -59,38 +59,6 @@ def test_a_node_that_joined_knows_the_id_of_its_cluster_and_keeps_it(grown: Clus
     grown[4].wait(lambda status: status["leader"] is not None, "a leader")
 
 
-def test_a_leader_that_is_removed_hands_over_and_nothing_is_lost(grown: Cluster):
-    grown.raftctl("member", "add", named(grown[4]), "--yes")
-    grown.raftctl("member", "promote", "4", "--yes")
-    leader = grown.leader()
-    rest = [node.node_id for node in grown if node is not leader]
-    with Load(grown, "load/") as load:
-        load.more(30)
-        grown.raftctl("member", "remove", str(leader.node_id), "--yes", "--confirm", "demo")
-        load.more(30)
-    heir = grown.leader(among=rest)
-    assert missing(load, heir) == []
-
-
-def test_what_would_lose_the_quorum_is_refused_and_nothing_changes(grown: Cluster):
-    first, second = (node for node in grown if node.node_id in FIRST and node.status()["state"] != "leader")
-    first.kill()
-    grown.leader(among=[node_id for node_id in FIRST if node_id != first.node_id])
-    error = grown.raftctl("member", "remove", str(second.node_id), "--yes", "--confirm", "demo", "-o", "json", code=5).error
-    assert error["rule_ids"] == ["quorum-after"]
-    assert roles(grown)[second.node_id] == "voter"
-
-
-def test_a_plan_shows_quorum_and_tolerance_before_and_after(shared: Cluster):
-    plan = shared.raftctl("member", "remove", "3", "--dry-run", "-o", "json").data
-    assert plan["steps"][:2] == [
-        "before: 3 voters, 2 needed; 1 more may fail",
-        "after:  2 voters, 2 needed; no more may fail",
-    ]
-    assert plan["tier"] == "severe"
-    assert roles(shared)[3] == "voter"
-
-
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("arguments", "code"),

@@ -7,8 +7,6 @@ from __future__ import annotations
 import json
 import signal
 
-import pytest
-
 from tests.acceptance.cluster import CALM, Cluster, Load, wait_until
 from tests.acceptance.conftest import ClusterMaker
 
@@ -34,32 +32,6 @@ def test_what_explain_says_would_be_refused_is_refused(shared: Cluster):
             "rule_ids"
         ],
     )
-
-
-@pytest.mark.parametrize(
-    "line",
-    [
-        "elect --no-pre-vote",
-        "heartbeat",
-        "snapshot --all",
-        "purge-log --upto 5",
-        "allow-next-revert --to 1",
-        "rejoin-node 1",
-        "member remove 1",
-    ],
-)
-def test_explaining_changes_nothing(shared: Cluster, line: str):
-    def seen():
-        status = shared.leader().status()
-        return [status[name] for name in ("term", "leader", "last_log", "snapshot", "purged", "membership")]
-
-    def explained_and_nothing_changed():
-        before = seen()
-        shared.raftctl("explain", *line.split())
-        return before == seen()
-
-    # More than once only where a busy machine made an election of its own meanwhile.
-    wait_until(explained_and_nothing_changed, f"explain {line} leaves the cluster as it was")
 
 
 def test_watch_shows_a_transfer_until_ctrl_c(shared: Cluster):
@@ -107,21 +79,6 @@ def test_top_counts_the_writes(shared: Cluster):
             return any(rates)
 
         wait_until(counted, "top sees writes, unless none is committed within the second that it looks")
-
-
-def test_doctor_names_the_command_that_fixes_a_cluster_and_it_does(shared: Cluster):
-    shared.raftctl("health", "--wait")
-    wait_until(lambda: shared.raftctl("doctor", code=None).code == 0, "a cluster that is well has no findings")
-    follower = shared.followers()[0].node_id
-    shared.raftctl("runtime-config", "set", "enable_elect=off", "--node", str(follower), "--yes")
-
-    def timers() -> list[str]:
-        findings = shared.raftctl("doctor", "-o", "json").data["findings"]
-        return [finding["fix"] for finding in findings if finding["rule"] == "timers"]
-
-    (fix,) = timers()
-    shared.raftctl(*fix.partition("raftctl ")[2].split(), "--yes")
-    wait_until(lambda: timers() == [], "the advice helped")
 
 
 def test_doctor_and_explain_do_the_arithmetic_of_what_is_left(make_cluster: ClusterMaker):

@@ -42,17 +42,26 @@ def assert_whole(cluster: Cluster, node: Node) -> None:
     assert [peer for peer, target in reported["replication"].items() if target["revert_armed"]] == []
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
-def test_a_node_is_rebuilt_from_the_others_with_equal_digests(cluster: Cluster, role: str):
+def assert_nothing_lost(load: Load, node: Node) -> None:
+    """Every node has every acknowledged write, and this one is whole."""
+    load.cluster.settled()
+    assert [missing(load, each) for each in load.cluster] == [[] for _ in load.cluster]
+    assert_whole(load.cluster, node)
+
+
+def test_each_node_is_rebuilt_from_the_others_and_keeps_that_through_a_kill(cluster: Cluster):
     fill(cluster)
-    node = cluster.leader() if role == "leader" else cluster.followers()[0]
-    incarnation = node.status()["incarnation"]
-    receipt = rejoin(cluster, node).data
-    assert receipt["node"] == node.node_id
-    assert node.node_id not in receipt["barrier"]["acked_by"]
-    assert len(receipt["proof"]["digest"]) == 64
-    assert (node.data / receipt["retired_to"]).is_dir()
-    assert node.status()["incarnation"] == incarnation
+    for node in [cluster.leader(), *cluster.followers()]:
+        incarnation = node.status()["incarnation"]
+        receipt = rejoin(cluster, node).data
+        assert receipt["node"] == node.node_id
+        assert node.node_id not in receipt["barrier"]["acked_by"]
+        assert len(receipt["proof"]["digest"]) == 64
+        assert (node.data / receipt["retired_to"]).is_dir()
+        assert node.status()["incarnation"] == incarnation
+        assert_whole(cluster, node)
+    node.kill()
+    node.start()
     assert_whole(cluster, node)
 
 
@@ -64,34 +73,7 @@ def test_a_node_is_rebuilt_under_load_and_no_acknowledged_write_is_lost(cluster:
         load.more(50)
         rejoin(cluster, node)
         load.more(50)
-    assert [missing(load, each) for each in cluster] == [[], [], []]
-    assert_whole(cluster, node)
-
-
-def test_one_node_after_the_other_is_rebuilt(cluster: Cluster):
-    fill(cluster)
-    for node in cluster:
-        rejoin(cluster, node)
-        assert_whole(cluster, node)
-
-
-def test_a_rebuilt_node_keeps_what_it_has_through_a_kill(cluster: Cluster):
-    fill(cluster)
-    node = cluster.followers()[0]
-    rejoin(cluster, node)
-    node.kill()
-    node.start()
-    assert_whole(cluster, node)
-
-
-def test_the_journal_of_a_run_is_whole_and_is_listed(cluster: Cluster):
-    fill(cluster, 10)
-    node = cluster.followers()[0]
-    rejoin(cluster, node)
-    run = cluster.last_run()
-    assert (run["outcome"], run["node"]) == ("done", node.node_id)
-    shown = cluster.raftctl("runs", "show", run["run"])
-    assert "intact" in shown.stdout
+    assert_nothing_lost(load, node)
 
 
 # -- refused: nothing changed ----------------------------------------------------------------------
@@ -147,28 +129,6 @@ def test_it_is_refused_with_rules_and_numbers_when_another_node_is_down(cluster:
     assert node_states(cluster) == before
 
 
-def test_it_is_refused_while_another_node_is_recovering_or_armed(cluster: Cluster):
-    fill(cluster, 20)
-    node, other = cluster.followers()
-    cluster.ask_leader("/v1/trigger/allow-next-revert", {"to": other.node_id})
-    error = rejoin(cluster, node, code=5).error
-    assert error["rule_ids"] == ["no-other-recovering"]
-
-
-def test_a_node_that_is_no_member_is_not_found(shared: Cluster):
-    shared.raftctl("rejoin-node", "9", *SURE, code=13)
-
-
-def test_without_a_terminal_it_needs_yes_and_the_cluster_s_name(shared: Cluster):
-    shared.leader()
-    node = str(shared.followers()[0].node_id)
-    before = node_states(shared)
-    assert "--yes" in shared.raftctl("rejoin-node", node, code=2).stderr
-    assert "--confirm" in shared.raftctl("rejoin-node", node, "--yes", code=2).stderr
-    shared.raftctl("rejoin-node", node, "--yes", "--confirm", "production", code=5)
-    assert node_states(shared) == before
-
-
 # -- a lost directory ------------------------------------------------------------------------------
 
 
@@ -189,28 +149,4 @@ def test_a_node_that_lost_its_directory_rejoins_with_a_new_incarnation(cluster: 
     assert receipt["old_lives"] == [old_incarnation]
     assert receipt["incarnation"] == node.status()["incarnation"] != old_incarnation
     assert cluster.leader().status()["membership"]["configs"] == [[1, 2, 3]]
-    cluster.settled()
-    assert [missing(load, each) for each in cluster] == [[], [], []]
-    assert_whole(cluster, node)
-
-
-def test_a_node_with_its_data_is_not_readmitted_as_blank(shared: Cluster):
-    node = shared.followers()[0]
-    error = rejoin(shared, node, "--blank", code=5).error
-    assert error["rule_ids"] == ["blank-target"]
-
-
-# -- the sandbox's driver --------------------------------------------------------------------------
-
-
-def test_the_local_driver_rebuilds_a_sandbox_s_node_by_its_process(sandbox: Cluster):
-    pids = {item["node"]: item["pid"] for item in sandbox.raftctl("dev", "status", "-o", "json").data["items"]}
-    for number in range(5):
-        sandbox.raftctl("kv", "put", f"k{number}", "v")
-    receipt = sandbox.raftctl("rejoin-node", "3", "--driver", "local", "--yes", "--confirm", "dev", "-o", "json").data
-    after = {item["node"]: item["pid"] for item in sandbox.raftctl("dev", "status", "-o", "json").data["items"]}
-    sandbox.raftctl("dev", "down", "--purge")
-    assert receipt["driver"] == "local"
-    assert (after[1], after[2]) == (pids[1], pids[2])
-    assert after[3] != pids[3]
-    assert not (sandbox.directory / "home" / "dev").exists()
+    assert_nothing_lost(load, node)

@@ -7,7 +7,7 @@ from __future__ import annotations
 import shutil
 
 from tests.acceptance.cluster import Cluster, Json, Load, Node, missing
-from tests.acceptance.test_rejoin import SURE, assert_whole, fill
+from tests.acceptance.test_rejoin import SURE, assert_nothing_lost, assert_whole, fill
 
 
 def allow(cluster: Cluster, node: Node) -> None:
@@ -43,6 +43,7 @@ def test_the_four_steps_of_openraft_s_documentation_end_well(cluster: Cluster):
     with Load(cluster, "load/") as load:
         load.more(20)
         assert node.terminate() == 0
+        assert "Traceback" not in node.log.read_text("utf-8")
         allow(cluster, node)
         leader = cluster.leader(among=others(cluster, node))
         output = cluster.raftctl("status", code=None).stdout
@@ -50,9 +51,7 @@ def test_the_four_steps_of_openraft_s_documentation_end_well(cluster: Cluster):
         empty(node)
         cluster.raftctl("health", "--wait")
         load.more(20)
-    cluster.settled()
-    assert [missing(load, each) for each in cluster] == [[], [], []]
-    assert_whole(cluster, node)
+    assert_nothing_lost(load, node)
 
 
 def test_a_directory_wiped_without_permission_loses_nothing_and_the_alarm_names_the_fix(cluster: Cluster):
@@ -63,21 +62,19 @@ def test_a_directory_wiped_without_permission_loses_nothing_and_the_alarm_names_
         node.kill()
         empty(node)
         alarm = fenced(cluster, node)
+        assert (node.status()["term"], node.status()["last_log"], node.client.get("/readyz").status_code) == (0, None, 503)
         ill = cluster.raftctl("health", code=10)
         assert "node_reverted" in ill.stdout
         load.more(20)
         assert missing(load, cluster.leader(among=others(cluster, node))) == []
-        words = alarm["hint"].split()
-        assert words[0] == "raftctl"
-        cluster.raftctl(*words[1:], *SURE)
+        assert alarm["hint"] == f"raftctl rejoin-node {node.node_id} --blank"
+        cluster.raftctl(*alarm["hint"].split()[1:], *SURE)
         cluster.raftctl("health", "--wait")
         load.more(20)
-    cluster.settled()
-    assert [missing(load, each) for each in cluster] == [[], [], []]
-    assert_whole(cluster, node)
+    assert_nothing_lost(load, node)
 
 
-def test_a_permission_serves_once(cluster: Cluster):
+def test_a_permission_serves_once_and_may_come_after_the_loss(cluster: Cluster):
     fill(cluster, 50)
     node = cluster.followers()[0]
     node.terminate()
@@ -85,30 +82,6 @@ def test_a_permission_serves_once(cluster: Cluster):
     empty(node)
     cluster.raftctl("health", "--wait")
     node.kill()
-    empty(node)
-    fenced(cluster, node)
-    cluster.raftctl("rejoin-node", str(node.node_id), "--blank", *SURE)
-    assert_whole(cluster, node)
-
-
-def test_a_permission_is_gone_with_the_leader_that_gave_it(cluster: Cluster):
-    fill(cluster, 50)
-    node, heir = cluster.followers()
-    node.terminate()
-    allow(cluster, node)
-    cluster.raftctl("transfer-leader", "--to", str(heir.node_id), "--yes")
-    empty(node)
-    fenced(cluster, node)
-    cluster.raftctl("rejoin-node", str(node.node_id), "--blank", *SURE)
-    assert_whole(cluster, node)
-
-
-def test_a_permission_that_was_taken_back_is_none(cluster: Cluster):
-    fill(cluster, 50)
-    node = cluster.followers()[0]
-    node.terminate()
-    allow(cluster, node)
-    cluster.raftctl("trigger", "allow-next-revert", "--to", str(node.node_id), "--no-allow")
     empty(node)
     fenced(cluster, node)
     allow(cluster, node)

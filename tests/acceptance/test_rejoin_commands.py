@@ -114,8 +114,7 @@ def journal_says(tool: Cluster, event: str, step: str) -> bool:
 @pytest.mark.parametrize("verb", ["resume", "abort"])
 def test_a_run_of_the_local_driver_whose_raftctl_was_killed_is_gone_on_with(sandbox: Cluster, step: str, verb: str):
     """Killed somewhere in that step: its process may be started and not yet noted."""
-    for number in range(5):
-        sandbox.raftctl("kv", "put", f"k{number}", "v")
+    sandbox.raftctl("kv", "put", "k", "v")
     line = ("rejoin-node", "3", "--driver", "local", "--yes", "--confirm", "dev")
     running = sandbox.begin_raftctl(lambda: journal_says(sandbox, "step_begun", step), *line)
     running.kill()
@@ -128,7 +127,7 @@ def test_a_run_of_the_local_driver_whose_raftctl_was_killed_is_gone_on_with(sand
     run = sandbox.last_run()
     assert run["outcome"] == ("undone" if verb == "abort" and ended.code == 0 else "done")
     sandbox.raftctl("health", "--wait")
-    assert sandbox.raftctl("kv", "get", "k4").stdout == "v"
+    assert sandbox.raftctl("kv", "get", "k").stdout == "v"
 
 
 def forget_process(sandbox: Cluster, node: str) -> int:
@@ -150,7 +149,14 @@ def test_an_unrecorded_process_of_a_local_cluster_ends_with_it(sandbox: Cluster)
 
 
 def test_an_unrecorded_process_of_a_local_cluster_is_found_by_its_lock(sandbox: Cluster):
-    pid = forget_process(sandbox, "3")
-    sandbox.raftctl("rejoin-node", "3", "--driver", "local", "--yes", "--confirm", "dev")
-    after = {item["node"]: item["pid"] for item in sandbox.raftctl("dev", "status", "-o", "json").data["items"]}
-    assert after[3] not in {None, pid}
+    def pids() -> list[int]:
+        return [item["pid"] for item in sandbox.raftctl("dev", "status", "-o", "json").data["items"]]
+
+    *others, pid = pids()
+    forget_process(sandbox, "3")
+    receipt = sandbox.raftctl("rejoin-node", "3", "--driver", "local", "--yes", "--confirm", "dev", "-o", "json").data
+    *others_now, pid_now = pids()
+    assert (receipt["driver"], others_now) == ("local", others)
+    assert pid_now not in {None, pid}
+    sandbox.raftctl("dev", "down", "--purge")
+    assert not (sandbox.directory / "home" / "dev").exists()

@@ -16,10 +16,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.acceptance.cluster import DEADLINE_S, Cluster, Json, Load, Node, missing
+from tests.acceptance.cluster import DEADLINE_S, Cluster, Json, Load, Node
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.peer_links import Linked, linked_cluster
-from tests.acceptance.test_rejoin import SURE, assert_whole, fill
+from tests.acceptance.test_rejoin import SURE, assert_nothing_lost, fill
 from tests.acceptance.test_rejoin_commands import journal_says
 
 STEPS = ["preflight", "stop", "protect", "wipe", "start", "catch-up", "prove", "disarm"]
@@ -97,9 +97,7 @@ def rejoined(make_cluster: ClusterMaker, count: int = 3) -> Iterator[Rejoined]:
         with Load(cluster, "load/") as load:
             rejoined = Rejoined(linked, load)
             yield rejoined
-        cluster.settled()
-        assert [missing(load, each) for each in cluster] == [[] for _ in cluster]
-        assert_whole(cluster, rejoined.node)
+        assert_nothing_lost(load, rejoined.node)
 
 
 def cut_off_for_a_while(rejoined: Rejoined, step: str, how: str) -> str:

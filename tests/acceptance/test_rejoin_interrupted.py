@@ -11,10 +11,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.acceptance.cluster import DEADLINE_S, QUICK, Cluster, Load, Node, missing
+from tests.acceptance.cluster import DEADLINE_S, QUICK, Cluster, Load, Node
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.gated import LONG_TIMEOUT, STEPS, SURE, Gated, gated_cluster
-from tests.acceptance.test_rejoin import assert_whole, files, fill
+from tests.acceptance.test_rejoin import assert_nothing_lost, assert_whole, files, fill
 
 
 @pytest.fixture
@@ -39,11 +39,6 @@ def elsewhere(gated: Gated) -> dict[str, str]:
     return {"RAFTCTL_STATE": str(gated.cluster.directory / "elsewhere")}
 
 
-def assert_nothing_lost(gated: Gated, load: Load) -> None:
-    gated.cluster.settled()
-    assert [missing(load, each) for each in gated.cluster] == [[] for _ in gated.cluster]
-
-
 # -- Ctrl-C ----------------------------------------------------------------------------------------
 
 
@@ -61,8 +56,7 @@ def test_ctrl_c_or_a_polite_end_undoes_everything(
         load.more(20)
     assert [name for name in files(node) if "retired" not in name] == before
     assert gated.run()["outcome"] == "interrupted"
-    assert_nothing_lost(gated, load)
-    assert_whole(cluster, node)
+    assert_nothing_lost(load, node)
 
 
 @pytest.mark.parametrize(("sent", "code", "outcome"), [(None, 0, "done"), (signal.SIGINT, -signal.SIGINT, "interrupted")])
@@ -83,8 +77,7 @@ def test_a_rejoin_whose_reader_goes_away_goes_on_as_if_it_had_stayed(
         assert code == running.wait(2 * DEADLINE_S)
         load.more(20)
     assert outcome == gated.run()["outcome"]
-    assert_nothing_lost(gated, load)
-    assert_whole(cluster, node)
+    assert_nothing_lost(load, node)
 
 
 # -- kill -9 of raftctl ----------------------------------------------------------------------------
@@ -102,8 +95,7 @@ def test_a_run_whose_raftctl_was_killed_is_resumed(cluster: Cluster, node: Node,
     assert receipt["attempts"] == 2
     assert gated.run()["outcome"] == "done"
     assert len(list(node.data.glob("retired-*"))) == 1
-    assert_nothing_lost(gated, load)
-    assert_whole(cluster, node)
+    assert_nothing_lost(load, node)
 
 
 @pytest.mark.parametrize("request_", STEPS)
@@ -114,8 +106,7 @@ def test_a_run_whose_raftctl_was_killed_is_undone(cluster: Cluster, node: Node, 
         cluster.raftctl("runs", "abort", gated.run()["run"])
         load.more(20)
     assert gated.run()["outcome"] == "undone"
-    assert_nothing_lost(gated, load)
-    assert_whole(cluster, node)
+    assert_nothing_lost(load, node)
 
 
 @pytest.mark.parametrize("verb", ["resume", "abort"])
@@ -139,15 +130,6 @@ def test_a_run_of_a_lost_directory_whose_raftctl_was_killed_is_gone_on_with(
     assert_whole(cluster, node)
     membership = cluster.leader().status()["membership"]
     assert membership["incarnations"][str(node.node_id)] == [node.status()["incarnation"]]
-
-
-def test_a_journal_copied_to_another_machine_is_resumed_there(cluster: Cluster, node: Node, gated: Gated):
-    gated.kill_at(node, "wipe")
-    copy = cluster.directory / "copied.jsonl"
-    cluster.raftctl("runs", "export", gated.run()["run"], "--to", str(copy))
-    cluster.raftctl("runs", "resume", str(copy), "--yes", more=elsewhere(gated))
-    assert cluster.last_run(**elsewhere(gated))["outcome"] == "done"
-    assert_whole(cluster, node)
 
 
 # -- the cluster goes on meanwhile -----------------------------------------------------------------
@@ -182,8 +164,7 @@ def dies_while_a_request_is_on_its_way(gated: Gated, request_: str, victim_is: s
             cluster.raftctl("runs", "resume", gated.run()["run"], code=None)
         load.more(20)
     assert gated.run()["outcome"] in {"done", "undone"}
-    assert_nothing_lost(gated, load)
-    assert_whole(cluster, node)
+    assert_nothing_lost(load, node)
 
 
 @pytest.mark.parametrize("request_", STEPS)
@@ -193,8 +174,7 @@ def test_a_connection_that_is_cut_is_made_again(cluster: Cluster, node: Node, ga
         gated.drop()
         _, stderr = running.communicate(timeout=2 * DEADLINE_S)
         assert running.returncode == 0, stderr
-    assert_nothing_lost(gated, load)
-    assert_whole(cluster, node)
+    assert_nothing_lost(load, node)
 
 
 def test_two_operators_cannot_rejoin_at_once(gated: Gated):

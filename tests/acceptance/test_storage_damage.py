@@ -36,6 +36,7 @@ def test_a_node_with_a_damaged_log_is_rebuilt_with_the_commands_that_inspect_nam
     ]
     refused = engine("serve", "--config", str(node.config))
     assert (refused.returncode, "Traceback" in refused.stderr) == (4, False)
+    assert min((node.data / "log").glob("*.seg")).name in refused.stderr
     assert "raft-engine serve --stopped" in refused.stderr
     node.start("--stopped")
     assert node.status()["state"] == "shutdown"
