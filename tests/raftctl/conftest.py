@@ -5,6 +5,7 @@ process.
 from __future__ import annotations
 
 import json
+import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -85,9 +86,10 @@ def cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch):
     """A `FakeCluster`, or the subclass that the test's module names as `CLUSTER`.
 
     Commands for it are built once, as building takes as long as running. Tests without a cluster
-    load them on demand, as the program does.
+    load them on demand, as the program does. Journals are not synced, as no machine crashes here.
     """
     monkeypatch.setattr(program, "root", lambda: ROOT)
+    monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
     with getattr(request.module, "CLUSTER", FakeCluster)().serving() as fake:
         yield fake
     assert fake.sins == []

@@ -166,6 +166,7 @@ def would_delete(raftctl, line: str) -> list[Path]:
 def test_keep_counts_by_log_id_whatever_the_dates_are(raftctl, cluster, tmp_path):
     ahead, _right, _behind = saved_in(tmp_path, 2999, 2020, 1971)
     assert would_delete(raftctl, f"{tmp_path} --keep 3") == [ahead]
+    assert ahead.exists()
 
 
 @pytest.mark.parametrize("spoil", [lambda data: data[: len(data) // 2], lambda data: data.replace(b"vvv", b"vwv", 1)])
@@ -255,18 +256,6 @@ def test_the_latest_good_backup_and_the_new_one_always_stay(rule):
 def test_a_wrong_date_neither_keeps_a_backup_for_ever_nor_ends_it_early(ages, expired):
     found = stored(*ages)
     assert Retention(within_s=7 * 86400).expired(found, found[-1].path, NOW, intact) == list(map(Path, expired))
-
-
-def test_a_dry_run_says_what_would_be_deleted(raftctl, cluster, tmp_path):
-    paths = []
-    for day in (1, 2, 3):
-        at = f"2026-01-0{day}T00:00:00Z"
-        about = msgspec.structs.replace(DESCRIPTION, cluster="demo", taken_at=at)
-        paths.append(tmp_path / file_name(about))
-        paths[-1].write_bytes(backup_of(KEYS, cluster="demo", cluster_id="c" * 32, taken_at=at))
-    found = raftctl(f"backup save {tmp_path} --keep 2 --dry-run -o json")
-    assert found.data["removed"] == [str(path) for path in paths[:2]]
-    assert all(path.exists() for path in paths)
 
 
 def test_an_unfinished_file_has_one_writer_and_is_private(tmp_path):

@@ -15,7 +15,7 @@ from raftctl.checks.doctor_node_rules import _to_reach
 from raftctl.cluster.models import Address, Membership, NodeStatus
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor as command
-from raftctl.runbook.journal import Journal
+from raftctl.runbook.journal import FORMAT, Journal
 from tests.raftctl.fake_cluster import REFUSED, log_id, problem
 
 
@@ -264,23 +264,11 @@ def test_a_name_may_be_the_number_that_peers_use(cluster, raftctl, raft, moved):
     assert moved is ("links" in found(raftctl, code=11))
 
 
-OLDER_COPY = {"code": "older_copy", "detail": "runs on an older copy", "hint": "h", "node": 3}
-
-
-@pytest.mark.parametrize("code", ["copied_directory", "displaced"])
+@pytest.mark.parametrize("code", ["copied_directory", "displaced", "older_copy"])
 def test_a_node_that_takes_no_part_is_not_counted(cluster, raftctl, code):
     cluster.lead(None)
     cluster.down[2] = REFUSED
     cluster.nodes[3]["alarms"] = [{"code": code, "detail": "takes no part", "hint": "start node 2", "node": 3}]
-    rules = found(raftctl, code=11)
-    assert "1 of 3 voters is up (node 3 is fenced), 2 are needed: writes are impossible" == rules["quorum"]["evidence"]
-    assert "start node 2" in str(rules)
-
-
-def test_without_a_leader_a_node_on_an_older_copy_is_no_part_of_a_quorum_and_its_vote_wins_nothing(cluster, raftctl):
-    cluster.lead(None)
-    cluster.down[2] = REFUSED
-    cluster.nodes[3]["alarms"] = [OLDER_COPY]
     rules = found(raftctl, code=11)
     assert "1 of 3 voters is up (node 3 is fenced), 2 are needed: writes are impossible" == rules["quorum"]["evidence"]
     assert rules["quorum"]["fix"].startswith("start node 2")
@@ -406,38 +394,33 @@ def test_a_token_that_others_can_read_is_found(cluster, raftctl, tmp_path):
     raftctl("doctor", "--token-file", str(token))
 
 
-def test_a_runbook_that_did_not_end_is_found(cluster, raftctl):
-    from raftctl.runbook.journal import FORMAT, Journal
-
+def unfinished_rejoin(*events):
     journal = Journal.begin("rejoin-node-3")
     journal.write("run_begun", journal=FORMAT, command="rejoin-node", cluster="demo", params={}, node=3)
-    run_id = next(iter(raftctl("runs list -o json").data["items"]))["run"]
+    for event in events:
+        journal.write(event, step="catch-up")
     journal.close()
+    return journal.run_id
+
+
+def test_a_runbook_that_did_not_end_is_found(cluster, raftctl):
+    run_id = unfinished_rejoin()
     assert f"raftctl runs resume {run_id}" in found(raftctl)["unfinished-runs"]["fix"]
 
 
 def test_a_permission_that_a_rejoin_needs_is_not_to_be_taken_from_it(cluster, raftctl):
-    from raftctl.runbook.journal import FORMAT, Journal
-
     cluster.target(3).update(revert_armed=True)
     assert "unless a rejoin is running" in found(raftctl)["armed"]["fix"]
     cluster.nodes[3]["recovering"] = {"until": log_id(90), "reason": "wiped"}
     assert "afterwards: raftctl allow-next-revert --to 3 --no-allow" in found(raftctl)["armed"]["fix"]
-    journal = Journal.begin("rejoin-node-3")
-    journal.write("run_begun", journal=FORMAT, command="rejoin-node", cluster="demo", params={}, node=3)
-    journal.close()
-    resume, abort = f"raftctl runs resume {journal.run_id}", f"raftctl runs abort {journal.run_id}"
-    assert f"run {journal.run_id} granted it: {resume}, or: {abort}" == found(raftctl)["armed"]["fix"]
+    run_id = unfinished_rejoin()
+    resume, abort = f"raftctl runs resume {run_id}", f"raftctl runs abort {run_id}"
+    assert f"run {run_id} granted it: {resume}, or: {abort}" == found(raftctl)["armed"]["fix"]
 
 
 def test_no_abort_is_offered_for_a_run_that_has_no_way_back(cluster, raftctl):
-    from raftctl.runbook.journal import FORMAT, Journal
-
-    journal = Journal.begin("rejoin-node-3")
-    journal.write("run_begun", journal=FORMAT, command="rejoin-node", cluster="demo", params={}, node=3)
-    journal.write("no_way_back", step="catch-up")
-    journal.close()
-    assert found(raftctl)["unfinished-runs"]["fix"] == f"raftctl runs resume {journal.run_id}"
+    run_id = unfinished_rejoin("no_way_back")
+    assert found(raftctl)["unfinished-runs"]["fix"] == f"raftctl runs resume {run_id}"
 
 
 def test_a_stopped_engine_is_not_asked_whether_members_are_being_changed(cluster, raftctl):

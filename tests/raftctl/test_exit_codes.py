@@ -11,7 +11,7 @@ import pytest
 
 from raftctl.cli.command_table import COMMANDS
 from tests.raftctl.declared import LEAVES, is_node, option_name, parameters
-from tests.raftctl.fake_cluster import log_id
+from tests.raftctl.fake_cluster import REFUSED, log_id
 from tests.raftctl.test_output_lost import Broken
 from tests.raftctl.test_wrong_values import line_of
 
@@ -20,7 +20,8 @@ NAMES_A_NODE = [
     (path, parameter)
     for path in LEAVES
     for parameter in parameters(path)
-    if (is_node(parameter) or parameter.name == "only") and not COMMANDS[path].function.startswith("etcd.")  # refused here
+    if (is_node(parameter) or (path.endswith("rolling-restart") and parameter.name == "only"))
+    and not COMMANDS[path].function.startswith("etcd.")  # refused here
 ]
 
 
@@ -28,7 +29,7 @@ NAMES_A_NODE = [
 def test_an_unknown_node_is_13(cluster, raftctl, path, parameter):
     words = [word for other, given in line_of(path).items() if other != parameter.name for word in given]
     ended = raftctl(path, *words, *option_name(parameter), "99", "--yes", "--confirm", "demo", "--timeout", "1s", code=None)
-    assert 13 == ended.code, ended.err
+    assert (13, True) == (ended.code, "99" in ended.err), ended.err
     assert [] == cluster.mutations
 
 
@@ -70,3 +71,9 @@ def test_a_reader_that_has_left_is_no_bug(cluster, raftctl, monkeypatch, path):
     monkeypatch.setattr(sys, "stdout", Broken(errno.EPIPE))
     ended = raftctl(*line, code=None)
     assert (code, "Traceback" in ended.err) == (ended.code, False)
+
+
+@pytest.mark.parametrize("line", ["status", "health", "heartbeat", "explain heartbeat", "snapshot list", "verify digest"])
+def test_no_answer_is_4(cluster, raftctl, line):
+    cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
+    raftctl(line, code=4)

@@ -208,8 +208,3 @@ def test_without_a_leader_the_quorum_arithmetic_is_shown_all_the_same(cluster, r
     data = raftctl("explain elect --node 2 -o json").data
     assert (3, 2, 1) == quorum(data)["now"]
     assert raftctl("explain transfer-leader --to 2 -o json").data["refused"]
-
-
-def test_no_answer_is_4(cluster, raftctl):
-    cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
-    raftctl("explain heartbeat", code=4)

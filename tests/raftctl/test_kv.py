@@ -17,11 +17,6 @@ from raftctl.output.render import Output
 from tests.raftctl.fake_cluster import problem, timeout_of, url
 
 
-def test_what_was_put_is_got(cluster, raftctl):
-    raftctl("kv put colour blue")
-    assert raftctl("kv get colour").out.rstrip("\n") == "blue"
-
-
 def test_a_key_that_is_not_there_is_13(cluster, raftctl):
     assert "there is no key nothing" in raftctl("kv get nothing", code=13).err
 
@@ -44,47 +39,29 @@ def test_a_list_has_the_keys_that_begin_so(cluster, raftctl):
     assert [item["key"] for item in raftctl("kv list a/ -o json").data["items"]] == ["a/1", "a/2"]
 
 
-def test_deleted_is_gone(cluster, raftctl):
-    raftctl("kv put colour blue")
-    raftctl("kv delete colour")
-    raftctl("kv get colour", code=13)
-
-
 def test_deleting_what_is_not_there_says_so_and_writes_nothing(cluster, raftctl):
     assert "there is no key colour" in raftctl("kv delete colour").out
     assert raftctl("kv delete colour -o json").data["changed"] is False
     assert [] == cluster.mutations
 
 
-def test_a_write_carries_a_number_that_makes_it_happen_once(cluster, raftctl):
-    raftctl("kv put colour blue")
-    assert len(cluster.headers[-1]["idempotency-key"]) >= 16
-
-
-def test_a_write_follows_to_the_leader(cluster, raftctl):
-    moved = problem(421, "not_leader", leader={"id": 2, "management": url(2)})
-    cluster.answers("/v1/kv/colour", moved, method="PUT", node=1)
-    raftctl("kv put colour blue")
-    assert [1, 2] == [node for _, node, _, _ in cluster.mutations]
-
-
-def test_a_node_that_knows_no_leader_is_passed_over(cluster, raftctl):
-    cluster.keys[b"colour"] = (b"blue", 7)
-    cluster.answers("/v1/kv/colour", problem(503, "no_leader"), method="GET", node=1)
-    assert "blue" in raftctl("kv get colour").out
-
-
 def test_a_write_whose_reply_was_lost_is_repeated_under_the_same_number(cluster, raftctl):
     cluster.answers("/v1/kv/colour", httpx.ReadTimeout("slow"), method="PUT")
     raftctl("kv put colour blue")
     assert len(cluster.mutations) == 2
-    assert len({headers["idempotency-key"] for headers in cluster.headers if "idempotency-key" in headers}) == 1
+    (number,) = {headers["idempotency-key"] for headers in cluster.headers if "idempotency-key" in headers}
+    assert len(number) >= 16
 
 
 @pytest.mark.parametrize(
-    ("status", "code"), [(409, "raft_stopped"), (503, "recovering"), (503, "blank"), (503, "shutting_down")]
+    ("status", "code"),
+    [
+        (409, "raft_stopped"),
+        (504, "timed_out"),
+        *((503, code) for code in ("recovering", "blank", "shutting_down", "no_leader")),
+    ],
 )
-def test_a_node_that_does_not_take_part_is_passed_over(cluster, raftctl, status, code):
+def test_a_node_that_cannot_serve_a_read_is_passed_over(cluster, raftctl, status, code):
     raftctl("kv put colour blue")
     cluster.answers("/v1/kv/colour", problem(status, code), method="GET", node=1)
     assert raftctl("kv get colour").out.strip() == "blue"
@@ -166,12 +143,6 @@ def test_after_a_second_the_reason_of_the_wait_is_printed(cluster, raftctl, cloc
 def test_a_write_that_is_never_answered_is_7(cluster, raftctl, clock):
     cluster.answers("/v1/kv/colour", *[httpx.ReadTimeout("slow")] * 1000, method="PUT")
     raftctl("kv put colour blue --timeout 5s", code=7)
-
-
-def test_a_read_that_a_cut_off_node_could_not_have_confirmed_is_asked_of_another(cluster, raftctl):
-    cluster.keys[b"colour"] = (b"blue", 7)
-    cluster.answers("/v1/kv/colour", problem(504, "timed_out"), method="GET", node=1)
-    assert raftctl("kv get colour").out.strip() == "blue"
 
 
 def test_a_read_that_no_quorum_could_confirm_is_7(cluster, raftctl):

@@ -37,7 +37,7 @@ def test_the_url_of_another_node_is_a_warning(cluster, raftctl):
 
 
 @pytest.mark.parametrize("command", ["member add", "member set-address", "replace-node 3 --with", "init --member"])
-def test_a_node_that_cannot_be_asked_changes_nothing(cluster, raftctl, command):
+def test_a_node_that_cannot_be_asked_changes_nothing(cluster, raftctl, clock, command):
     assert "ID=RAFT,URL" in raftctl(f"{command} {url(4)} --yes --timeout 1s", code=4).err
     assert cluster.mutations == []
 

@@ -50,24 +50,15 @@ def outcomes() -> list[str]:
 # -- a run -----------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("trouble", TROUBLES)
+@pytest.mark.parametrize(("kind", "trouble"), [*((Broken, trouble) for trouble in TROUBLES), (Terminal, errno.EIO)])
 @pytest.mark.parametrize("lines", [0, 12, 22])
-def test_a_run_whose_progress_cannot_be_written_goes_on_to_its_end(cluster, raftctl, monkeypatch, trouble, lines):
-    stream = Broken(trouble, lines)
+def test_a_run_whose_progress_cannot_be_written_goes_on_to_its_end(cluster, raftctl, monkeypatch, kind, trouble, lines):
+    stream = kind(trouble, lines)
     monkeypatch.setattr(sys, "stderr", stream)
     raftctl(LINE)
     assert 1 == stream.refused
     assert ["done"] == outcomes()
     assert WELL == cluster.state_of(3)
-
-
-@pytest.mark.parametrize("lines", [0, 12, 24])
-def test_a_run_whose_terminal_is_gone_goes_on_to_its_end(cluster, raftctl, monkeypatch, lines):
-    stream = Terminal(errno.EIO, lines)
-    monkeypatch.setattr(sys, "stderr", stream)
-    raftctl(LINE)
-    assert 1 == stream.refused
-    assert ["done"] == outcomes()
 
 
 @pytest.mark.parametrize("trouble", TROUBLES)

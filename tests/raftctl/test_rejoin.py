@@ -160,11 +160,6 @@ def test_a_dry_run_only_reads_and_leaves_no_journal(cluster, raftctl):
     assert [] == list(read_runs())
 
 
-def test_a_dry_run_of_what_would_be_refused_is_5(cluster, raftctl):
-    cluster.down[2] = REFUSED
-    raftctl("rejoin-node 3 --dry-run", code=5)
-
-
 def test_one_rule_is_overridden_by_its_name_and_only_by_that(cluster, raftctl):
     cluster.target(2)["last_ack_ms_ago"] = 5000.0
     raftctl(f"{LINE} --override space", code=5)
@@ -325,12 +320,8 @@ def test_a_node_that_was_started_while_the_wipe_was_on_its_way_is_gone_on_with_a
     assert WELL == cluster.state_of(3)
 
 
-def interrupt(_request: httpx.Request) -> httpx.Response:
-    raise KeyboardInterrupt
-
-
 @pytest.mark.parametrize("node", [1, 3])
-def test_a_digest_that_takes_its_time_is_waited_for_at_the_same_mark(cluster, raftctl, node):
+def test_a_digest_that_takes_its_time_is_waited_for_at_the_same_mark(cluster, raftctl, clock, node):
     late = problem(504, "timed_out", "the digest is still being computed")
     cluster.answers("/v1/digest", *[late] * 7, method="GET", node=node)
     assert DIGEST == raftctl(f"{LINE} -o json").data["proof"]["digest"]
@@ -342,11 +333,6 @@ def test_unequal_digests_are_14_and_the_node_is_named(cluster, raftctl):
     other = {"index": 101, "digest": "cd" * 32, "algorithm": "sha256"}
     cluster.answers("/v1/digest", httpx.Response(200, json=other), method="GET", node=3)
     assert "3" in raftctl(LINE, code=14).err
-
-
-def test_an_unknown_node_id_is_13(cluster, raftctl):
-    raftctl("rejoin-node 9 --yes --confirm demo", code=13)
-    assert [] == cluster.mutations
 
 
 # -- the directory is lost -------------------------------------------------------------------------

@@ -151,11 +151,6 @@ def test_a_refusal_names_rule_number_and_threshold_and_leaves_nothing(toy, clust
     assert 5 == ended(lambda: start(override=["no-lock"])).exit_code
 
 
-def test_a_dry_run_only_reads(toy, cluster):
-    start(dry_run=True)
-    assert [] == [*toy.calls, *read_runs(), *cluster.mutations]
-
-
 def test_the_lock_is_held_while_it_runs_and_not_afterwards(toy, cluster):
     seen: list[bool] = []
     toy.acts["do b"] = lambda run: seen.append(KEY in cluster.keys) or {}

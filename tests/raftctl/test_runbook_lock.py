@@ -217,13 +217,9 @@ def test_no_other_run_is_blamed_for_a_lock_that_a_proxy_may_have_taken(cluster, 
     assert "the cluster lock may have been acquired, and expires within 120 s" in caught.value.message
 
 
-def test_a_run_takes_over_what_its_dead_process_left_on_this_machine(cluster, client):
+def test_a_run_takes_over_what_its_dead_process_left_only_on_this_machine(cluster, client):
     held_by(client, "one")
     ClusterLock(client, "one", "rejoin-node").take(resuming=True)
-
-
-def test_but_not_what_a_process_on_another_machine_holds(cluster, client):
-    held_by(client, "one")
     cluster.rewrite_lock(host="elsewhere")
     with pytest.raises(CtlError, match="on elsewhere"):
         ClusterLock(client, "one", "rejoin-node").take(resuming=True)

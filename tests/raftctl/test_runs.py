@@ -131,16 +131,11 @@ def test_a_run_is_shown_with_what_can_be_done_next(raftctl, stuck):
     assert "undo_failed" in [record["event"] for record in raftctl(f"runs show {stuck} -o json").data["records"]]
 
 
-def test_a_finished_run_has_nothing_left_to_do(cluster, raftctl):
-    raftctl(LINE)
-    (run,) = read_runs()
-    assert [] == raftctl(f"runs show {run.run_id} -o json").data["next"]
-
-
 def test_a_receipt_is_held_against_its_journal(cluster, raftctl):
     raftctl(LINE)
     (run,) = read_runs()
-    assert raftctl(f"runs show {run.run_id} -o json").data["receipt"]["matches"]
+    shown = raftctl(f"runs show {run.run_id} -o json").data
+    assert (shown["receipt"]["matches"], shown["next"]) == (True, [])
     lines = run.path.read_text().splitlines(keepends=True)
     run.path.write_text("".join(lines[:-1]))  # a whole line less is a chain without a fault
     shown = raftctl(f"runs show {run.run_id}")

@@ -10,12 +10,21 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
+import httpx
 import pytest
 
+from raftctl import local_cluster
+from raftctl.commands import dev
+from raftctl.config.settings import Flags
+from raftctl.deadline import Deadline
+from raftctl.errors import CtlError
 from raftctl.local_cluster import Sandbox, listens
+from raftctl.session import Session
 from scripts import generate_cli_reference
 from tests.ports import free_sandbox_port
+from tests.raftctl.fake_cluster import url
 
 
 def test_every_command_has_an_example():
@@ -128,8 +137,6 @@ def test_a_member_that_is_named_twice_forms_no_cluster(blank, cluster, raftctl):
 
 
 def test_init_without_all_of_them_is_refused(cluster, raftctl):
-    import httpx
-
     cluster.down[3] = httpx.ConnectError("[Errno 111] Connection refused")
     assert "http://127.0.0.1:9103" in raftctl("init", code=4).err
     assert [] == cluster.mutations
@@ -143,8 +150,6 @@ def test_a_timer_is_switched(cluster, raftctl):
 
 
 def test_a_node_that_does_not_report_its_timers_is_a_row_and_a_warning(cluster, raftctl):
-    import httpx
-
     cluster.down[3] = httpx.ReadTimeout("paused")
     document = raftctl("runtime-config get -o json").document
     last = document["data"]["items"][-1]
@@ -198,8 +203,6 @@ def test_a_place_where_no_sandbox_can_be_is_named(raftctl, tmp_path, where):
     ],
 )
 def test_dev_up_counts_what_it_started(cluster, raftctl, monkeypatch, tmp_path, running, message):
-    from raftctl.commands import dev
-
     def start(_: Sandbox, number: int) -> bool:
         return number not in running
 
@@ -210,8 +213,6 @@ def test_dev_up_counts_what_it_started(cluster, raftctl, monkeypatch, tmp_path, 
 
 
 def test_a_variable_may_name_the_context_that_is_made_and_no_unknown_one(cluster, raftctl, monkeypatch, tmp_path):
-    from raftctl.commands import dev
-
     started = []
     monkeypatch.setattr(Sandbox, "check_ports", lambda *_: None)
     monkeypatch.setattr(Sandbox, "start", lambda _, number: started.append(number) or True)
@@ -234,15 +235,6 @@ def test_a_processlistens_where_it_has_the_socket():
 
 
 def test_dev_up_does_not_wait_for_a_failed_node_and_says_how_to_start_it_anew(cluster, raftctl, monkeypatch, tmp_path):
-    from types import SimpleNamespace
-
-    from raftctl.commands import dev
-    from raftctl.config.settings import Flags
-    from raftctl.deadline import Deadline
-    from raftctl.errors import CtlError
-    from raftctl.session import Session
-    from tests.raftctl.fake_cluster import url
-
     cluster.nodes[2].update(state="shutdown", fatal="no space left")
     monkeypatch.setattr(Deadline, "again", lambda *_, **__: pytest.fail("it waits"))
     sandbox = SimpleNamespace(
@@ -289,8 +281,6 @@ def test_a_sandbox_that_cannot_be_removed_wholly_says_what_remains_and_can_be_pu
 
 
 def test_a_node_that_had_to_be_killed_is_not_simply_stopped(raftctl, monkeypatch, tmp_path):
-    from raftctl import local_cluster
-
     waits_s, poll = iter([0.0, 60.0]), local_cluster.poll  # after SIGTERM, after SIGKILL
     monkeypatch.setattr(local_cluster, "poll", lambda _seconds, every_s: poll(next(waits_s), every_s=every_s))
     sandbox = Sandbox.create(tmp_path / "dev", 1, free_sandbox_port())
@@ -367,10 +357,6 @@ def test_a_time_in_the_environment_or_a_context_is_no_better(cluster, raftctl, m
 
 def test_a_client_of_known_endpoints_needs_no_context(cluster, raftctl):
     """`dev up` waits for its nodes before there is a context for them."""
-    from raftctl.config.settings import Flags
-    from raftctl.session import Session
-    from tests.raftctl.fake_cluster import url
-
     raftctl.config.unlink()
     client = Session(Flags()).client_of([url(1)])
     assert client.observe().leader is not None
@@ -379,13 +365,6 @@ def test_a_client_of_known_endpoints_needs_no_context(cluster, raftctl):
 
 def test_the_credentials_of_another_cluster_are_no_business_of_the_local_one(cluster, raftctl, tmp_path):
     """The current context may be the one of production, with a token and over TLS."""
-    from types import SimpleNamespace
-
-    from raftctl.commands import dev
-    from raftctl.config.settings import Flags
-    from raftctl.session import Session
-    from tests.raftctl.fake_cluster import url
-
     (tmp_path / "token").write_text("s3cret", "ascii")
     endpoint = 'endpoints = ["https://10.0.0.1:9101"]\ntoken-file = "token"\n'
     raftctl.config.write_text(f'current-context = "orders"\n[contexts.orders]\n{endpoint}', "utf-8")

@@ -103,18 +103,6 @@ def test_status_breaks_no_number_or_word_on_a_narrow_terminal(cluster, raftctl, 
     assert {"NODE", "STATE", "LAG", "4139", "unreachable"} <= set(shown.split())
 
 
-def test_status_needs_no_leader(cluster, raftctl):
-    cluster.lead(None)
-    assert "no leader" in raftctl("status").out.lower()
-
-
-def test_no_answer_is_4(cluster, raftctl):
-    cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
-    raftctl("status", code=4)
-    raftctl("health", code=4)
-    raftctl("heartbeat", code=4)
-
-
 @pytest.mark.parametrize(
     ("prepare", "code"),
     [
@@ -219,7 +207,7 @@ def test_without_a_leader_a_node_that_answers_counts(cluster, raftctl):
     cluster.lead(None)
     cluster.down[2] = REFUSED
     cluster.nodes[3]["advertised"] = {"raft": "127.0.0.1:9999", "management": ""}
-    assert "2 of 3 voters up" in raftctl("status").out
+    assert all(words in raftctl("status").out.lower() for words in ("no leader", "2 of 3 voters up"))
     cluster.nodes[3].update(WIPED)
     assert "1 of 3 voters up, 2 needed; NO QUORUM" in raftctl("status").out
 

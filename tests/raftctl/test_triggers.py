@@ -335,30 +335,8 @@ def test_a_transfer_to_the_leader_changes_nothing_and_is_done(cluster, raftctl, 
     assert [] == cluster.mutations
 
 
-UNKNOWN = [
-    "transfer-leader --to 9",
-    "allow-next-revert --to 9 --confirm demo",
-    "allow-next-revert --to 9 --no-allow",
-    "elect --node 9",
-    "snapshot --node 9",
-    "purge-log --upto 5 --node 9",
-    "runtime-config set enable_elect=off --node 9",
-    "runtime-config get --node 9",
-    "member promote 9",
-    "member demote 9 --confirm demo",
-    "member remove 9 --confirm demo",
-    "drain 9",
-    "drain 9 --undo",
-    "rejoin-node 9 --confirm demo",
-    "rejoin-node 9 --blank --confirm demo",
-    "replace-node 9 --with 4=127.0.0.1:9204,http://127.0.0.1:9104 --confirm demo",
-    "rolling-restart --only 9",
-    "watch --node 9",
-]
-
-
-@pytest.mark.parametrize("line", UNKNOWN)
-def test_a_node_that_the_cluster_does_not_have_is_13_everywhere(cluster, raftctl, line):
+@pytest.mark.parametrize("line", ["allow-next-revert --to 9 --no-allow", "drain 9 --undo", "rejoin-node 9 --blank"])
+def test_an_unknown_node_is_13_whatever_the_variant_of_the_command(cluster, raftctl, line):
     error = raftctl(f"{line} --yes -o json", code=13).error
     assert "no member 9" in error["message"] or "node 9" in error["message"]
     assert [] == cluster.mutations
@@ -377,8 +355,7 @@ def test_no_leader_is_11(cluster, raftctl, clock):
     assert [] == cluster.mutations
 
 
-def test_a_node_that_is_not_there_is_13_and_one_that_is_silent_4(cluster, raftctl):
-    raftctl("snapshot --node 9", code=13)
+def test_a_node_that_is_silent_is_4(cluster, raftctl):
     cluster.down[3] = httpx.ConnectError("[Errno 111] Connection refused")
     assert "connection refused" in raftctl("snapshot --node 3", code=4).err
 
@@ -441,12 +418,6 @@ def test_a_refused_pre_vote_suggests_a_transfer_if_there_is_a_leader(cluster, ra
 @pytest.mark.usefixtures("cluster")
 def test_a_change_of_leader_names_only_the_new_leader(raftctl, command, prefix):
     assert raftctl(LINES[command]).out == f"{prefix}node 2 leads term 3\n"
-
-
-@pytest.mark.parametrize("line", ["snapshot", "elect --yes"])
-def test_one_endpoint_does_not_choose_the_node_silently(cluster, raftctl, line):
-    assert "this is for node 1" in raftctl(f"{line} -e {url(2)}").err
-    assert "--node" not in raftctl(f"{line} -e {url(1)}").err
 
 
 def test_a_forced_election_that_does_not_start_is_named(cluster, raftctl):

@@ -110,9 +110,3 @@ def test_an_option_of_the_trigger_does_not_go_with_the_list(cluster, raftctl, li
 def test_snapshot_without_list_is_the_trigger(cluster, raftctl):
     raftctl("snapshot --node 2")
     assert ["/v1/trigger/snapshot"] == cluster.paths
-
-
-def test_no_answer_is_4(cluster, raftctl):
-    cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
-    raftctl("snapshot list", code=4)
-    raftctl("verify digest", code=4)
