@@ -24,7 +24,7 @@ from typing import Any, Final
 
 import httpx
 
-from tests.acceptance.cluster import QUICK, Cluster, Node, engine
+from tests.acceptance.cluster import QUICK, Cluster, Node
 from tests.acceptance.ledger import Ledger
 from tests.acceptance.mounts import failing_calls, injected, may_inject, mounted
 
@@ -301,10 +301,10 @@ class Campaign:
 
     def _inspect(self, node: Node) -> None:
         """Look into a directory whose process has ended: nothing in it may be damaged."""
-        ran = engine("inspect", node.data, "-o", "json")
+        ran = self._cluster.raft_engine("inspect", node.data, "-o", "json", code=None)
         self.figures.inspections += 1
-        if ran.returncode not in {0, 14}:
-            self.figures.failures.append(f"inspect of node {node.node_id} ended with {ran.returncode}: {ran.stderr}")
+        if ran.code not in {0, 14}:
+            self.figures.failures.append(f"inspect of node {node.node_id} ended with {ran.code}: {ran.stderr}")
             return
         report = json.loads(ran.stdout)
         self.figures.torn_tails += any("a write was incomplete" in note for note in report["notes"])

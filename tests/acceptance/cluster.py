@@ -228,6 +228,11 @@ class Node:
         return f"127.0.0.1:{self.raft_port}"
 
     @property
+    def member(self) -> str:
+        """The node as `member add` takes it."""
+        return f"{self.node_id}={self.raft_address},{self.url}"
+
+    @property
     def config(self) -> Path:
         return self.directory / "node.toml"
 
@@ -430,12 +435,17 @@ raft = "{node.raft_address}"
         for node in self:
             node.until_up()
 
-    def begin(self) -> None:
+    def begin(self, advertised: Json | None = None) -> None:
         """Start every process, initialise, and wait until there is a leader that everybody
-        follows.
+        follows. `advertised`: like `members`, the addresses of proxies in front of the nodes.
         """
+        for node in self if advertised else ():
+            node.extra = '[advertise]\nraft = "{raft}"\nmanagement = "{management}"\n'.format(
+                **advertised[str(node.node_id)]
+            )
+            self.write_config(node)
         self.start()
-        self.init(self.members)
+        self.init(advertised or self.members)
         self.settled()
 
     def init(self, members: Json) -> None:
@@ -604,6 +614,23 @@ raft = "{node.raft_address}"
         self.ran.append(ran)
         return ran
 
+    def raft_engine(self, *arguments: str | Path, code: int | None = 0) -> Ran:
+        """Run the nodes' program; it must exit with `code` (None: any)."""
+        words = [str(argument) for argument in arguments]
+        done = subprocess.run(
+            [sys.executable, "-m", "raft_engine", *words],
+            cwd=self.directory,
+            env=self.environment(),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=2 * DEADLINE_S,
+            check=False,
+        )
+        ran = Ran(words, done.returncode, done.stdout, done.stderr)
+        assert code in {None, ran.code}, f"raft-engine, not {code}:\n{ran.transcript()}"
+        return ran
+
     def begin_raftctl(self, begun: Callable[[], bool], *arguments: str) -> Running:
         """Start raftctl, and return when that is so or the run is over; again if the cluster was
         not well for a moment.
@@ -754,9 +781,3 @@ def missing(load: Load, node: Node) -> list[str]:
     acknowledged = dict(load.acknowledged)
     found = read_all(node, load.prefix)
     return [key for key, value in acknowledged.items() if found.get(key) != base64.b64encode(value).decode()]
-
-
-def engine(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
-    """Run a command of the nodes' program."""
-    command = [sys.executable, "-m", "raft_engine", *arguments]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=2 * DEADLINE_S, check=False)

@@ -70,22 +70,12 @@ class Gated:
 def gated_cluster(make_cluster: ClusterMaker, count: int = 3, **raft: int | bool) -> Iterator[Gated]:
     """A cluster of `count` nodes that serves, behind gates."""
     cluster = make_cluster(count, **raft)
-    gates: dict[int, Gate] = {}
     reached = threading.Event()
-    for node in cluster:
-        (port,) = free_ports(1)
-        gates[node.node_id] = Gate(port, node.management_port, reached)
-        node.extra = f'\n[advertise]\nmanagement = "http://127.0.0.1:{port}"\nraft = "{node.raft_address}"\n'
-        cluster.write_config(node)
-    endpoints = json.dumps([f"http://127.0.0.1:{gate.port}" for gate in gates.values()])
+    gates = {node.node_id: Gate(*free_ports(1), node.management_port, reached) for node in cluster}
+    urls = {node_id: f"http://127.0.0.1:{gate.port}" for node_id, gate in gates.items()}
+    endpoints = json.dumps([*urls.values()])
     cluster.config.write_text(f'current-context = "demo"\n[contexts.demo]\nendpoints = {endpoints}\n', "utf-8")
-    cluster.start()
-    members = {
-        str(node.node_id): {"raft": node.raft_address, "management": f"http://127.0.0.1:{gates[node.node_id].port}"}
-        for node in cluster
-    }
-    cluster.init(members)
-    cluster.settled()
+    cluster.begin({str(node.node_id): {"raft": node.raft_address, "management": urls[node.node_id]} for node in cluster})
     try:
         yield Gated(cluster, gates, reached)
     finally:

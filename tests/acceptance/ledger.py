@@ -111,21 +111,6 @@ class Ledger:
                 verdict.lost.append(f"{key}: number {number} was acknowledged, node {node.node_id} has {there}")
         return verdict
 
-    def noted(self) -> dict[str, int]:
-        """Return what is acknowledged by now: the number of each key."""
-        with self._gate:
-            return dict(self._acknowledged)
-
-    def missing(self, noted: dict[str, int], found: dict[str, bytes]) -> list[str]:
-        """Return what was noted and is not in `found`: keys that are absent, older or altered."""
-
-        def number_of(key: str) -> int:
-            value = found.get(key, b"-1:")
-            number = int(value.partition(b":")[0])
-            return number if number < 0 or value == value_of(key, number) else -2
-
-        return [f"{key}: {number_of(key)} instead of {number}" for key, number in noted.items() if number_of(key) < number]
-
     # -- one writer --------------------------------------------------------------------------------
 
     def _write(self, writer: int) -> None:

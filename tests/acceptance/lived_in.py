@@ -9,12 +9,10 @@ from __future__ import annotations
 
 import itertools
 import ssl
-import subprocess
-import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from tests.acceptance.cluster import CALM, DEADLINE_S, Cluster, Node, Ran
+from tests.acceptance.cluster import CALM, Cluster, Node
 
 VOTERS = (1, 2, 3)
 FOUNDER, LEARNER = 4, 7
@@ -50,25 +48,7 @@ class LivedIn(Cluster):
 
     def address(self, node_id: int) -> str:
         """Return a node as `member add` takes it."""
-        node = self.machines[node_id]
-        return f"{node_id}={node.raft_address},{node.url}"
-
-    def raft_engine(self, *arguments: str | Path, code: int | None = 0) -> Ran:
-        """Run the nodes' program; it must exit with `code` (None: any)."""
-        words = [str(argument) for argument in arguments]
-        done = subprocess.run(
-            [sys.executable, "-m", "raft_engine", *words],
-            cwd=self.directory,
-            env=self.environment(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=DEADLINE_S,
-            check=False,
-        )
-        ran = Ran(words, done.returncode, done.stdout, done.stderr)
-        assert code in {None, ran.code}, f"raft-engine, not {code}:\n{ran.transcript()}"
-        return ran
+        return self.machines[node_id].member
 
     def lose(self, *node_ids: int) -> list[Path]:
         """Kill the nodes and take their disks out; return where the disks are."""

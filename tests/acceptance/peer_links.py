@@ -203,15 +203,8 @@ def linked_cluster(make_cluster: ClusterMaker, count: int = 3, **raft: int | boo
     cluster = make_cluster(count, **raft)
     links = PeerLinks({node.node_id: node.raft_port for node in cluster})
     try:
-        for node in cluster:
-            node.extra = f'\n[advertise]\nmanagement = "{node.url}"\nraft = "127.0.0.1:{links.ports[node.node_id]}"\n'
-            cluster.write_config(node)
-        cluster.start()
-        members = {
-            str(node.node_id): {"raft": f"127.0.0.1:{links.ports[node.node_id]}", "management": node.url} for node in cluster
-        }
-        cluster.init(members)
-        cluster.settled()
+        proxies = {node_id: f"127.0.0.1:{port}" for node_id, port in links.ports.items()}
+        cluster.begin({str(node.node_id): {"raft": proxies[node.node_id], "management": node.url} for node in cluster})
         yield Linked(cluster, links)
     finally:
         links.close()

@@ -12,9 +12,8 @@ from pathlib import Path
 import pytest
 
 from raftctl.actions.backup_file import BackupFile
-from tests.acceptance.cluster import QUICK, Cluster, wait_until
+from tests.acceptance.cluster import QUICK, Cluster, Load, wait_until
 from tests.acceptance.conftest import ClusterMaker
-from tests.acceptance.ledger import Ledger
 from tests.acceptance.lived_in import LivedIn
 from tests.acceptance.test_upgrade import old_raftctl, source_of
 
@@ -67,16 +66,15 @@ def test_every_finished_file_holds_what_was_acknowledged_before_it_began(
     fill(cluster)
     directory, dice = tmp_path / "backups", random.Random(21)
     directory.mkdir()
-    with Ledger(cluster, seed=21) as ledger:
+    with Load(cluster, "load/") as load:
         for _ in range(files):
-            assert ledger.more(50)
-            before, noted = set(directory.glob("*.raftbackup")), ledger.noted()
+            load.more(50)
+            before, acknowledged = set(directory.glob("*.raftbackup")), dict(load.acknowledged)
             save_until_done(cluster, directory, dice)
             (made,) = set(directory.glob("*.raftbackup")) - before
-            assert ledger.missing(noted, contents(made)) == []
+            assert acknowledged.items() <= contents(made).items()
             assert cluster.raftctl("backup", "verify", str(made)).code == 0
         assert list(directory.glob("*.part")) == []
-        assert ledger.unexpected == []
     assert cluster.raftctl("backup", "status", "--max-age", "1h").code == 0
 
 

@@ -5,11 +5,10 @@ left.
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 
-from tests.acceptance.cluster import QUICK, Cluster, Load, Node, engine, missing, wait_until
+from tests.acceptance.cluster import QUICK, Cluster, Load, Node, missing, wait_until
 from tests.acceptance.conftest import ClusterMaker
 
 SHORT_TIMEOUTS = {"RAFTCTL_REQUEST_TIMEOUT": "1s", "RAFTCTL_TIMEOUT": "5s"}
@@ -21,13 +20,6 @@ def cluster(make_cluster: ClusterMaker) -> Cluster:
     cluster = make_cluster(**QUICK)
     cluster.begin()
     return cluster
-
-
-def raft_engine(*arguments: str | Path, code: int = 0) -> str:
-    """Run the program on the nodes' machine; return its stdout."""
-    done = engine(*arguments)
-    assert done.returncode == code, done.stderr
-    return done.stdout
 
 
 def lose(cluster: Cluster) -> tuple[Node, list[Node]]:
@@ -46,7 +38,7 @@ def lose(cluster: Cluster) -> tuple[Node, list[Node]]:
 def make_plan(cluster: Cluster, survivor: Node, lost: list[Node], *options: str) -> dict:
     """Plan to go on with the survivor alone; return the plan."""
     report = cluster.directory / "report.json"
-    report.write_text(raft_engine("inspect", survivor.data, "-o", "json"))
+    report.write_text(cluster.raft_engine("inspect", survivor.data, "-o", "json").stdout)
     given_up = [option for node in lost for option in ("--lost", f"{node.node_id}=burnt")]
     cluster.raftctl("recover", "plan", str(report), *given_up, "--to", "plan.json", *options, more=SHORT_TIMEOUTS)
     return json.loads((cluster.directory / "plan.json").read_text())["plan"]
@@ -55,7 +47,7 @@ def make_plan(cluster: Cluster, survivor: Node, lost: list[Node], *options: str)
 def follow_plan(cluster: Cluster, survivor: Node) -> None:
     """Make a new cluster out of the survivor, and start it."""
     plan = cluster.directory / "plan.json"
-    raft_engine("new-cluster", "--config", survivor.config, "--plan", plan, "--confirm", cluster.name)
+    cluster.raft_engine("new-cluster", "--config", survivor.config, "--plan", plan, "--confirm", cluster.name)
     survivor.start()
     survivor.wait(lambda status: status["state"] == "leader", "the survivor leads alone")
 
@@ -102,7 +94,7 @@ def test_what_the_plan_promises_is_there_and_the_dead_stay_dead(cluster: Cluster
         node.data.rename(node.directory / "old")
         node.start()
 
-    others = [option for node in lost for option in ("--add", f"{node.node_id}={node.raft_address},{node.url}")]
+    others = [option for node in lost for option in ("--add", node.member)]
     cluster.raftctl("recover", "finish", "plan.json", *others, "--yes")
     cluster.settled()
     cluster.raftctl("health")
@@ -135,7 +127,7 @@ def test_lost_nodes_that_take_writes_again_stop_when_they_meet_the_new_cluster(c
 
     for node in lost:
         node.kill()
-        raft_engine("backup", node.data, cluster.directory / f"n{node.node_id}.raftbackup")
+        cluster.raft_engine("backup", node.data, cluster.directory / f"n{node.node_id}.raftbackup")
     file = f"n{lost[0].node_id}.raftbackup"
     restored = cluster.raftctl(
         "backup", "restore-keys", file, "--only", "old", "--after", str(end), "--unconfirmed", "--yes", more=SHORT_TIMEOUTS
@@ -165,8 +157,9 @@ def test_a_member_that_lost_its_disk_is_not_restored_beside_its_cluster(cluster:
     node = cluster.followers()[0]
     node.kill()
     node.data.rename(node.directory / "lost")
-    raft_engine("new-cluster", "--config", node.config, "--from", cluster.directory / "last.raftbackup", code=5)
+    cluster.raft_engine("new-cluster", "--config", node.config, "--from", cluster.directory / "last.raftbackup", code=5)
     node.start()
-    member = f"{node.node_id}={node.raft_address},{node.url}"
-    refused = cluster.raftctl("-e", node.url, "backup", "restore", "last.raftbackup", "--member", member, "--yes", code=5)
+    refused = cluster.raftctl(
+        "-e", node.url, "backup", "restore", "last.raftbackup", "--member", node.member, "--yes", code=5
+    )
     assert f"raftctl rejoin-node {node.node_id} --blank" in refused.stderr

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.acceptance.cluster import Cluster, Load, Node, missing
+from tests.acceptance.cluster import Cluster, Load, missing
 from tests.acceptance.conftest import ClusterMaker
 
 FIRST = (1, 2, 3)
@@ -22,10 +22,6 @@ def grown(make_cluster: ClusterMaker) -> Cluster:
     return cluster
 
 
-def named(node: Node) -> str:
-    return f"{node.node_id}={node.raft_address},{node.url}"
-
-
 def roles(cluster: Cluster) -> dict[int, str]:
     return {node["node_id"]: node["role"] for node in cluster.raftctl("status", "-o", "json").data["nodes"]}
 
@@ -33,7 +29,7 @@ def roles(cluster: Cluster) -> dict[int, str]:
 def test_a_node_is_added_promoted_demoted_and_removed_under_load(grown: Cluster):
     with Load(grown, "load/") as load:
         load.more(30)
-        grown.raftctl("member", "add", named(grown[4]), "--yes")
+        grown.raftctl("member", "add", grown[4].member, "--yes")
         assert roles(grown)[4] == "learner"
         load.more(30)
         grown.raftctl("member", "promote", "4", "--yes")
@@ -50,7 +46,7 @@ def test_a_node_is_added_promoted_demoted_and_removed_under_load(grown: Cluster)
 
 
 def test_a_node_that_joined_knows_the_id_of_its_cluster_and_keeps_it(grown: Cluster):
-    grown.raftctl("member", "add", named(grown[4]), "--yes")
+    grown.raftctl("member", "add", grown[4].member, "--yes")
     cluster_id = grown[1].status()["cluster_id"]
     assert cluster_id == grown[4].wait(lambda status: status["cluster_id"], "its cluster's id")["cluster_id"]
     grown[4].kill()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import httpx
-
 from raft_engine.__main__ import main
 from tests.acceptance.cluster import Cluster, Node
 from tests.acceptance.conftest import ClusterMaker
@@ -13,10 +11,9 @@ from tests.ports import free_ports
 def give_new_ports(cluster: Cluster, node: Node) -> str:
     """Change the ports of a stopped node; return the arguments for `set-address`."""
     node.management_port, node.raft_port = free_ports(2)
-    node.client.close()
-    node.client = httpx.Client(base_url=node.url, timeout=httpx.Timeout(60, connect=20), trust_env=False)
+    node.speak(None)
     cluster.write_config(node)
-    return f"{node.node_id}={node.raft_address},{node.url}"
+    return node.member
 
 
 def test_nodes_that_move_one_after_another_are_found_and_nothing_is_lost(make_cluster: ClusterMaker):

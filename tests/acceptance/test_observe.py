@@ -7,8 +7,7 @@ from __future__ import annotations
 import json
 import signal
 
-from tests.acceptance.cluster import CALM, Cluster, Load, wait_until
-from tests.acceptance.conftest import ClusterMaker
+from tests.acceptance.cluster import Cluster, Load, wait_until
 
 
 def test_what_is_explained_is_what_then_happens(shared: Cluster):
@@ -79,26 +78,3 @@ def test_top_counts_the_writes(shared: Cluster):
             return any(rates)
 
         wait_until(counted, "top sees writes, unless none is committed within the second that it looks")
-
-
-def test_doctor_and_explain_do_the_arithmetic_of_what_is_left(make_cluster: ClusterMaker):
-    cluster = make_cluster(**CALM)
-    cluster.begin()
-    cluster.raftctl("health", "--wait")
-    first, second = cluster.followers()
-    first.kill()
-    cluster.leader(among=[node.node_id for node in cluster if node is not first])
-    quorum_count = cluster.raftctl("explain", "heartbeat", "-o", "json").data["quorum"][0]["count"]
-    assert (quorum_count["up"], quorum_count["tolerance"]) == (2, 0)
-    assert {"answers", "tolerance"} <= {
-        one["rule"] for one in cluster.raftctl("doctor", "-o", "json", code=10).data["findings"]
-    }
-    second.kill()
-    survivor = next(node for node in cluster if node.alive)
-    survivor.wait(lambda status: status["leader"] is None, "no leader")
-    rules = {one["rule"] for one in cluster.raftctl("doctor", "-o", "json", code=11).data["findings"]}
-    assert {"leader", "quorum", "answers"} <= rules
-    chances = cluster.raftctl("explain", "elect", "--node", str(survivor.node_id), "-o", "json").data["elections"][0][
-        "chances"
-    ]
-    assert [False] * 3 == [chance["can_win"] for chance in chances]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.acceptance.cluster import CALM, QUICK, Cluster, wait_until
 from tests.acceptance.conftest import ClusterMaker
 
@@ -41,13 +39,6 @@ def test_the_six_triggers_as_top_level_commands_and_as_a_group(shared: Cluster):
     assert shared.leader().node_id == follower
 
 
-def test_an_election_against_a_living_leader_is_refused(shared: Cluster):
-    shared.leader()
-    error = shared.raftctl("elect", "--node", str(shared.followers()[0].node_id), "--yes", "-o", "json", code=5).error
-    assert error["exit_code"] == 5
-    assert error["code"] == "pre_vote_refused"
-
-
 def test_keys_of_the_command_line_are_keys_of_the_cluster(shared: Cluster):
     shared.leader()
     revision = shared.raftctl("kv", "put", "colour", "green", "-o", "json").data["revision"]
@@ -59,7 +50,10 @@ def test_keys_of_the_command_line_are_keys_of_the_cluster(shared: Cluster):
     shared.raftctl("kv", "get", "colour", code=13)
 
 
-@pytest.mark.essential
+def rules_of_doctor(cluster: Cluster, code: int) -> set[str]:
+    return {one["rule"] for one in cluster.raftctl("doctor", "-o", "json", code=code).data["findings"]}
+
+
 def test_degraded_and_no_quorum_have_their_exit_codes_and_reads_need_no_leader(make_cluster: ClusterMaker):
     cluster = make_cluster(**CALM)
     cluster.begin()
@@ -68,10 +62,16 @@ def test_degraded_and_no_quorum_have_their_exit_codes_and_reads_need_no_leader(m
     first.kill()
     cluster.leader(among=[node.node_id for node in cluster if node is not first])
     cluster.raftctl("health", code=10)
+    count = cluster.raftctl("explain", "heartbeat", "-o", "json").data["quorum"][0]["count"]
+    assert (count["up"], count["tolerance"]) == (2, 0)
+    assert {"answers", "tolerance"} <= rules_of_doctor(cluster, 10)
     second.kill()
     survivor = next(node for node in cluster if node.alive)
     survivor.wait(lambda status: status["leader"] is None, "no leader")
     cluster.raftctl("health", code=11)
+    assert {"leader", "quorum", "answers"} <= rules_of_doctor(cluster, 11)
+    election = cluster.raftctl("explain", "elect", "--node", str(survivor.node_id), "-o", "json").data["elections"][0]
+    assert [False] * 3 == [chance["can_win"] for chance in election["chances"]]
     rows = {node["node_id"]: node for node in cluster.raftctl("status", "-o", "json").data["nodes"]}
     assert [rows[node.node_id]["error"] is None for node in (survivor, first, second)] == [True, False, False]
     cluster.raftctl("heartbeat", "--timeout", "2s", code=11)

@@ -9,6 +9,7 @@ from tests.acceptance.conftest import ClusterMaker
 
 
 def test_a_follower_serves_the_newest_value_at_once(shared: Cluster):
+    assert [node.read("counter") for node in shared] == [None] * 3
     for number in range(20):
         value = b"%d" % number
         shared.put("counter", value)
@@ -38,7 +39,3 @@ def test_a_deposed_leader_does_not_serve_an_old_value(make_cluster: ClusterMaker
     for consistency in ("linearizable", "lease"):
         reply = old.get("x", consistency=consistency)
         assert reply.status_code != 200 or reply.content == b"new", consistency
-
-
-def test_reading_a_key_that_is_not_there_is_not_an_error_of_the_cluster(shared: Cluster):
-    assert [node.read("nothing") for node in shared] == [None] * 3

@@ -144,27 +144,23 @@ def test_a_process_that_dies_while_a_request_is_on_its_way_costs_no_write(
     is then, or is undone.
     """
     with gated_cluster(make_cluster, **QUICK) as gated:
-        dies_while_a_request_is_on_its_way(gated, request_, victim_is)
-
-
-def dies_while_a_request_is_on_its_way(gated: Gated, request_: str, victim_is: str) -> None:
-    cluster = gated.cluster
-    fill(cluster, 30)
-    node = cluster.followers()[0]
-    victim = cluster.leader() if victim_is == "leader" else node
-    with Load(cluster, "load/") as load:
-        load.more(20)
-        running = gated.begin(node, request_, "--timeout", "90s")
-        victim.kill()
-        victim.start()
-        gated.drop()
-        _, stderr = running.communicate(timeout=2 * DEADLINE_S)
-        assert running.returncode in {0, 8, 9}, stderr
-        if running.returncode == 9:
-            cluster.raftctl("runs", "resume", gated.run()["run"], code=None)
-        load.more(20)
-    assert gated.run()["outcome"] in {"done", "undone"}
-    assert_nothing_lost(load, node)
+        cluster = gated.cluster
+        fill(cluster, 30)
+        node = cluster.followers()[0]
+        victim = cluster.leader() if victim_is == "leader" else node
+        with Load(cluster, "load/") as load:
+            load.more(20)
+            running = gated.begin(node, request_, "--timeout", "90s")
+            victim.kill()
+            victim.start()
+            gated.drop()
+            _, stderr = running.communicate(timeout=2 * DEADLINE_S)
+            assert running.returncode in {0, 8, 9}, stderr
+            if running.returncode == 9:
+                cluster.raftctl("runs", "resume", gated.run()["run"], code=None)
+            load.more(20)
+        assert gated.run()["outcome"] in {"done", "undone"}
+        assert_nothing_lost(load, node)
 
 
 @pytest.mark.parametrize("request_", STEPS)

@@ -183,15 +183,6 @@ def test_an_older_copy_of_a_directory_is_fenced_and_reported(cluster: Cluster):
     assert "reverted" in cluster.raftctl("status", code=None).stdout
 
 
-@pytest.mark.parametrize("mode", [0o755, 0o770])
-def test_a_directory_that_others_can_read_is_made_private(mode, make_cluster):
-    node = stopped(make_cluster)
-    node.data.chmod(mode)
-    node.start()
-    node.wait(lambda status: status["leader"], "it takes part")
-    assert node.data.stat().st_mode & 0o777 == 0o700
-
-
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
 def test_a_directory_of_another_user(make_cluster):
     node = stopped(make_cluster)

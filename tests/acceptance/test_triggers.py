@@ -45,33 +45,19 @@ def test_a_heartbeat_names_every_node_that_answered_it(shared: Cluster):
     assert reply["effective"]["acked_by"] == [node.node_id for node in shared if node is not leader]
 
 
-def test_a_snapshot_covers_what_was_applied_when_it_was_asked_for(shared: Cluster):
-    for node in shared:
-        shared.put("a", b"1")
-        shared.settled()
-        applied = node.status()["applied"]["index"]
-        reply = ok(node.post("/v1/trigger/snapshot", **SEEN))
-        assert reply["effective"]["upto"] >= applied
-        assert node.status()["snapshot"]["index"] >= applied
-
-
-def test_a_purge_is_clamped_to_the_snapshot_and_says_so(shared: Cluster):
+def test_a_snapshot_covers_what_is_applied_and_a_purge_is_clamped_to_it(shared: Cluster):
     for node in shared:
         shared.put("a", b"2")
         shared.settled()
+        applied = node.status()["applied"]["index"]
         end = ok(node.post("/v1/trigger/snapshot", **SEEN))["effective"]["upto"]
+        assert min(end, node.status()["snapshot"]["index"]) >= applied
         reply = ok(node.post("/v1/trigger/purge-log", {"upto": end + 1000}, **SEEN))
         assert (reply["requested"]["upto"], reply["effective"]["upto"]) == (end + 1000, end)
         assert str(end) in reply["detail"]
         assert node.status()["purged"]["index"] == end
-
-
-def test_purging_what_is_purged_already_changes_nothing(shared: Cluster):
-    leader = shared.leader()
-    end = ok(leader.post("/v1/trigger/snapshot", **SEEN))["effective"]["upto"]
-    ok(leader.post("/v1/trigger/purge-log", {"upto": end}, **SEEN))
-    reply = ok(leader.post("/v1/trigger/purge-log", {"upto": end}, **SEEN))
-    assert (reply["changed"], reply["observed"]) == (False, True)
+        again = ok(node.post("/v1/trigger/purge-log", {"upto": end}, **SEEN))
+        assert (again["changed"], again["observed"]) == (False, True)
 
 
 def test_a_strict_purge_beyond_the_snapshot_is_refused_and_nothing_goes(shared: Cluster):

@@ -231,6 +231,14 @@ def _written(*without: str) -> Story:
     return story
 
 
+def _committed_without(story: Story, *absent: int) -> Story:
+    """x leads, and commits e while it does not reach these nodes."""
+    story.elect(X)
+    story.unlink(X, *absent)
+    assert story.is_committed(story.write(X))
+    return story
+
+
 def _x_dies_and_p_campaigns(story: Story, *others: int) -> None:
     story.do("drop", f"crash {X}")
     story.alive(P, W, *others)
@@ -239,11 +247,7 @@ def _x_dies_and_p_campaigns(story: Story, *others: int) -> None:
 
 def t1_planned(*without: str) -> None:
     """Three nodes, lost log: e is on x and w alone; w is wiped, x dies, p asks w for its vote."""
-    story = Story(3, *without)
-    story.elect(X)
-    story.unlink(X, P)
-    e = story.write(X)
-    assert story.is_committed(e)
+    story = _committed_without(Story(3, *without), P)
     story.rejoin_wholly(X, W)
     _x_dies_and_p_campaigns(story)
     assert not story.leads(P)
@@ -251,11 +255,7 @@ def t1_planned(*without: str) -> None:
 
 def t1_blank(*without: str) -> None:
     """The same, but w's directory is removed by hand, without permission."""
-    story = Story(3, *without)
-    story.elect(X)
-    story.unlink(X, P)
-    e = story.write(X)
-    assert story.is_committed(e)
+    story = _committed_without(Story(3, *without), P)
     story.blank(W)
     _x_dies_and_p_campaigns(story)
     assert not story.leads(P)
@@ -434,10 +434,7 @@ def t6_blank(*without: str) -> None:
 
 
 def _t6(story: Story, *, planned: bool) -> None:
-    story.elect(X)
-    story.unlink(X, A, B)
-    e = story.write(X)
-    assert story.is_committed(e)
+    _committed_without(story, A, B)
     story.unlink(X, P)
     if planned:
         story.rejoin_wholly(X, W)
@@ -451,11 +448,7 @@ def _t6(story: Story, *, planned: bool) -> None:
 
 def t7_two_wipes(*without: str) -> None:
     """Four nodes: one wipe without any rule is survived, a second one is not."""
-    story = Story(4, *without)
-    story.elect(X)
-    story.unlink(X, P)
-    e = story.write(X)
-    assert story.is_committed(e)
+    story = _committed_without(Story(4, *without), P)
     story.unlink(W, X, P)
     story.rejoin_wholly(X, W)
     story.unlink(A, P)

@@ -11,7 +11,9 @@ from raft_engine.testing.sim.copies import WorstMoment
 from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.node import DATA
 from raft_engine.testing.simulator import CALM, Simulation
+from tests.simulation.test_invariants import follower, go_on, leader
 
+__all__ = ["follower", "leader"]  # fixtures
 RARE = 1e-9
 """Often enough for nodes to tell their starts, too rare to happen."""
 
@@ -21,16 +23,6 @@ def simulation():
     made = Simulation(1, faults=replace(CALM, copies_per_s=RARE))
     made.run(2, heal=False)
     return made
-
-
-@pytest.fixture
-def follower(simulation):
-    leader = simulation.leader()
-    return next(node for node in simulation.nodes.values() if node is not leader)
-
-
-def go_on(simulation, ms):
-    simulation._advance(simulation.now + ms)
 
 
 def go_on_from_a_copy(simulation, node):

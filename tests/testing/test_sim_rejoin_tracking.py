@@ -7,24 +7,10 @@ import pytest
 from raft_engine.testing.sim.node import DATA
 from raft_engine.testing.sim.rejoin_tracking import BLANK, BY_HAND, OLDER_COPY, PLANNED, WAYS
 from raft_engine.testing.simulate import main
-from raft_engine.testing.simulator import CALM, Faults, Simulation
+from raft_engine.testing.simulator import Faults, Simulation
+from tests.simulation.test_invariants import follower, go_on, leader, simulation
 
-
-@pytest.fixture
-def simulation():
-    made = Simulation(1, faults=CALM)
-    made.run(2, heal=False)
-    return made
-
-
-@pytest.fixture
-def follower(simulation):
-    leader = simulation.leader()
-    return next(node for node in simulation.nodes.values() if node is not leader)
-
-
-def go_on(simulation, ms):
-    simulation._advance(simulation.now + ms)
+__all__ = ["follower", "leader", "simulation"]  # fixtures
 
 
 def test_a_lost_directory_is_replaced_when_the_new_incarnation_votes_and_holds_everything(simulation, follower):
