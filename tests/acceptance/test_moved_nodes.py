@@ -46,7 +46,9 @@ def test_nodes_that_all_moved_at_once_are_readdressed_offline_as_the_refusal_say
     for node in cluster:
         node.start()
     cluster.write_context()
-    hint: str = cluster.raftctl("member", "set-address", members[0], "--yes", "-o", "json", code=11).error["hint"]
+    hint: str = cluster.raftctl("member", "set-address", members[0], "--yes", "--timeout", "0", "-o", "json", code=11).error[
+        "hint"
+    ]
     assert f"raft-engine set-address --config node.toml {' '.join(members)}" in hint, hint
     for node in cluster:
         node.terminate()
