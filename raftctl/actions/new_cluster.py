@@ -155,7 +155,12 @@ def _neighbours(session: Session, summary: Summary, members: Mapping[int, Addres
     """
     of_backup = [Address(one.raft, one.management) for one in summary.about.membership.membership.nodes.values()]
     of_context = [Address(management=url) for url in session.settings.endpoints_or_none]
-    around = [address for known in (of_backup, of_context) if _overlap(known, members) for address in known]
+    return signs_beside(session, members, of_backup, of_context)
+
+
+def signs_beside(session: Session, members: Mapping[int, Address], *clusters: Sequence[Address]) -> SignsOfLife:
+    """Return what runs at the other addresses of those clusters that share one with the members."""
+    around = [address for known in clusters if _overlap(known, members) for address in known]
     return survey(session, [address for address in around if not _overlap([address], members)])
 
 

@@ -71,8 +71,8 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
     """Return the rule that an empty node is not merely a member that has lost its disk.
 
     Args:
-        signs: What runs at the other addresses of the backup's cluster and of the context.
-        cluster_id: Of the cluster that begins with the backup.
+        signs: What runs at the other addresses of the clusters that the members may belong to.
+        cluster_id: Of the new cluster; empty if it has none yet.
     """
     rule, required = _NO_MEMBER
     others = [status for status in signs.statuses.values() if status.cluster_id != cluster_id and not status.is_superseded]
@@ -80,9 +80,9 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
         for node, address in sorted(status.membership.nodes.items()):
             if not any(shares_address(address, member) for member in members.values()):
                 continue
-            hint = f"that cluster is newer than the backup; give the node its data: raftctl rejoin-node {node} --blank"
+            hint = f"that cluster has the newest data; give the node its data: raftctl rejoin-node {node} --blank"
             if status.leader is None:
-                hint = "its data is newer than the backup: start the other nodes, or if they are destroyed: raftctl recover plan"
+                hint = "it has the newest data: start the other nodes, or if they are destroyed: raftctl recover plan"
             measured = (
                 f"node {status.node_id} of cluster {status.cluster_id[:8]} runs, and has node {node} at {address.raft}"
             )

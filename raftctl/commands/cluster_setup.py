@@ -8,12 +8,15 @@ import msgspec
 import typer
 
 from raftctl.actions.action import Action, wait_s
+from raftctl.actions.new_cluster import signs_beside
 from raftctl.actions.perform import by_default, perform
 from raftctl.actions.triggers import leader_of, reachable_status
+from raftctl.checks.restore_rules import no_living_cluster
 from raftctl.cluster.models import ActionReply, Address
 from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
 from raftctl.commands.member_addresses import ask_members
 from raftctl.commands.options import NodeOption, OnlyNodeOption
+from raftctl.config.known_clusters import known_members
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -44,6 +47,10 @@ def init(
         for node_id, address in sorted(members.items())
     ]
     formed = None if abort else _formed(observed, members)
+    findings = []
+    if members and not observed.membership.configs:  # an empty node does not know that it was a member
+        known = [[Address(management=url) for url in urls] for urls in known_members()]
+        findings = [no_living_cluster(members, signs_beside(session, members, *known), "")]
 
     def outcome(leader: int | None) -> str:
         voters = f"{by_count(len(members), 'voter', 'voters')} {listed(sorted(members))}"
@@ -67,6 +74,7 @@ def init(
         send=send,
         seen=lambda after: None if after.leader is None else outcome(after.leader.node_id),
         steps=steps,
+        findings=findings,
     )
     perform(session, [action])
 

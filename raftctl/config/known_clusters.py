@@ -48,6 +48,11 @@ def recall(context: str) -> KnownCluster | None:
     return None if found == _FORGOTTEN else found
 
 
+def known_members() -> list[list[str]]:
+    """Return the URLs of the members of each cluster that a context has reached."""
+    return [list(cluster.nodes) for cluster in _read().values()]
+
+
 def remember(context: str, cluster: KnownCluster | None) -> None:
     """Keep the cluster of a context; None: forget it."""
     key, path = _key(context), state_path() / _FILE

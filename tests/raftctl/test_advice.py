@@ -42,6 +42,14 @@ def test_blank_node_at_another_address_is_given_that_first(cluster, raftctl):
     assert fixes(raftctl, "life")[0].endswith(f"raftctl member set-address 3=127.0.0.1:9303,{url(3)}")
 
 
+def test_member_that_lost_its_disk_is_not_made_a_second_cluster(cluster, raftctl):
+    raftctl("status")
+    cluster.lose(3)
+    cluster.nodes[3] |= {"cluster_id": "", "membership": {}}
+    assert raftctl(f"init -e {url(3)} -o json", code=5).error["rule_ids"] == ["no-living-cluster"]
+    assert [] == cluster.mutations
+
+
 def test_advice_says_what_stands_in_its_way(cluster, raftctl):
     cluster.lose(3)
     cluster.target(2).update(revert_armed=True)
