@@ -320,6 +320,10 @@ async def test_wait_returns_the_metrics_in_which_it_came_true(leader, cluster):
     assert (await waiting).applied.index >= 10
 
 
+async def test_wait_members_sees_the_configuration(leader):
+    assert (await leader.wait().members([1, 2, 3])).membership.membership.voter_ids() == [1, 2, 3]
+
+
 async def test_a_wait_that_ends_in_vain_names_what_was_waited_for_and_the_last_metrics(leader):
     with pytest.raises(WaitTimeout, match=r"snapshot index >= 77.*term \d+ leader \d"):
         await leader.wait(timeout_s=0.03).snapshot_at_least(77)
