@@ -20,6 +20,7 @@ from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.config.endpoint_url import ENDPOINT_HINT, endpoint_url, host_and_port
+from raftctl.config.known_clusters import known_members
 from raftctl.deadline import STARTED_WITHIN_S, Deadline
 from raftctl.errors import IS_IT_THERE, CtlError, ExitCode, usage
 from raftctl.output.prompt import Tier
@@ -159,9 +160,15 @@ def _neighbours(session: Session, summary: Summary, members: Mapping[int, Addres
 
 
 def signs_beside(session: Session, members: Mapping[int, Address], *clusters: Sequence[Address]) -> SignsOfLife:
-    """Return what runs at the other addresses of those clusters that share one with the members."""
+    """Return what runs at the other addresses of the clusters that share one with the members: these,
+    and those that a context has reached. Remembered addresses may have other uses by now.
+    """
     around = [address for known in clusters if _overlap(known, members) for address in known]
-    return survey(session, [address for address in around if not _overlap([address], members)])
+    reached = [[Address(management=url) for url in urls] for urls in known_members()]
+    others = [
+        one.management for known in reached if _overlap(known, members) for one in known if not _overlap([one], members)
+    ]
+    return survey(session, [address for address in around if not _overlap([address], members)], others)
 
 
 class BackupUpload:

@@ -47,7 +47,7 @@ def workable(observed: Observation, advice: str, run: RunSummary | None = None) 
     """
     if run is not None and run.running and _RUNBOOKS.search(advice):
         return f"{advice}; {NOT_YET}: {run.text}"
-    for words, rules in (_ETCD_RULES if observed.is_etcd else _RULES).items() if observed.statuses else ():
+    for words, rules in (_ETCD_RULES if observed.is_etcd else _RULES).items() if observed.membership.configs else ():
         found = re.search(f"raftctl {words}", advice)
         if found is None:
             continue

@@ -16,7 +16,6 @@ from raftctl.cluster.models import ActionReply, Address
 from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
 from raftctl.commands.member_addresses import ask_members
 from raftctl.commands.options import NodeOption, OnlyNodeOption
-from raftctl.config.known_clusters import known_members
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -49,8 +48,7 @@ def init(
     formed = None if abort else _formed(observed, members)
     findings = []
     if members and not observed.membership.configs:  # an empty node does not know that it was a member
-        known = [[Address(management=url) for url in urls] for urls in known_members()]
-        findings = [no_living_cluster(members, signs_beside(session, members, *known), "")]
+        findings = [no_living_cluster(members, signs_beside(session, members), "")]
 
     def outcome(leader: int | None) -> str:
         voters = f"{by_count(len(members), 'voter', 'voters')} {listed(sorted(members))}"

@@ -84,6 +84,13 @@ def test_a_member_of_a_running_cluster_is_refused(cluster, raftctl, file, leader
     assert cluster.mutations == []
 
 
+def test_a_member_that_only_a_context_has_met_is_refused(cluster, raftctl, file):
+    cluster.learners, cluster.nodes[4] = [4], cluster.nodes[1] | {"node_id": 4, "advertised": cluster.address(4)}
+    cluster.nodes[2] |= {"cluster_id": CLUSTER_ID, "membership": cluster.membership(), "leader": 2}
+    raftctl("status", code=None)
+    assert "no-living-cluster" in raftctl(f"backup restore {file} {member(4)} --yes", code=5).err
+
+
 def test_a_neighbour_without_a_status_is_not_taken_for_dead(cluster, raftctl, file):
     cluster.answers("/v1/status", *[problem(401, "unauthorized")] * 2, method="GET", node=2)
     assert "no-living-cluster" in raftctl(f"backup restore {file} {member(1)} --yes", code=5).err
