@@ -440,6 +440,21 @@ def test_other_incarnation_that_runs_in_place_of_the_stopped_one_is_not_stopped(
     assert cluster.levers() == ["/v1/node/stop-raft"]
 
 
+def test_hand_over_waits_until_a_new_leader_has_heard_from_a_voter(cluster, raftctl):
+    def probing(_request: httpx.Request) -> httpx.Response:
+        targets = {node: target | {"state": "probe"} for node, target in cluster.nodes[3]["replication"].items()}
+        return httpx.Response(200, json=cluster.nodes[3] | {"replication": targets})
+
+    def at_first_step(request: httpx.Request) -> None:
+        if b'"begun":["transfer"]' in request.content and not cluster.scripted:
+            cluster.answers("/v1/status", probing, probing, method="GET", node=3)
+
+    cluster.lead(3)
+    cluster.hooks.append(at_first_step)
+    raftctl(LINE)
+    assert [*map(len, cluster.scripted.values())] == [0]
+
+
 def test_with_two_voters_way_b_is_refused_and_says_what_is_left(cluster: RejoinCluster, raftctl):
     cluster.voters = [1, 3]
     del cluster.nodes[2], cluster.incarnations[2]

@@ -50,6 +50,8 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> Facts
             for node_id, progress in (leader.replication or {}).items()
             if node_id in observed.membership.voters and progress.state == "replicate"
         ]
+        if not heirs and observed.up_without(target):
+            return  # a new leader has yet to hear from them
         if not heirs:
             raise CtlError("target_unreachable", "no other voter can take over leadership")
         has_led, expect = True, Expect(term=leader.term, leader=leader.node_id)
