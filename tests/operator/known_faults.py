@@ -127,7 +127,7 @@ FAULTS = (
     fault(
         "rebuilt_node_may_not_lead",
         4,
-        "rejoin-node",
+        "rejoin-node, move leadership",
         "`rejoin-node` cannot finish if the rebuilt node is elected",
         ("runbook.steps.catch_up", "is_confirmed = replication is None or ", "is_confirmed = replication is not None and "),
     ),

@@ -59,8 +59,11 @@ class Ledger:
         return {self.values.get(key), *(value for value, _command in self.maybe[key])}
 
     def reset(self, values):
+        """Begin again with these values. Commands that still run may write theirs yet."""
         self.values, self.revisions, self.is_unknown = dict(values), {}, False
-        self.maybe.clear()
+        self._offered += [(key, values.get(key)) for key in KEYS]
+        for pairs in self.maybe.values():
+            pairs[:] = [(value, command) for value, command in pairs if command is not None and command.code is None]
 
 
 class World:
