@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raft_engine.common.run_record import RunSummary
+from raft_engine.common.run_record import LOCK_KEY, RunSummary
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
 from raftctl.cluster.models import Alarm, NodeStatus
 from raftctl.cluster.observation import Absence, Observation
@@ -56,6 +56,8 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
         fix = ", or: ".join(commands or [run.command])
         if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
             fix += f"; if the run's driver cannot, start {node_list(silent)} first"
+        elif not commands and severity is Severity.WARN and not facts.now.is_etcd:
+            fix += f"; if that is refused by now, or not wanted, give the run up: raftctl kv delete {LOCK_KEY.decode()}"
         finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)
     return [finding, *(one for one in found if one not in own)]
 

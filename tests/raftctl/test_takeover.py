@@ -94,6 +94,17 @@ def test_status_and_doctor_name_a_run_in_place_of_its_steps(cluster, raftctl, ki
     assert "to finish it: raftctl rejoin-node 3" in raftctl("rolling-restart --yes -o json", code=5).error["hint"]
 
 
+def test_doctor_says_how_to_give_up_a_run_that_cannot_be_repeated(cluster, raftctl, killer):
+    dies(killer, REJOIN, "after node/wipe")
+    expire(cluster)
+    cluster.voters = [1, 2]
+    del cluster.nodes[3]
+    cluster.lead(1)
+    fix = raftctl("doctor -o json", code=10).data["findings"][0]["fix"]
+    raftctl(fix.rpartition(": raftctl ")[2])
+    raftctl("doctor")
+
+
 def test_a_fault_beside_the_run_is_reported(cluster, raftctl, killer):
     dies(killer, REJOIN, "after node/wipe")
     cluster.nodes[2]["free_bytes"] = cluster.nodes[3]["free_bytes"] = 0
