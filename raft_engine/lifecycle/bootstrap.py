@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable, Mapping
 import msgspec
 
 from raft_engine.errors import InitializeError, NotAllowed, NotInMembers, TransportError
-from raft_engine.storage.identity import Identity
+from raft_engine.storage.identity import Identity, bootstrap_state
 from raft_engine.types.bootstrap import (
     BootstrapAbort,
     BootstrapPrepare,
@@ -133,13 +133,6 @@ class BootstrapResponder:
             identity.membership if identity.bootstrap_state is not BootstrapState.BLANK else None,
             error,
         )
-
-
-def bootstrap_state(identity: Identity) -> BootstrapState:
-    """Return the bootstrap state. A node with a log belongs to its cluster, also if it missed the
-    start and the leader brought it in.
-    """
-    return BootstrapState.STARTED if identity.log_created else identity.bootstrap_state
 
 
 def waits_to_join(identity: Identity) -> bool:

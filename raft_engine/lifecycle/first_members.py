@@ -12,10 +12,10 @@ from typing import Any
 
 from raft_engine.errors import InitializeError
 from raft_engine.lifecycle import bootstrap
-from raft_engine.lifecycle.bootstrap import Ask, bootstrap_state
+from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.misplaced_data import data_elsewhere
-from raft_engine.storage.identity import Identity
+from raft_engine.storage.identity import Identity, bootstrap_state
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, BootstrapState
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress

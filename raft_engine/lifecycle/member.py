@@ -23,7 +23,7 @@ from raft_engine.api.raft import Raft
 from raft_engine.config import Config
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle import bootstrap
-from raft_engine.lifecycle.bootstrap import BootstrapResponder, bootstrap_state
+from raft_engine.lifecycle.bootstrap import BootstrapResponder
 from raft_engine.lifecycle.copied_directory import CopiedDirectory
 from raft_engine.lifecycle.first_members import LATER_S, FirstMembers
 from raft_engine.lifecycle.known_starts import KnownStarts
@@ -34,7 +34,7 @@ from raft_engine.lifecycle.stopped_status import StoppedStatus
 from raft_engine.storage.directory.address_file import read_moved, write_moved
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
-from raft_engine.storage.identity import Identity
+from raft_engine.storage.identity import Identity, bootstrap_state
 from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.bootstrap import ClosedError, bootstrap_call
 from raft_engine.transport.codec import WIRE_VERSION

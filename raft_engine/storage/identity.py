@@ -89,6 +89,13 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
         return self.log_created or self.bootstrap_state is not BootstrapState.BLANK
 
 
+def bootstrap_state(identity: Identity) -> BootstrapState:
+    """Return the bootstrap state. A node with a log belongs to its cluster, also if it missed the
+    start and the leader brought it in.
+    """
+    return BootstrapState.STARTED if identity.log_created else identity.bootstrap_state
+
+
 def load_identity(directory: Path, files: Files) -> Identity | None:
     """Return the identity in `directory`, or None if it has none.
 

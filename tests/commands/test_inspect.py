@@ -17,6 +17,7 @@ from raft_engine.common.progress import ProgressBar
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.testing.storage_cases.given import stored, write
+from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import NodeId
 from tests.commands.directories import ENTRIES, LAST, contents, damage, entry, first_segment
 from tests.storage.test_data_dir import BARRIER as LATER
@@ -49,6 +50,14 @@ def test_people_see_everything_on_one_screen(directory, capsys):
         "sound: every checksum was verified",
     ]
     assert err == ""
+
+
+def test_a_node_that_got_its_log_from_a_leader_is_not_blank(tmp_path, capsys):
+    joined = open_dir(tmp_path / "joined")
+    write(joined.log, [entry(1, b"", EntryKind.BLANK)])
+    joined.mark_log_created()
+    joined.close()
+    assert inspected(capsys, tmp_path / "joined")["identity"]["birth"] == "started"
 
 
 def test_scripts_get_one_document(directory, capsys):

@@ -38,7 +38,7 @@ from raft_engine.storage.generations import GENERATION_NAME, check_generation
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.hard_state import read_hard_state
 from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
-from raft_engine.storage.identity import LOCK_NAME, Identity, load_identity
+from raft_engine.storage.identity import LOCK_NAME, Identity, bootstrap_state, load_identity
 from raft_engine.storage.inspect.diagnosis import Kind, Part, next_steps, problem_of, unreadable
 from raft_engine.storage.inspect.lock_holder import ATTEMPTS_MAX, Progress, fingerprint, holder_of
 from raft_engine.storage.interface import LogState
@@ -234,7 +234,7 @@ class _Inspection:
             "node_id": identity.node_id,
             "incarnation": identity.incarnation,
             "boot_count": identity.boot_count,
-            "birth": identity.bootstrap_state.value,
+            "birth": bootstrap_state(identity).value,
             "log_created": identity.log_created,
             "membership": _membership(identity.membership),
             "start": identity.boots[0] if identity.boots else None,
