@@ -91,7 +91,7 @@ class Discovery:
             ]
             answers |= self._ask_all([url for url in awaited if _is_silent(answers[url])], self._http.full_timeout_s)
         answers = self._of_one_cluster(answers)
-        observed = Observation(nodes=tuple(_reports(answers, names, members, via)))
+        observed = Observation(nodes=tuple(_reports(answers, names, members, via)), balancers=tuple(sorted(self.balancers)))
         self._remember(observed)
         for url, answer in answers.items():
             if not isinstance(answer[0], NoTimeLeftError) and url not in via:
@@ -147,6 +147,8 @@ class Discovery:
                     continue
                 if status.membership.order >= best.membership.order:
                     best, answers[endpoint] = status, answer  # noqa: PLW2901 (the best so far)
+            if search.is_balancer:
+                self.balancers.add(endpoint)
             unasked = [
                 url
                 for url, node in _ids_by_url(best.membership.nodes).items()

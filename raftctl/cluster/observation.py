@@ -110,10 +110,14 @@ class Quorum(msgspec.Struct, frozen=True):
 
 
 class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """The replies of one poll. What follows from them for the whole cluster is computed once."""
+    """The replies of one poll. What follows from them for the whole cluster is computed once.
+
+    `balancers`: the endpoints that have led to more than one node.
+    """
 
     nodes: tuple[NodeReport, ...]
     is_etcd: bool = False
+    balancers: tuple[str, ...] = ()
 
     @functools.cached_property
     def statuses(self) -> list[NodeStatus]:

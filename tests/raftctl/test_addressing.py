@@ -95,6 +95,13 @@ def test_a_blank_node_behind_the_balancer_does_not_hide_the_cluster(cluster, raf
     assert {raftctl("status -o json").data["reachable"] for _ in range(12)} == {3}
 
 
+def test_init_does_not_take_the_node_that_a_balancer_chose_for_all(cluster, raftctl, behind):
+    for status in cluster.nodes.values():
+        status |= {"birth": "blank", "cluster_id": "", "leader": None, "state": "follower", "membership": {}}
+    assert "leads to several nodes" in raftctl("init", code=5).err
+    assert cluster.mutations == []
+
+
 def test_writes_meet_the_leader_behind_a_balancer(cluster, raftctl, behind):
     for number in range(8):
         raftctl(f"kv put k{number} v")
