@@ -22,6 +22,8 @@ from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.observation import Observation
 
 NOT_YET: Final = "that is refused at present"
+TO_FINISH: Final = "finish it:"
+"""Before the command that takes over a run. The rules that the run itself has broken do not refuse it."""
 _OF_THE_NODE: Final = frozenset({"identity", "blank-target", "space", "data-agrees"})
 _RUNBOOKS: Final = re.compile(r"raftctl (rejoin-node|replace-node|rolling-restart|drain) ")
 _RULES: Final[Mapping[str, Callable[[Observation, int], list[Finding]]]] = {
@@ -45,6 +47,8 @@ def workable(observed: Observation, advice: str, run: RunSummary | None = None) 
     """Return the advice with the `--override` that its command needs now, or with what stands in
     the way of that command. `run`: the one that the cluster knows of.
     """
+    if TO_FINISH in advice:
+        return advice
     if run is not None and run.running and _RUNBOOKS.search(advice):
         return f"{advice}; {NOT_YET}: {run.text}"
     for words, rules in (_ETCD_RULES if observed.is_etcd else _RULES).items() if observed.membership.configs else ():

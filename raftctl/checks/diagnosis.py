@@ -70,6 +70,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     certificate_folder: Path = Path(FOLDER)
     version: str = ""
     is_local: bool = False
+    known_cluster: str = ""
+    """The id of the cluster that the context has reached."""
     lost_cluster: str = ""
     """The id of the context's earlier cluster, if the present one began empty in its place."""
     unfinished_runs: Mapping[str, Sequence[str]] = {}

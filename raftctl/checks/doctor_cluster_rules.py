@@ -11,7 +11,7 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.health import QUORUM_SILENT_MS_MAX
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
-from raftctl.checks.recovery_advice import is_retired, to_add, to_move, to_restore_quorum
+from raftctl.checks.recovery_advice import RESTORE_ALL, is_retired, to_add, to_begin, to_move, to_restore_quorum
 from raftctl.cluster import quorum
 from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
 from raftctl.config.endpoint_url import host_and_port
@@ -35,7 +35,7 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
         wrong = [
             f"{node.management}: {node.error.hint}; then " for node in observed.nodes if node.is_misplaced and node.error
         ]
-        fix = f"{''.join(wrong)}raftctl init"
+        fix = f"{''.join(wrong)}{to_begin(facts.known_cluster)}"
         yield Diagnosis(severity=Severity.BAD, evidence="the cluster is not initialised", fix=fix)
     elif sure:
         evidence = f"{leaderless}; {node_list(sure)} could win an election"
@@ -160,10 +160,7 @@ def _data_kept(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Nodes with `[bootstrap.members]` form a healthy, empty cluster when all their disks are lost."""
     if facts.lost_cluster and facts.context is not None:
         evidence = f"this cluster began empty in place of cluster {facts.lost_cluster[:8]}, whose data it does not have"
-        fix = (
-            'restore a backup (docs/disaster.md, "Everything is gone"); '
-            f"if an empty cluster was meant: raftctl context use {quote(facts.context)}"
-        )
+        fix = f"{RESTORE_ALL}; if an empty cluster was meant: raftctl context use {quote(facts.context)}"
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
 
 

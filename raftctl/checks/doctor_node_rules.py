@@ -20,6 +20,7 @@ from raftctl.checks.recovery_advice import (
     for_older_copy,
     is_retired,
     to_add,
+    to_begin,
     to_move,
     to_tell,
 )
@@ -108,7 +109,7 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
                 fix = f"first {_move_back(facts, facts.now.membership.nodes[status.node_id], status)}"
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
         elif status.bootstrap_state != "started" and (facts.now.membership.configs or not facts.now.has_other_cluster):
-            fix = to_add(status) if facts.now.membership.configs else "raftctl init"
+            fix = to_add(status) if facts.now.membership.configs else to_begin(facts.known_cluster)
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=f"is {status.bootstrap_state}", fix=fix)
 
 

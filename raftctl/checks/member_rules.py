@@ -63,10 +63,12 @@ def others_healthy(observed: Observation, target: int) -> Finding:
 
 
 def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str, bool]:
+    if (status := observed.status(node_id)) is not None and status.is_damaged:
+        return "has damaged data", False
     if observed.leader is not None and observed.leads(node_id):
         quorum_ms = observed.leader.last_quorum_acked_ms_ago
         return f"leads (quorum contact {human_ms(quorum_ms)} ago)", quorum_ms is None or quorum_ms <= contact_ms
-    if observed.status(node_id) is None or node_id in observed.down:
+    if status is None or node_id in observed.down:
         return "is down", False
     replication = observed.replication(node_id)
     if replication is None:
@@ -99,10 +101,13 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
     return finding("no-other-recovering", not found, ", ".join(found) or "none", threshold)
 
 
-def snapshot_or_log(observed: Observation) -> Finding:
-    leader = observed.leader
+def snapshot_or_log(observed: Observation, target: int) -> Finding:
+    leader, required = observed.leader, "a leader that can send everything"
     if leader is None:
-        return finding("snapshot-or-log", False, "no node leads", "a leader that can send everything")
+        return finding("snapshot-or-log", False, "no node leads", required)
+    if leader.is_damaged and leader.node_id != target:
+        measured = f"node {leader.node_id} leads, and its data are damaged"
+        return finding("snapshot-or-log", False, measured, required, hint="let another node lead: raftctl transfer-leader")
     purged = index_of(leader.purged)
     end = index_of(leader.snapshot)
     last = index_of(leader.last_log)

@@ -20,6 +20,7 @@ _NO_QUORUM: Final = "re-adding it empty needs a quorum of the other voters, whic
 
 TO_RESTORE_ETCD: Final = "raftctl backup restore --from-survivor, which runs etcdutl and shows its plan first"
 IF_ALL_CORRUPT: Final = "if no majority has sound data: raftctl backup restore FILE"
+RESTORE_ALL: Final = 'restore a backup (docs/disaster.md, "Everything is gone")'
 FROM_A_DATABASE: Final = (
     "start the members with their old data; if a majority is destroyed: raftctl backup restore FILE, with a snapshot "
     "or with a copy of a survivor's member/snap/db"
@@ -190,3 +191,9 @@ def _is_lost(observed: Observation, node: int) -> bool:
     if status is None:
         return False
     return status.directory_gone or observed.is_new_incarnation(status) or is_older_copy(observed, status)
+
+
+def to_begin(known_cluster: str) -> str:
+    """Return what to do with nodes that are all empty. `known_cluster`: the one that ran there, or ""."""
+    lost = f"if the data of cluster {known_cluster[:8]} are lost, {RESTORE_ALL}; to begin empty: "
+    return f"{lost if known_cluster else ''}raftctl init"

@@ -44,7 +44,7 @@ def rejoin_rules(observed: Observation, target: int, lock_holder: LockHolder | N
         others_healthy(observed, target),
         no_other_recovering(observed, target),
         _holders_without_target(observed, target),
-        snapshot_or_log(observed),
+        snapshot_or_log(observed, target),
         enough_space(observed, target),
         no_lock(observed, target, lock_holder),
     ]
@@ -130,7 +130,7 @@ def blank_rules(observed: Observation, target: int, lock_holder: LockHolder | No
         others_healthy(observed, target),
         no_other_recovering(observed, target, may_be_blank=True),
         quorum_without_target(observed, target),
-        snapshot_or_log(observed),
+        snapshot_or_log(observed, target),
         _blank_space(observed, target, starts=starts),
         no_lock(observed, target, lock_holder),
     ]

@@ -37,12 +37,15 @@ def has_leader(observed: Observation) -> Finding:
 
 
 def best_successor(observed: Observation, voters: Iterable[int]) -> int:
-    """Return which of these voters should lead next: one that keeps up, is not drained, and lags least."""
+    """Return which of these voters should lead next: one that keeps up, has sound data, is not
+    drained, and lags least.
+    """
 
-    def rank(node: int) -> tuple[bool, bool, int, int]:
+    def rank(node: int) -> tuple[bool, bool, bool, int, int]:
         status, replication = observed.status(node), observed.replication(node)
         lags = replication is not None and (replication.state != "replicate" or replication.lag > LAG_MAX)
-        return lags, status is not None and not status.runtime_config.enable_elect, observed.lag(node) or 0, node
+        is_drained = status is not None and not status.runtime_config.enable_elect
+        return lags, status is not None and status.is_damaged, is_drained, observed.lag(node) or 0, node
 
     return min(voters, key=rank)
 
@@ -67,6 +70,9 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
         findings.append(
             finding("target-caught-up", flows, measured, f"at most {LAG_MAX} entries behind, and receiving entries")
         )
+    if (status := observed.status(to)) is not None and status.is_damaged:
+        measured = f"the data of node {to} are damaged; no node can be rebuilt while it leads"
+        findings.append(Finding(rule="target-whole", verdict=Verdict.WARN, measured=measured, threshold="sound data"))
     return findings
 
 

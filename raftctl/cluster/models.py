@@ -273,6 +273,11 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         return self.fatal_code == "directory_gone"
 
     @property
+    def is_damaged(self) -> bool:
+        """It has found damage in its store, and sends its data to nobody."""
+        return any(alarm.code == "state_damaged" for alarm in self.alarms)
+
+    @property
     def engine_run(self) -> EngineRun:
         return EngineRun(self.incarnation, self.boot_count, self.engine_starts)
 

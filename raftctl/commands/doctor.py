@@ -120,6 +120,7 @@ def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
         certificate_folder=folder_of(session.settings.cacert),
         version=__version__,
         is_local=entry is not None and bool(entry.sandbox),
+        known_cluster=known.id if known is not None else "",
         lost_cluster=known.lost if known is not None else "",
         unfinished_runs=_unfinished(session, now),
         etcd=vitals_of(session, now, only_judged=only_judged) if now.is_etcd else Vitals(),

@@ -29,6 +29,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.run_record import LOCK_KEY, Holder, Stage, decode_holder
+from raftctl.checks.advice import TO_FINISH
 from raftctl.checks.findings import LockHolder
 from raftctl.client.interface import ClusterClient
 from raftctl.client.unconfirmed_changes import operator
@@ -83,7 +84,9 @@ class HeldLock(msgspec.Struct, frozen=True):
             where = "" if self.holder.host == socket.gethostname() else ", run on that machine"
             return f"wait for it; if its process is gone{where}: raftctl runs resume {run}, or raftctl runs abort {run}"
         left = human_seconds(max(0.0, self.left_s))
-        return f"wait for it; if its process is gone, the lock expires in {left}; then finish it: {printable(stage.command)}"
+        return (
+            f"wait for it; if its process is gone, the lock expires in {left}; then {TO_FINISH} {printable(stage.command)}"
+        )
 
 
 class ClusterClock:

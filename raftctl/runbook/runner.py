@@ -16,6 +16,7 @@ import msgspec
 from raft_engine.common.run_record import RunProgress
 from raftctl import __version__, signals
 from raftctl.actions.perform import show_rules, warn_of
+from raftctl.checks.advice import TO_FINISH
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
@@ -59,7 +60,7 @@ def start(session: Session, runbook: Runbook) -> None:
     else:
         _announce_plan(session, plan, findings)
     if error is not None:
-        to_finish = "" if stopped is None else printable(f"{stopped.text}; to finish it: {stopped.command}")
+        to_finish = "" if stopped is None else printable(f"{stopped.text}; to {TO_FINISH} {stopped.command}")
         raise naming_unfinished(_brief_refusal(session, error, plan), plan.cluster, observed.lasting_id, to_finish)
     if session.flags.dry_run:
         return

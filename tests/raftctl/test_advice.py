@@ -50,6 +50,29 @@ def test_member_that_lost_its_disk_is_not_made_a_second_cluster(cluster, raftctl
     assert [] == cluster.mutations
 
 
+def test_empty_nodes_of_a_known_cluster_are_advised_to_restore(cluster, raftctl):
+    raftctl.config.write_text(f'current-context = "demo"\n[contexts.demo]\nendpoints = {json.dumps([url(1)])}\n')
+    raftctl("status")
+    for status in cluster.nodes.values():
+        status |= {"birth": "blank", "cluster_id": "", "leader": None, "state": "follower", "membership": {"nodes": {}}}
+    assert "are lost, restore a backup" in fixes(raftctl, "leader")[0]
+
+
+@pytest.mark.parametrize(("damaged", "refused"), [(1, {"others-healthy", "snapshot-or-log"}), (2, {"others-healthy"})])
+def test_sound_node_is_not_wiped_beside_a_damaged_one(cluster, raftctl, damaged, refused):
+    cluster.nodes[damaged]["alarms"] = [{"code": "state_damaged", "detail": "a row is altered", "hint": "", "node": damaged}]
+    assert set(raftctl(f"rejoin-node 3 {SURE} -o json", code=5).error["rule_ids"]) == refused
+    assert cluster.mutations == []
+    raftctl(f"rejoin-node {damaged} --dry-run")
+
+
+def test_damaged_node_leads_only_if_it_is_named(cluster, raftctl):
+    cluster.nodes[2]["alarms"] = [{"code": "state_damaged", "detail": "a row is altered", "hint": "", "node": 2}]
+    assert "are damaged" in raftctl("transfer-leader --to 2 --dry-run").out
+    raftctl("transfer-leader --yes")
+    assert cluster.leader == 3
+
+
 def test_advice_says_what_stands_in_its_way(cluster, raftctl):
     cluster.lose(3)
     cluster.target(2).update(revert_armed=True)

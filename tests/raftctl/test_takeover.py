@@ -113,7 +113,7 @@ def test_a_fault_beside_the_run_is_reported(cluster, raftctl, killer):
 
 def test_a_lock_that_has_not_expired_says_what_to_type(cluster, raftctl, killer):
     dies(killer, REJOIN, "after node/wipe")
-    assert "then finish it: raftctl rejoin-node 3" in raftctl(f"{REJOIN} -o json", code=5).error["hint"]
+    assert raftctl(f"{REJOIN} -o json", code=5).error["hint"].endswith("then finish it: raftctl rejoin-node 3")
     raftctl(f"{REJOIN} --override no-lock")
     assert is_rebuilt(cluster)
 
