@@ -97,7 +97,8 @@ def _parsed(text: str, name: str, number: int) -> tuple[bytes, bytes]:
     try:
         line = _decode(text.removeprefix("\ufeff"))  # files may have been joined
     except UnicodeError as error:
-        raise _wrong(name, number, "it is not UTF-8", "unpack the file, or save it as UTF-8") from error
+        hint = "unpack the file, or save it as UTF-8; for a backup: raftctl backup restore-keys"
+        raise _wrong(name, number, "it is not UTF-8", hint) from error
     except (msgspec.MsgspecError, RecursionError) as error:
         raise _wrong(name, number, str(error)) from error
     key = line.key.encode() if line.key_base64 is None and line.key is not None else line.key_base64

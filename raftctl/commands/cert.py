@@ -189,7 +189,7 @@ def report_tokens(session: Session, folder: CertificateFolder) -> None:
         return
     if not has_admin(folder.tokens()):
         session.output.warn(f"{folder.tokens_file} has no admin; with it nobody can change members or rebuild a node")
-    session.output.note(f"{folder.tokens_file} has changed: copy it to every node; until then it has no effect")
+    session.output.note(f"{folder.tokens_file} has changed: copy it to every node that does not read it from here")
 
 
 def show_made(session: Session, made: Sequence[Made]) -> None:
