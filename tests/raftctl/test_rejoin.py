@@ -391,6 +391,14 @@ def test_with_two_voters_no_write_is_tried_while_the_node_is_away(raftctl):
     assert away == ORDER[:4]
 
 
+def test_with_two_voters_the_undo_starts_the_node_before_it_needs_a_leader(raftctl):
+    with RejoinCluster((1, 2)).serving() as cluster:
+        cluster.answers("/v1/node/start-raft", problem(500, "start_failed"))
+        raftctl("rejoin-node 2 --yes --confirm demo", code=None)
+    levers = cluster.levers()
+    assert levers[levers.index("/v1/node/restore") + 1] == "/v1/node/start-raft"
+
+
 def test_with_two_voters_the_other_one_must_campaign(raftctl):
     with RejoinCluster((1, 2)).serving() as cluster:
         cluster.nodes[1]["runtime_config"]["enable_elect"] = False

@@ -276,6 +276,8 @@ class Rejoin(Runbook):
 
     def _revoke_permission(self, run: Run) -> None:
         if run.facts.get("ran_wiped") and not self._why_gone(run, run.client.observe()):
+            if run.facts.get("stops_writes"):
+                self._driver(run).start()  # no leader is elected without it; it lacks the barrier, and cannot win
             allow_revert(run, self._target)  # it lost what it acknowledged since, so the leader must ignore that
         else:
             disarm(run, self._target)
