@@ -145,7 +145,7 @@ def _judge_changes(world, command):
     if _ORDER_OF_CONFIRMATIONS.index(command.confirmation) < _ORDER_OF_CONFIRMATIONS.index(command.promise.asks):
         world.fail("unconfirmed", f"{command} has caused {command.changes} without the confirmation that this needs")
     is_in_part = command.has("--all") or command.origin.name in _MAY_BE_IN_PART or len(command.named) > 1
-    error = command.err.text.rpartition("error")[2] if command.code else ""
+    error = "" if command.code in {0, KILLED} else command.err.text.rpartition("error")[2]
     if (command.code in _REFUSALS and not is_in_part) or (_SAYS_UNCHANGED.search(error) and command.code not in {8, 9}):
         world.fail("changed", f"{command} is refused with {command.code}, but has caused {command.changes}")
 

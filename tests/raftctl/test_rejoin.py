@@ -391,7 +391,7 @@ def test_with_two_voters_no_write_is_tried_while_the_node_is_away(raftctl):
     assert away == ORDER[:4]
 
 
-def test_with_two_voters_the_undo_starts_the_node_before_it_needs_a_leader(raftctl):
+def test_with_two_voters_the_undo_starts_the_node_before_it_needs_a_leader(raftctl, clock):
     with RejoinCluster((1, 2)).serving() as cluster:
         cluster.answers("/v1/node/start-raft", problem(500, "start_failed"))
         raftctl("rejoin-node 2 --yes --confirm demo", code=None)
@@ -413,7 +413,7 @@ def test_stop_that_is_forbidden_leaves_nothing_to_attend_to(cluster, raftctl):
     assert WELL == cluster.state_of(3)
 
 
-def test_proof_does_not_wait_for_a_node_that_receives_nothing(cluster, raftctl):
+def test_proof_does_not_wait_for_a_node_that_receives_nothing(cluster, raftctl, clock):
     def behind(_request: httpx.Request) -> httpx.Response:
         cluster.nodes[3]["applied"] = log_id(100)
         cluster.target(3)["state"] = "unreachable"
@@ -424,7 +424,7 @@ def test_proof_does_not_wait_for_a_node_that_receives_nothing(cluster, raftctl):
 
 
 @pytest.mark.parametrize(("change", "code"), [("demoted", 0), ("lost again", 8)])
-def test_blank_rejoin_ends_whatever_became_of_the_admitted_node(cluster, raftctl, change, code):
+def test_blank_rejoin_ends_whatever_became_of_the_admitted_node(cluster, raftctl, clock, change, code):
     def meanwhile(_request: httpx.Request) -> None:
         if cluster.incarnations[3] == ["b" * 32] and change == "demoted":
             cluster.voters, cluster.learners = [1, 2], [3]
@@ -448,7 +448,7 @@ def test_other_incarnation_that_runs_in_place_of_the_stopped_one_is_not_stopped(
     assert cluster.levers() == ["/v1/node/stop-raft"]
 
 
-def test_hand_over_waits_until_a_new_leader_has_heard_from_a_voter(cluster, raftctl):
+def test_hand_over_waits_until_a_new_leader_has_heard_from_a_voter(cluster, raftctl, clock):
     def probing(_request: httpx.Request) -> httpx.Response:
         targets = {node: target | {"state": "probe"} for node, target in cluster.nodes[3]["replication"].items()}
         return httpx.Response(200, json=cluster.nodes[3] | {"replication": targets})
