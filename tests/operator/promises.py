@@ -158,7 +158,7 @@ def _purge(world, command):
         return metrics.purged.index >= min(upto, ends.get(metrics.me.node_id, 0), metrics.snapshot.index)
 
     effects = {f"node {node} has purged its log": holds(world, node, is_purged) for node in nodes}
-    is_sound = upto > 0 and all(ends.get(node) for node in nodes) and not command.has("--strict")
+    is_sound = upto > 0 and all(ends.get(node) and world.role(node) for node in nodes) and not command.has("--strict")
     if command.has("--all") and not command.is_quiet:
         effects = {}
     return Promise({("purge-log", ANY if command.has("--all") else command.node)}, effects, asks="yes", is_sound=is_sound)
