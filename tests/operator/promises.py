@@ -207,7 +207,8 @@ def _has_role(world, node, *roles):
 
 def _is_blank(world, node):
     machine = world.machines.get(node)
-    return machine is not None and machine.node is not None and not machine.node.cluster_id and not world.role(node)
+    runs = machine is not None and machine.node is not None and not machine.process.is_paused
+    return runs and not machine.node.cluster_id and not world.role(node)
 
 
 @promises("init")
