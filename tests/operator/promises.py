@@ -114,7 +114,9 @@ def _get(world, command):
         if value not in held(key):
             world.fail("untrue", f"{key} is shown as {value}, but holds one of {held(key)}")
 
-    return Promise(check=check, is_sound=None not in held(key) and world.store != "application")
+    copies = [world.machines[node].values() for node in world.engines()] if command.has("--consistency") else []
+    is_there = None not in held(key) and all(key in copy for copy in copies)  # a stale read may ask a node that lags
+    return Promise(check=check, is_sound=is_there and world.store != "application")
 
 
 # -- triggers --------------------------------------------------------------------------------------
