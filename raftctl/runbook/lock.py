@@ -21,6 +21,7 @@ import datetime as dt
 import os
 import secrets
 import socket
+import statistics
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -99,11 +100,13 @@ class ClusterClock:
         self._measured: tuple[dt.datetime, float] | None = None
 
     def now(self) -> dt.datetime:
-        """Return the median of the nodes' clocks; if none reports it, the clock of this machine."""
+        """Return the median of the nodes' clocks. The clock of this machine counts if their number
+        is even, so that one of two cannot decide.
+        """
         if self._measured is None:
             ids = [status.node_id for status in self._client.observe().statuses]
-            ahead = sorted((least + most) / 2 for least, most in self._client.clocks(ids).values())
-            offset_s = ahead[len(ahead) // 2] if ahead else 0.0
+            ahead = [(least + most) / 2 for least, most in self._client.clocks(ids).values()]
+            offset_s = statistics.median(ahead if len(ahead) % 2 else [*ahead, 0.0])
             self._measured = dt.datetime.now(dt.UTC) + dt.timedelta(seconds=offset_s), time.monotonic()
         then, at = self._measured
         return then + dt.timedelta(seconds=time.monotonic() - at)

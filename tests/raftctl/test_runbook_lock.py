@@ -144,6 +144,11 @@ def test_an_operator_whose_clock_is_wrong_neither_takes_a_lock_nor_loses_his(clu
     assert abs((until - dt.datetime.now(dt.UTC)).total_seconds() - seconds - lock_module.TTL_S) < 60
 
 
+def test_one_wrong_clock_of_two_does_not_date_the_lock(client, monkeypatch):
+    monkeypatch.setattr(client, "clocks", lambda _nodes: {1: (0.0, 1.0), 2: (86400.0, 86401.0)})
+    assert lock_module.ClusterClock(client).now() - dt.datetime.now(dt.UTC) < dt.timedelta(hours=1)
+
+
 def test_it_is_renewed_when_a_quarter_of_its_time_is_over(cluster, client, clock):
     lock = held_by(client, "one")
     writes = len(cluster.mutations)
