@@ -97,7 +97,7 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
         return ask_members(session, given)
     observed = session.client.observe(full_timeout_for=ALL_NODES)
     if observed.balancers and not observed.membership.configs:  # empty nodes do not know each other
-        message = f"{observed.balancers[0]} leads to several nodes, and raftctl may not have met all; no cluster was formed"
+        message = f"{observed.balancers[0]} leads to several nodes, and some may not have been met; no cluster was formed"
         raise CtlError("refused", message, hint="name each node at its own address: raftctl init --member URL --member URL")
     wrong = next((node for node in observed.nodes if node.is_misplaced), None)
     if wrong is not None and wrong.error is not None:
