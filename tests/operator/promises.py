@@ -130,7 +130,17 @@ def _chosen(world, command):
 def _elect(world, command):
     node, is_forced = command.node, command.has("--no-pre-vote")
     effect = holds(world, node, lambda metrics: metrics.state is ServerState.LEADER)
-    return Promise({("elect", node)}, {f"node {node} leads": effect}, is_sound=is_forced and node in world.voters)
+    term = max((one.term for one in world.engines().values()), default=0)
+
+    def check():
+        """Once the leader is deposed, the timer of another voter may be first."""
+        winner = world.leader()
+        if command.code == 7 and winner is not None and winner.term > term and winner.me.node_id != node:
+            promise.is_sound = False
+
+    promise = Promise({("elect", node)}, {f"node {node} leads": effect}, check=check)
+    promise.is_sound = is_forced and node in world.voters
+    return promise
 
 
 @promises("heartbeat")
