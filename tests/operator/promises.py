@@ -454,6 +454,8 @@ def _grown(world, nodes):
 def _restore(world, command):
     nodes = [id_of(member) for member in command.options["--member"]]
     may, effects = _grown(world, nodes)
+    if len(nodes) == 1 and world.role(nodes[0]) == "learner" and nodes[0] in world.engines():
+        effects = _has_role(world, nodes[0], "learner", "voter")  # a repetition for one node only reports
     return Promise(may | {("new-cluster", node) for node in nodes}, effects, asks="yes")
 
 
