@@ -38,7 +38,8 @@ def sources(observed: Observation, *, stale: bool, failed: Mapping[int, str]) ->
 
     def rank(status: NodeStatus) -> tuple[int, int]:
         lag = -index_of(status.applied) if stale else observed.lag(status.node_id) or 0
-        return (2 if status.alarms else 1 if status.leads else 0), lag
+        is_removed = status.node_id not in observed.membership.members  # it may not know, and hears from no leader
+        return (3 if is_removed else 2 if status.alarms else 1 if status.leads else 0), lag
 
     return sorted(able, key=lambda status: rank(status)[::-1] if stale else rank(status))
 

@@ -346,6 +346,7 @@ def order(seen: Observation, *, stale: bool = False, failed: dict[int, str] | No
 def test_the_follower_that_lags_least_is_asked_first_and_then_the_leader():
     assert order(observed()) == [3, 2, 1]
     assert order(observed(), failed={3: "busy"}) == [2, 1]
+    assert order(observed(n3={"node_id": 9})) == [2, 1, 9]  # no member
     assert order(observed(n3={"free_bytes": 1000})) == [2, 1]
     assert order(observed(n3={"state": "shutdown"}, n2={"bootstrap_state": "blank"})) == [1]
     assert order(observed(n2={"applied": LogId(2, 1, 101)}), stale=True)[0] == 2
