@@ -149,7 +149,7 @@ class Holder:
         while expired is not None:
             asked_at = time.monotonic()
             try:
-                state: LockState = await self._style.result(self._ask(expired))
+                state: LockState = await self._ask(expired)
             except RaftError as error:
                 self.is_over = not (has_asked or isinstance(error, OutcomeUnknown))  # there is no queue to leave
                 if not (has_asked and isinstance(error, Refused)) or time.monotonic() >= deadline:
@@ -168,11 +168,16 @@ class Holder:
                 raise LockLost(f"the lock {self._name!r} expires before the cluster answers; give it a longer ttl_s")
         return False
 
-    def _ask(self, expired: int) -> Any:
+    async def _ask(self, expired: int) -> Any:
         """Take the lock, or wait in its queue if all members know queues."""
-        has_queue = self._shared.has_sessions or not isinstance(self._shared.raft_client, MemberClient)
+        client = self._shared.raft_client
+        has_queue = (
+            self._shared.has_sessions
+            or not isinstance(client, MemberClient)
+            or await self._style.result(client.all_know_sessions())
+        )
         take = self._shared.lock_queue if has_queue else self._shared.lock_take
-        return take(self._name, self.owner, self._ttl_ms, expired)
+        return await self._style.result(take(self._name, self.owner, self._ttl_ms, expired))
 
     async def _until_turn(self, place: Place, deadline: float) -> int | None:
         """Wait for a reason to ask again, and return `Turn.expired`. None: the time is up."""

@@ -94,12 +94,13 @@ class OnceWriter:
     async def write(self, raft: ServiceRaft, data: bytes) -> object:
         """Write a command and return its result. Raises: as `SessionWriter.write`."""
         deadline = AWAITED.now() + WITHIN_S
-        if not await self._has_sessions(raft):
+        if not await self.all_know_sessions(raft):
             return (await raft.client_write(data, forward=True, timeout_s=deadline - AWAITED.now())).result
         async with self._in_progress:
             return await self._writer.write(lambda left_s: raft.session(timeout_s=left_s), data, deadline, WITHIN_S)
 
-    async def _has_sessions(self, raft: ServiceRaft) -> bool:
+    async def all_know_sessions(self, raft: ServiceRaft) -> bool:
+        """Return whether every member knows sessions. The first call waits for their reports."""
         if self._is_known(raft):
             return True
         if not self._has_waited:

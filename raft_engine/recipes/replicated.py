@@ -119,6 +119,10 @@ class MemberClient:
         self.style: Style = AWAITED if inspect.iscoroutinefunction(handle.run) else BLOCKING
         self._once = OnceWriter(lambda raft: machine.has_sessions or machine.raft_all_know(2, _members(raft)))
 
+    def all_know_sessions(self) -> Any:
+        """Return whether every member knows version 2 of the entries, also before the first one."""
+        return self.handle.run(self._once.all_know_sessions)
+
     def watch(self, data: bytes, unless: bytes | None, wait_s: float) -> Any:
         return self.handle.run(lambda raft: raft.watch_query(data, unless, wait_s))
 

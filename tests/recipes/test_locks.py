@@ -24,6 +24,8 @@ async def three(tmp_path):
     services = Services(tmp_path)
     shared = {node_id: Shared() for node_id in services.members}
     await asyncio.gather(*(services.start(node_id, state_machine=shared[node_id]) for node_id in shared))
+    for node_id, raft in services.rafts.items():
+        await raft.wait().metrics(lambda _, one=shared[node_id]: one.raft_all_know(2, shared), "the reports of all")
     yield [*shared.values()]
     await services.stop()
 
@@ -71,6 +73,19 @@ async def test_a_lock_is_granted_in_the_order_of_requests(three):
     assert [*range(9)] == order
 
 
+async def test_the_first_requests_of_a_new_cluster_wait_in_the_queue(three):
+    may_leave = asyncio.Event()
+
+    async def work() -> None:
+        async with three[1].lock("nightly", ttl_s=600):
+            await may_leave.wait()
+
+    workers = asyncio.gather(*(work() for _ in range(4)))
+    await until_waiting(three[1], 3)
+    may_leave.set()
+    await workers
+
+
 async def test_the_lock_of_a_dead_process_expires_and_its_other_requests_with_it(three):
     one, two, _ = three
     await one.counter("any").add()
@@ -110,8 +125,6 @@ async def test_only_one_waiter_of_a_process_watches_the_lock(three, monkeypatch)
             pass
 
     async with one.lock("nightly", ttl_s=60):
-        await until_waiting(two, 0)
-        await two.counter("a session").add()
         waiters = asyncio.gather(*(work() for _ in range(20)))
         await until_waiting(two, 20)
         assert len(watched) <= 1
