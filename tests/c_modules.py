@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import shutil
 import subprocess
+import sys
 import sysconfig
 from pathlib import Path
 
@@ -20,6 +21,8 @@ def build(name: str, source: Path, directory: Path, *flags: str):
     library = directory / f"{source.stem}.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-O1", f"-I{headers}", *flags, source, "-o", library], check=True)
     spec = importlib.util.spec_from_file_location(name, library)
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
+    with pytest.MonkeyPatch.context() as patch:  # a C module registers itself, and later engines would use it
+        patch.setitem(sys.modules, name, None)
+        module = importlib.util.module_from_spec(spec)
+        spec.loader.exec_module(module)
     return module

@@ -98,6 +98,13 @@ async def test_same_calls_in_the_same_order(tmp_path, monkeypatch):
     assert await calls_of_c(SOURCE, tmp_path / "c", monkeypatch) == expected
 
 
+async def test_the_recording_appender_does_not_stay_for_other_tests(tmp_path):
+    before = sys.modules.get(MODULE)
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        await calls_of_c(SOURCE, tmp_path / "c", monkeypatch)
+    assert sys.modules.get(MODULE) is before
+
+
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "steps", [REPORT + SYNC, REPORT, SEAL + SYNC + REPORT], ids=["report before sync", "no sync", "seal before sync"]

@@ -37,13 +37,11 @@ MODULE = "raft_engine.storage._appender"
 
 @pytest.fixture(scope="module", autouse=True)
 def appender(tmp_path_factory):
-    before = sys.modules.pop(MODULE, None)
     source = ROOT / "raft_engine" / "storage" / "_appender.c"
-    sys.modules[MODULE] = build(MODULE, source, tmp_path_factory.mktemp("c"), "-Wall", "-Wextra", "-Werror")
-    yield sys.modules[MODULE]
-    del sys.modules[MODULE]
-    if before is not None:
-        sys.modules[MODULE] = before
+    module = build(MODULE, source, tmp_path_factory.mktemp("c"), "-Wall", "-Wextra", "-Werror")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(sys.modules, MODULE, module)
+        yield module
 
 
 def open_log(directory, **options):
