@@ -83,6 +83,7 @@ async def test_the_original_goes_on_after_a_copy_that_never_took_part(trio: Trio
     trio.exchange(node_id, "nightly")
     await trio.start(node_id)
     seen = await trio.rafts[node_id].wait().metrics(lambda seen: seen.leader in trio.rafts, "a leader")
+    await trio.rafts[seen.leader].wait().leader_with_quorum_acked(within_ms=200)
     index = (await trio.rafts[seen.leader].client_write(b"after")).log_id.index
     await trio.rafts[node_id].wait().applied_index_at_least(index)
     assert not identity(trio, node_id).fenced
