@@ -20,6 +20,8 @@ TIMEOUT_S: Final = 30.0
 """Default of `--timeout`: a hundred election timeouts of the default engine."""
 STARTED_WITHIN_S: Final = 30.0
 """How long nodes that were started a moment ago may take to answer, and to elect a leader."""
+TRANSIENT_S: Final = 3.0
+"""How long it may take until every node knows of a change."""
 _TOO_LITTLE_S: Final = 0.01
 """A request to a node on the same machine takes less."""
 _TO_ANSWER_S: Final = 5.0

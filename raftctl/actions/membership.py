@@ -6,7 +6,7 @@ Source: dissertation 4.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -18,10 +18,23 @@ from raftctl.checks.member_rules import config_settled, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.deadline import TRANSIENT_S, poll
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import are, by_count, node_list
+
+
+def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_NODES) -> Observation:
+    """Poll the nodes for a plan; again for a moment, while the last change has not reached them all.
+
+    Raises: CtlError: no node answers.
+    """
+    again = poll(min(TRANSIENT_S, session.deadline.left_s / 2) if session.deadline.seconds else 0)
+    while True:
+        observed = session.observe_with_leader(full_timeout_for=full_timeout_for)
+        if observed.leader is None or not config_settled(observed, None).verdict.refuses or not again():
+            return observed
 
 
 def add(session: Session, observed: Observation, node: int, address: Address) -> Action:

@@ -10,6 +10,7 @@ import typer
 from raftctl.actions import membership
 from raftctl.actions.action import Action
 from raftctl.actions.etcd import members as etcd_members
+from raftctl.actions.membership import observe_settled
 from raftctl.actions.perform import perform, perform_in_turn
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.completers import complete_nodes
@@ -40,13 +41,13 @@ def add(
         perform(session, [etcd_members.add(client_of(session, ""), session.observe_with_leader(), member[0])])
         return
     members = ask_members(session, member)
-    planned = session.observe_with_leader(full_timeout_for=ALL_NODES if voter else ())
+    planned = observe_settled(session, full_timeout_for=ALL_NODES if voter else ())
     if len(members) == 1 and not voter:
         perform(session, [membership.add(session, planned, *members.popitem())])
         return
 
     def observe() -> Observation:
-        now = session.observe_with_leader(full_timeout_for=ALL_NODES if voter else ())
+        now = observe_settled(session, full_timeout_for=ALL_NODES if voter else ())
         if now.membership.voters != planned.membership.voters:
             raise CtlError("precondition_failed", "the voters have changed since the plan", hint="repeat the command")
         return now
@@ -70,7 +71,7 @@ def set_address(
     see raft-engine set-address.
     """
     node, address = ask_member(session, member)
-    perform(session, [membership.set_address(session, session.observe_with_leader(), node, address)])
+    perform(session, [membership.set_address(session, observe_settled(session, full_timeout_for=()), node, address)])
 
 
 def promote(
@@ -83,15 +84,15 @@ def promote(
     ],
 ) -> None:
     """Turn learners that have caught up into voters."""
-    observed = session.observe_with_leader(full_timeout_for=ALL_NODES)
+    observed = observe_settled(session)
     perform(session, [membership.promote(session, observed, sorted({*node}))])
 
 
 def demote(session: Session, node: NodeArgument) -> None:
     """Turn a voter into a learner."""
-    perform(session, [membership.demote(session, session.observe_with_leader(full_timeout_for=ALL_NODES), node)])
+    perform(session, [membership.demote(session, observe_settled(session), node)])
 
 
 def remove(session: Session, node: NodeArgument) -> None:
     """Remove a voter or a learner. Its process keeps running."""
-    perform(session, [membership.remove(session, session.observe_with_leader(full_timeout_for=ALL_NODES), node)])
+    perform(session, [membership.remove(session, observe_settled(session), node)])

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
 
 import msgspec
 
@@ -21,7 +20,7 @@ from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.deadline import STARTED_WITHIN_S, Deadline, poll
+from raftctl.deadline import STARTED_WITHIN_S, TRANSIENT_S, Deadline, poll
 from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
 from raftctl.runbook.explain import explain_runbook
@@ -34,9 +33,6 @@ from raftctl.runbook.takeover import Takeover, current_run, plan_run
 from raftctl.session import Session
 from raftctl.text import listed, printable
 from raftctl.views.findings import rules_table
-
-TRANSIENT_S: Final = 3.0
-"""How long it may take until every node knows of a change."""
 
 # -- start -----------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ import pytest
 
 from raftctl.actions.perform import sentence
 from raftctl.cluster.models import ActionReply
-from tests.raftctl.fake_cluster import REFUSED, FakeCluster
+from tests.raftctl.fake_cluster import REFUSED, FakeCluster, log_id
 
 NEW = "4=127.0.0.1:9204,http://127.0.0.1:9104"
 
@@ -52,7 +52,7 @@ def test_what_would_lose_the_quorum_is_refused(cluster, raftctl, verb, prepare):
     assert [] == cluster.mutations
 
 
-def test_a_change_while_another_one_is_under_way_is_refused(cluster, raftctl):
+def test_a_change_while_another_one_is_under_way_is_refused(cluster, raftctl, clock):
     cluster.nodes[1]["membership"]["committed"] = False
     assert "config-settled" in raftctl("member remove 3 --yes --confirm demo -o json", code=5).error["rule_ids"]
 
@@ -124,6 +124,20 @@ def with_new_nodes(cluster: FakeCluster) -> str:
 def test_several_nodes_become_voters_in_one_change(cluster, raftctl):
     raftctl(f"member add {with_new_nodes(cluster)} --voter --yes")
     assert [body.get("id") or body["voters"] for *_, body in cluster.mutations] == [4, 5, [1, 2, 3, 4, 5]]
+
+
+@pytest.mark.parametrize("lines", [["add {} --voter"], ["add {}", "promote 4 5"]])
+def test_a_change_waits_until_a_slow_voter_knows_the_one_before(cluster, raftctl, clock, lines):
+    def lag(request):
+        if request.url.path.endswith("/learners"):
+            behind = cluster.nodes[3] | {"membership": cluster.membership() | {"log_id": log_id(0, 0, 0)}}
+            cluster.answers("/v1/status", *[httpx.Response(200, json=behind)] * 4, method="GET", node=3)
+
+    cluster.hooks.append(lag)
+    hosts = with_new_nodes(cluster)
+    for line in lines:
+        raftctl(f"member {line.format(hosts)} --yes")
+    assert cluster.voters == [1, 2, 3, 4, 5]
 
 
 @pytest.mark.parametrize("form", ["member add {} --voter --dry-run", "explain member add {} --voter"])
