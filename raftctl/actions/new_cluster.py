@@ -14,6 +14,7 @@ from raft_engine.common.start_position import cluster_id_of
 from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary, opened
 from raftctl.actions.survey import survey
+from raftctl.checks.findings import Finding
 from raftctl.checks.restore_rules import member_rules, no_living_cluster, shares_address
 from raftctl.client.http import NoTimeLeftError
 from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
@@ -71,9 +72,8 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
     first = begun[0] if begun else next(iter(members))
     cluster, others = printable(statuses[first].cluster), sorted(members.keys() - {first})
     findings = member_rules(members, statuses, ids[first], for_shell(str(file)))
-    findings.append(
-        no_living_cluster(members, SignsOfLife() if begun else _neighbours(session, summary, members), ids[first])
-    )
+    signs = SignsOfLife() if begun else _neighbours(session, summary, members)
+    findings.append(no_living_cluster(members, signs, ids[first], session.settings.context_name))
     upload = f"restore nothing: node {first} began with this backup earlier" if begun else f"send it to node {first}"
     return RestorePlan(
         name="restore",
@@ -156,10 +156,15 @@ def _neighbours(session: Session, summary: Summary, members: Mapping[int, Addres
     """
     of_backup = [Address(one.raft, one.management) for one in summary.about.membership.membership.nodes.values()]
     of_context = [Address(management=url) for url in session.settings.endpoints_or_none]
-    return signs_beside(session, members, of_backup, of_context)
+    return _signs_beside(session, members, of_backup, of_context)
 
 
-def signs_beside(session: Session, members: Mapping[int, Address], *clusters: Sequence[Address]) -> SignsOfLife:
+def init_rule(session: Session, members: Mapping[int, Address]) -> Finding:
+    """Return whether empty nodes may form a cluster. They do not know that they were members of one."""
+    return no_living_cluster(members, _signs_beside(session, members), "", session.settings.context_name)
+
+
+def _signs_beside(session: Session, members: Mapping[int, Address], *clusters: Sequence[Address]) -> SignsOfLife:
     """Return what runs at the other addresses of the clusters that share one with the members: these,
     and those that a context has reached. Remembered addresses may have other uses by now.
     """

@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from raft_engine.common.run_record import RunSummary
+from raftctl.checks.findings import Finding
 from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.models import Certificate, Client, NodeSettings, RetiredList
 from raftctl.cluster.observation import Observation
@@ -74,6 +75,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """The id of the cluster that the context has reached."""
     lost_cluster: str = ""
     """The id of the context's earlier cluster, if the present one began empty in its place."""
+    living_cluster: Finding | None = None
+    """Why `init` would refuse the empty nodes: a running cluster has them as members."""
     unfinished_runs: Mapping[str, Sequence[str]] = {}
     etcd: Vitals = msgspec.field(default_factory=Vitals)
     run: RunSummary | None = None

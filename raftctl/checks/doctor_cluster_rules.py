@@ -35,8 +35,9 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
         wrong = [
             f"{node.management}: {node.error.hint}; then " for node in observed.nodes if node.is_misplaced and node.error
         ]
-        fix = f"{''.join(wrong)}{to_begin(facts.known_cluster)}"
-        yield Diagnosis(severity=Severity.BAD, evidence="the cluster is not initialised", fix=fix)
+        living = facts.living_cluster
+        evidence = "the cluster is not initialised" if living is None else f"only empty nodes were polled; {living.measured}"
+        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=f"{''.join(wrong)}{to_begin(facts)}")
     elif sure:
         evidence = f"{leaderless}; {node_list(sure)} could win an election"
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=f"raftctl elect --node {sure[0]}")

@@ -109,7 +109,7 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
                 fix = f"first {_move_back(facts, facts.now.membership.nodes[status.node_id], status)}"
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
         elif status.bootstrap_state != "started" and (facts.now.membership.configs or not facts.now.has_other_cluster):
-            fix = to_add(status) if facts.now.membership.configs else to_begin(facts.known_cluster)
+            fix = to_add(status) if facts.now.membership.configs else to_begin(facts)
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=f"is {status.bootstrap_state}", fix=fix)
 
 

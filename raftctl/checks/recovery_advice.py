@@ -12,7 +12,8 @@ from __future__ import annotations
 from shlex import quote
 from typing import Final
 
-from raftctl.cluster.models import NodeStatus
+from raftctl.checks.diagnosis import DoctorInput
+from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.text import node_list
 
@@ -85,11 +86,10 @@ def has_quorum_without(observed: Observation, node: int) -> bool:
     return len(observed.up_without(node)) > len(observed.membership.voters) // 2
 
 
-def to_readmit(observed: Observation, node: int) -> str:
+def to_readmit(membership: Membership, node: int) -> str:
     """Return the command that lets a node rejoin with an empty data directory. A learner has no
     vote to lose.
     """
-    membership = observed.membership
     if node in membership.learners and node not in membership.voters:
         return f"raftctl allow-next-revert --to {node}"
     return f"raftctl rejoin-node {node} --blank"
@@ -100,22 +100,20 @@ def for_missing_directory(observed: Observation, node: int) -> str:
     back = f"restore the data directory of node {node} and restart its process"
     if not has_quorum_without(observed, node):
         return f"{back}; {_NO_QUORUM}"
-    return f"{back}; if it is lost, restart the process with an empty directory, then run {to_readmit(observed, node)}"
+    return f"{back}; if it is lost, restart the process with an empty directory, then run {to_readmit(observed.membership, node)}"
 
 
 def for_older_copy(observed: Observation, node: int) -> str:
     """For a node that lost acknowledged entries."""
     if not has_quorum_without(observed, node):
         return f"stop node {node} and restore the data directory that it used last; {_NO_QUORUM}"
-    return (
-        f"stop node {node}, move its data directory away, start it with an empty one, then run {to_readmit(observed, node)}"
-    )
+    return f"stop node {node}, move its data directory away, start it with an empty one, then run {to_readmit(observed.membership, node)}"
 
 
 def for_new_incarnation(observed: Observation, node: int) -> str:
     """For a node that runs with an empty data directory."""
     if has_quorum_without(observed, node):
-        return to_readmit(observed, node)
+        return to_readmit(observed.membership, node)
     return (
         f"restore the data directory of node {node} as it was when the node stopped, and restart its process; {_NO_QUORUM}"
     )
@@ -126,7 +124,7 @@ def for_silent_node(observed: Observation, node: int) -> str:
     start = "start its process with its old data directory"
     if not has_quorum_without(observed, node):
         return f"{start}; {_NO_QUORUM}"
-    return f"{start}; only if that is lost, start it with an empty one, then run {to_readmit(observed, node)}"
+    return f"{start}; only if that is lost, start it with an empty one, then run {to_readmit(observed.membership, node)}"
 
 
 def no_leader(observed: Observation) -> tuple[str, str]:
@@ -137,7 +135,7 @@ def no_leader(observed: Observation) -> tuple[str, str]:
     if not quorum.voters and observed.has_other_cluster:
         return "no node of the expected cluster leads, and a node of another one answers", "see: raftctl doctor"
     if not quorum.voters:
-        return "no node leads", "form a cluster with raftctl init; see: raftctl status"
+        return "no node leads", "see: raftctl doctor"
     if quorum.unknown:
         return "no polled node leads, and not all were polled in time", "use a longer --timeout"
     if not quorum.reached:
@@ -193,7 +191,12 @@ def _is_lost(observed: Observation, node: int) -> bool:
     return status.directory_gone or observed.is_new_incarnation(status) or is_older_copy(observed, status)
 
 
-def to_begin(known_cluster: str) -> str:
-    """Return what to do with nodes that are all empty. `known_cluster`: the one that ran there, or ""."""
-    lost = f"if the data of cluster {known_cluster[:8]} are lost, {RESTORE_ALL}; to begin empty: "
-    return f"{lost if known_cluster else ''}raftctl init"
+def to_begin(facts: DoctorInput) -> str:
+    """Return what to do if all nodes that answer are empty."""
+    if facts.living_cluster is not None:
+        return facts.living_cluster.hint
+    if facts.known_cluster:
+        return f"if the data of cluster {facts.known_cluster[:8]} are lost, {RESTORE_ALL}; to begin empty: raftctl init"
+    if len(facts.now.nodes) == 1:  # an empty node does not know that it was a member
+        return "if it is a member that lost its disk, ask another member: raftctl doctor -e URL; otherwise: raftctl init"
+    return "raftctl init"

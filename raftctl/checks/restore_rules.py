@@ -10,10 +10,11 @@ from typing import Final
 
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.recovery import not_identified
+from raftctl.checks.recovery_advice import to_readmit
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.text import listed, node_list, printable
+from raftctl.text import for_shell, listed, node_list, printable
 
 _NO_MEMBER: Final = ("no-living-cluster", "no running cluster has a member at these addresses")
 
@@ -67,20 +68,22 @@ def member_rules(
     ]
 
 
-def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluster_id: str) -> Finding:
+def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluster_id: str, context: str | None) -> Finding:
     """Return the rule that an empty node is not merely a member that has lost its disk.
 
     Args:
         signs: What runs at the other addresses of the clusters that the members may belong to.
         cluster_id: Of the new cluster; empty if it has none yet.
+        context: The one whose credentials reached those nodes.
     """
     rule, required = _NO_MEMBER
-    others = [status for status in signs.statuses.values() if status.cluster_id != cluster_id and not status.is_superseded]
-    for status in sorted(others, key=lambda status: not status.leads):
+    others = {url: one for url, one in signs.statuses.items() if one.cluster_id != cluster_id and not one.is_superseded}
+    for url, status in sorted(others.items(), key=lambda item: not item[1].leads):
         for node, address in sorted(status.membership.nodes.items()):
             if not any(shares_address(address, member) for member in members.values()):
                 continue
-            hint = f"that cluster has the newest data; give the node its data: raftctl rejoin-node {node} --blank"
+            there = (f"-c {for_shell(context)} " if context else "") + f"-e {for_shell(url)}"
+            hint = f"that cluster has the newest data; give the node its data: {to_readmit(status.membership, node)} {there}"
             if status.leader is None:
                 hint = "it has the newest data: start the other nodes, or if they are destroyed: raftctl recover plan"
             measured = (

@@ -8,10 +8,9 @@ import msgspec
 import typer
 
 from raftctl.actions.action import Action, wait_s
-from raftctl.actions.new_cluster import signs_beside
+from raftctl.actions.new_cluster import init_rule
 from raftctl.actions.perform import by_default, perform
 from raftctl.actions.triggers import leader_of, reachable_status
-from raftctl.checks.restore_rules import no_living_cluster
 from raftctl.cluster.models import ActionReply, Address
 from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
 from raftctl.commands.member_addresses import ask_members
@@ -46,9 +45,7 @@ def init(
         for node_id, address in sorted(members.items())
     ]
     formed = None if abort else _formed(observed, members)
-    findings = []
-    if members and not observed.membership.configs:  # an empty node does not know that it was a member
-        findings = [no_living_cluster(members, signs_beside(session, members), "")]
+    findings = [init_rule(session, members)] if members and not observed.membership.configs else []
 
     def outcome(leader: int | None) -> str:
         voters = f"{by_count(len(members), 'voter', 'voters')} {listed(sorted(members))}"

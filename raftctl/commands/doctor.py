@@ -16,11 +16,13 @@ from raft_engine.common.token_lines import TokenLine, tag_of
 from raftctl import __version__
 from raftctl.actions import backup_save
 from raftctl.actions.etcd.vitals import vitals_of
+from raftctl.actions.new_cluster import init_rule
 from raftctl.actions.node_reports import Reports
 from raftctl.checks.backup_rules import age_check, dated_ahead
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
 from raftctl.checks.doctor_tls_rules import lasting_authorities
+from raftctl.checks.findings import Finding
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import ending
@@ -122,6 +124,7 @@ def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
         is_local=entry is not None and bool(entry.sandbox),
         known_cluster=known.id if known is not None else "",
         lost_cluster=known.lost if known is not None else "",
+        living_cluster=_living_cluster(session, now),
         unfinished_runs=_unfinished(session, now),
         etcd=vitals_of(session, now, only_judged=only_judged) if now.is_etcd else Vitals(),
         run=current_run(session, now),
@@ -131,6 +134,13 @@ def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
         has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None], tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
     )
+
+
+def _living_cluster(session: Session, observed: Observation) -> Finding | None:
+    if observed.is_etcd or observed.membership.configs:
+        return None
+    rule = init_rule(session, {status.node_id: status.advertised for status in observed.statuses})
+    return rule if rule.verdict.refuses else None
 
 
 def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings | None]:

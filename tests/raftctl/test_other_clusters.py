@@ -273,3 +273,38 @@ def test_a_change_that_a_deposed_leader_never_committed_hides_no_member(cluster,
     cluster.voters = [1, 2]
     cluster.nodes[1]["membership"] = cluster.membership() | {"log_id": log_id(90, 2)}
     assert raftctl("status -o json", code=None).data["reachable"] == 3
+
+
+def lose_disk(cluster, node):
+    cluster.nodes[node] |= {"cluster_id": "", "birth": "blank", "leader": None, "incarnation": "f" * 32}
+    cluster.nodes[node]["membership"] = {"configs": [], "nodes": {}}
+
+
+@pytest.mark.parametrize("context", ["", "-c demo "])
+def test_doctor_of_a_member_without_its_disk_advises_no_init(cluster, raftctl, context):
+    raftctl("status")
+    lose_disk(cluster, 3)
+    found = raftctl(f"doctor {context}-e {url(3)} -o json", code=11).data["findings"]
+    (fix,) = {one["fix"] for one in found}
+    assert fix.endswith(f": raftctl rejoin-node 3 --blank {context}-e {url(1)}")
+    assert "has node 3" in found[0]["evidence"]
+    assert fix == raftctl(f"init {context}-e {url(3)} -o json", code=5).error["hint"]
+
+
+def test_a_learner_without_its_disk_is_readmitted(cluster, raftctl):
+    cluster.voters, cluster.learners = [1, 2], [3]
+    cluster.lead(1)
+    raftctl("status")
+    lose_disk(cluster, 3)
+    assert "raftctl allow-next-revert --to 3" in raftctl(f"doctor -e {url(3)} -o json", code=11).data["findings"][0]["fix"]
+
+
+def test_doctor_of_one_unknown_empty_node_names_the_other_members_first(cluster, raftctl):
+    lose_disk(cluster, 3)
+    fix = raftctl(f"doctor -e {url(3)} -o json", code=11).data["findings"][0]["fix"]
+    assert fix.index("raftctl doctor -e URL") < fix.index("raftctl init")
+
+
+def test_a_refusal_for_lack_of_a_cluster_leaves_the_advice_to_doctor(cluster, raftctl):
+    lose_disk(cluster, 3)
+    assert raftctl(f"transfer-leader -e {url(3)} -o json", code=11).error["hint"] == "see: raftctl doctor"
