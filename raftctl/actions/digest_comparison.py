@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftctl.checks.advice import workable
 from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError, ExitCode
@@ -33,13 +34,14 @@ Answers = Mapping[int, DigestReply | CtlError]
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     """`answers`: the digest of each member at `index`, or its error. `marked`: an entry was
-    appended for the comparison.
+    appended for the comparison. `damaged`: the fix for each node that reports damage in its own data.
     """
 
     cluster: str
     index: int | None
     marked: bool
     answers: Answers
+    damaged: Mapping[int, str]
 
     @property
     def digests(self) -> dict[int, str]:
@@ -64,12 +66,16 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
         return [node for node in self.answers if node not in self.digests]
 
     @property
+    def unknown(self) -> list[int]:
+        return [node for node in self.missing if node not in self.damaged]
+
+    @property
     def names(self) -> list[str]:
         return sorted(set(self.digests.values()))
 
     @property
     def exit_code(self) -> ExitCode:
-        if self.differing:
+        if self.differing or self.damaged:
             return ExitCode.MISMATCH
         return ExitCode.DEGRADED if self.missing else ExitCode.DONE
 
@@ -87,8 +93,13 @@ def compare(session: Session, at: int | None) -> Comparison:
         session.output.note(f"{node_list(observed.membership.learners, 'is', 'are')} left out: etcd hashes no learner")
     down: Answers = {node: CtlError("unreachable", f"node {node} {_why(observed, node)}") for node in observed.down}
     asked = [node for node in members if node not in down]
+
+    def compared(answers: Answers, index: int, *, marked: bool) -> Comparison:
+        damaged = {node: _to_rebuild(observed, node) for node in _damaged(session, observed, answers)}
+        return Comparison(cluster=observed.cluster, index=index, marked=marked, answers={**down, **answers}, damaged=damaged)
+
     if at is not None:
-        return Comparison(cluster=observed.cluster, index=at, marked=False, answers={**down, **_at(session, asked, at)})
+        return compared(_at(session, asked, at), at, marked=False)
     can_mark = not session.flags.dry_run and observed.leader is not None
     rounds = ROUNDS_MAX if observed.is_etcd or not can_mark else int(_is_at_rest(observed, asked))
     answers, index = _at_rest(session, asked, rounds)
@@ -102,7 +113,7 @@ def compare(session: Session, at: int | None) -> Comparison:
             if index is None:
                 raise
         else:
-            return Comparison(cluster=observed.cluster, index=index, marked=True, answers={**down, **answers})
+            return compared(answers, index, marked=True)
     if index is None:
         raise CtlError(
             "not_observed",
@@ -110,7 +121,22 @@ def compare(session: Session, at: int | None) -> Comparison:
             + ("in a dry run" if session.flags.dry_run else "without a leader"),
             hint="see their positions: raftctl status",
         )
-    return Comparison(cluster=observed.cluster, index=index, marked=False, answers={**down, **answers})
+    return compared(answers, index, marked=False)
+
+
+def _damaged(session: Session, observed: Observation, answers: Answers) -> list[int]:
+    """Return the members that have the alarm of damage, or whose digest met a damaged row."""
+    codes = {node: reply.code for node, reply in answers.items() if isinstance(reply, CtlError)}
+    if "fatal" in codes.values():  # the node knows whether that was a failed read of its data
+        observed = session.client.observe()
+    alarmed = {status.node_id for status in observed.of_members if status.is_damaged}
+    return sorted(alarmed | {node for node, code in codes.items() if code == "storage_failed"})
+
+
+def _to_rebuild(observed: Observation, node: int) -> str:
+    if observed.membership.voters == (node,):
+        return "it is the only voter; on its machine this shows the steps: raft-engine inspect --config node.toml"
+    return workable(observed, f"rebuild it with: raftctl rejoin-node {node}")
 
 
 def _why(observed: Observation, node: int) -> str:
@@ -178,6 +204,7 @@ def comparison_data(verdict: Comparison) -> dict[str, Any]:
         "digest": verdict.common,
         "marked": verdict.marked,
         "differing": verdict.differing,
+        "damaged": list(verdict.damaged),
         "nodes": [_row(node, reply) for node, reply in sorted(verdict.answers.items())],
     }
 
@@ -193,13 +220,17 @@ def view_of(output: Output, verdict: Comparison) -> list[Table | str]:
     rows: list[list[Cell | str]] = []
     for node, reply in sorted(verdict.answers.items()):
         if isinstance(reply, CtlError):
-            rows.append([str(node), "-", Cell(f"none: {reply.message}", Tone.WARN)])
+            rows.append([str(node), "-", "-", Cell(reply.message, Tone.WARN)])
         else:
             differs = reply.digest != verdict.common
-            rows.append([str(node), str(reply.index), Cell(reply.digest, Tone.BAD if differs else Tone.GOOD)])
+            rows.append([str(node), str(reply.index), Cell(reply.digest, Tone.BAD if differs else Tone.GOOD), ""])
     titles = ("REVISION", "HASH-COMPACTED REVISION") if verdict.is_etcd else ("ENTRY", "SHA-256 OF THE STATE MACHINE")
-    table = Table([Column("NODE", right=True), Column(titles[0], right=True), Column(titles[1])], rows)
-    return [table, "", output.line(*_sentence(verdict))]
+    # the sentence names the entry too, whose index has 14 digits after a restore
+    columns = [Column("NODE", right=True), Column(titles[0], right=True, spare=1), Column(titles[1])]
+    columns += [Column("NOTE", below=True)] if verdict.missing else []
+    table = Table(columns, [row[: len(columns)] for row in rows])
+    damage = [f"DAMAGED: node {node} reports damage in its data; {fix}" for node, fix in verdict.damaged.items()]
+    return [table, "", output.line(*_sentence(verdict)), *(output.line(text, Tone.BAD) for text in damage)]
 
 
 def _sentence(verdict: Comparison) -> tuple[str, Tone]:
@@ -214,5 +245,5 @@ def _sentence(verdict: Comparison) -> tuple[str, Tone]:
         have = f"{len(known)} of {len(verdict.answers)} nodes are equal at {place}"
         if len(known) < 2:
             have = f"only node {known[0]} returned a digest" if known else "no node returned a digest"
-        return f"{have}; {node_list(verdict.missing, 'is', 'are')} unknown", Tone.WARN
+        return have + (f"; {node_list(verdict.unknown, 'is', 'are')} unknown" if verdict.unknown else ""), Tone.WARN
     return f"equal on all {len(verdict.digests)} nodes at {place}", Tone.GOOD

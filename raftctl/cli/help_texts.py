@@ -23,7 +23,7 @@ EXIT_CODES: Final = {
     ExitCode.NO_QUORUM: "no quorum, or no leader",
     ExitCode.AUTH: "not authorised",
     ExitCode.NOT_FOUND: "no such node, key or run",
-    ExitCode.MISMATCH: "data that must be equal differs",
+    ExitCode.MISMATCH: "data is damaged, or differs where it must be equal",
     ExitCode.DECLINED: "you declined",
     ExitCode.INTERRUPTED: "interrupted; a runbook is undone first, for other changes the message says whether they may have been carried out",
 }

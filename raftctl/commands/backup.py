@@ -136,9 +136,11 @@ def _compare(session: Session) -> None:
             session.output.note(part)
         message = f"{node_list(verdict.differing, 'holds', 'hold')} other data than the rest; nothing was saved"
         raise CtlError("digest_mismatch", message, hint="see: raftctl verify digest")
-    if verdict.missing:
+    for node, fix in verdict.damaged.items():
+        session.output.warn(f"node {node} reports damage in its data; {fix}")
+    if verdict.unknown:
         session.output.warn(
-            f"{node_list(verdict.missing, 'does not answer, and was', 'do not answer, and were')} not compared"
+            f"{node_list(verdict.unknown, 'does not answer, and was', 'do not answer, and were')} not compared"
         )
 
 

@@ -131,6 +131,7 @@ def _widths(table: Table, width: int) -> list[int] | None:
     """Return the width of each column: the widest are narrowed. None: their words do not fit."""
     columns = [[column.title, *(_text(row[at]) for row in table.rows)] for at, column in enumerate(table.columns)]
     least = [max(len(texts[0]), *(len(one.lstrip()) for text in texts for one in ["", *pieces(text)])) for texts in columns]
+    least = [max(floor, column.least) for floor, column in zip(least, table.columns, strict=True)]
     for most in range(width, 0, -1):
         widths = [max(floor, min(most, max(map(len, texts)))) for floor, texts in zip(least, columns, strict=True)]
         if sum(widths) + 2 * (len(widths) - 1) <= width:
@@ -146,10 +147,32 @@ def _as_records(table: Table, width: int) -> str:
     return folded("\n\n".join(records), width)
 
 
+def _as_list(table: Table, width: int) -> str:
+    """Return the rows with the last cell folded below its title. Another cell of more than half the
+    width does not widen its column: its row goes on in the next line.
+    """
+    rows = [[column.title for column in table.columns], *(list(map(_text, row)) for row in table.rows)]
+    widths = [
+        max((size for size in (column.least, *(len(row[at]) for row in rows)) if size <= width // 2), default=0)
+        for at, column in enumerate(table.columns[:-1])
+    ]
+    lines = []
+    for row in rows:
+        line, indent = "", ""
+        for column, most, text in zip(table.columns, widths, row, strict=False):
+            line += (text.rjust(most) if column.right else text.ljust(most)) + "  "
+            indent += " " * (most + 2)
+            if len(text) > most:
+                lines.append(folded(line.rstrip(), width, "  "))
+                line = indent
+        lines.append(folded((line + row[-1]).rstrip(), width, indent))
+    return "\n".join(lines)
+
+
 def _by_rich(table: Table, width: int, *, color: bool) -> str:
     widths = _widths(table, width)
     if widths is None:
-        return _as_records(table, width) if len(table.columns) > _LIST_COLUMNS_MAX else folded(plain(table), width, "  ")
+        return _as_records(table, width) if len(table.columns) > _LIST_COLUMNS_MAX else _as_list(table, width)
     from rich.console import Console  # noqa: PLC0415
     from rich.table import Table as RichTable  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from raftctl.output.tables import Cell, Column, Table, Tone, drawn, plain
+from raftctl.output.tables import Cell, Column, Table, Tone, drawn, plain, widened
 
 TABLE = Table(
     [Column("NODE", right=True), Column("STATE"), Column("NOTE")],
@@ -73,3 +73,24 @@ def test_what_does_not_fit_beside_a_row_stands_below_the_table_and_can_be_copied
         "  see raftctl rejoin-node 3 --blank",
     ]
     assert "\x1b[31mnode 3: http" in drawn(RANKED, 50, color=True)
+
+
+KEYS = [Column("KEY"), Column("REVISION", right=True), Column("VALUE")]
+
+
+def test_a_long_word_leaves_the_other_rows_of_a_list_in_their_columns():
+    rows = [["a", "1", "one two three four five six seven"], ["k" * 38, "2", "short"], ["b", "3", "x" * 50]]
+    assert drawn(Table(KEYS, rows), 40, color=False).splitlines() == [
+        "KEY  REVISION  VALUE",
+        "a           1  one two three four five",
+        "               six seven",
+        "k" * 38,
+        "            2  short",
+        "b           3",
+        "x" * 50,
+    ]
+
+
+def test_a_long_key_of_an_earlier_page_does_not_push_a_row_off_the_screen():
+    columns = widened(Table(KEYS, [["k" * 38, "1", "v"]]))
+    assert drawn(Table(columns, [["a", "2", "v"]]), 40, color=False).splitlines()[1:] == ["a           2  v"]

@@ -4,9 +4,12 @@ down?
 
 from __future__ import annotations
 
+import sys
+
 import httpx
 import pytest
 
+from raftctl.output import render
 from tests.raftctl.fake_cluster import DIGEST, REFUSED, log_id, problem
 
 
@@ -74,6 +77,46 @@ def test_a_node_that_is_down_is_a_row_and_10(cluster, raftctl):
     data = raftctl("verify digest -o json", code=10).data
     assert (data["equal"], data["complete"], data["nodes"][2]["error"]["code"]) == (True, False, "unreachable")
     assert "node 3 is unknown" in raftctl("verify digest", code=10).out
+
+
+DAMAGED = {"code": "state_damaged", "detail": "the key-value store on disk is damaged", "hint": "", "node": 3}
+
+
+def test_a_node_with_the_alarm_of_the_scrub_is_14_even_if_its_digest_is_equal(cluster, raftctl):
+    cluster.nodes[3]["alarms"] = [DAMAGED]
+    assert raftctl("verify digest -o json", code=14).data["damaged"] == [3]
+    last = raftctl("verify digest", code=14).out.splitlines()[-1]
+    assert last == "DAMAGED: node 3 reports damage in its data; rebuild it with: raftctl rejoin-node 3"
+
+
+@pytest.mark.parametrize(("code", "alarms"), [("storage_failed", []), ("fatal", [DAMAGED])])
+def test_damage_that_the_digest_meets_is_14(cluster, raftctl, code, alarms):
+    def fail(_request):
+        cluster.nodes[3]["alarms"] = alarms
+        return problem(500, code)
+
+    cluster.answers("/v1/digest", fail, method="GET", node=3)
+    out = raftctl("verify digest", code=14).out
+    assert "2 of 3 nodes are equal at entry 101\n" in out
+    assert "raftctl rejoin-node 3" in out
+
+
+def test_a_damaged_single_voter_is_not_to_be_rejoined(cluster, raftctl):
+    cluster.nodes, cluster.voters = {1: cluster.nodes[1] | {"alarms": [DAMAGED]}}, [1]
+    cluster.lead(1)
+    out = raftctl("verify digest", code=14).out
+    assert ("raft-engine inspect" in out, "rejoin-node" in out) == (True, False)
+
+
+def test_a_digest_of_a_restored_cluster_stays_beside_its_node_in_80_columns(cluster, raftctl, monkeypatch):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setattr(render, "terminal_columns", lambda _stream: 80)
+    for node in (1, 2):
+        cluster.answers("/v1/digest", at(62590422682449), method="GET", node=node)
+    cluster.answers("/v1/digest", problem(504, "timed_out", "the digest is still being computed"), method="GET", node=3)
+    lines = raftctl("verify digest --color never", code=10).out.splitlines()
+    assert lines[1:4] == [f"   1  {DIGEST}", f"   2  {DIGEST}", "   3  -"]
+    assert "node 3: the digest is still being computed" in lines
 
 
 def test_an_entry_can_be_named(cluster, raftctl):
