@@ -32,7 +32,7 @@ from raftctl.errors import CtlError
 from raftctl.output import streams
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
-from raftctl.text import human_seconds, printable
+from raftctl.text import human_seconds, node_list, printable
 
 FIRST_BYTES: Final = DESCRIPTION_BYTES_MAX + 4096
 """The first part has the whole description."""
@@ -42,6 +42,9 @@ _SOON_S: Final = 1.0
 _SHOWN_FROM_BYTES: Final = 8 * 1024 * 1024
 """A smaller backup needs no progress."""
 _MADE_POLL_S: Final = 30.0
+_BUSY_POLL_S: Final = 5.0
+_LAST_TRY_S: Final = 2.0
+"""With less time left a busy node is not asked again: a timeout would hide its answer."""
 _QUORUM_WITHIN_S: Final = 30.0
 _SAME_NODE_TRIES: Final = 3
 _RECORD_TRIES: Final = 20
@@ -329,12 +332,13 @@ class Saver:
                     raise
                 if error.code in _LOST:
                     self._next_node(node, error)
-                if not self._session.deadline.again(every_s=0.5):
+                if error.code != "busy" and not self._session.deadline.again(every_s=0.5):
                     raise
             observed = self._session.observe()
 
     def _chosen(self, observed: Observation) -> int:
         if self._node is not None:
+            self._wait_for_busy()
             if observed.status(self._node) is None:
                 known = ", ".join(str(status.node_id) for status in observed.statuses)
                 raise CtlError("node_not_found", f"node {self._node} does not answer; those that do: {known}")
@@ -342,14 +346,22 @@ class Saver:
         try:
             failed = {node: error.message for node, error in self._failed.items()}
             return sources(observed, stale=self._stale, failed=failed)[0].node_id
-        except CtlError as error:
-            busy = [failed for failed in self._failed.values() if failed.code == "busy"]
-            if not busy:
+        except CtlError:
+            if not self._wait_for_busy():
                 raise
-            self._failed = {}  # they are asked again until the time is over
-            if not self._session.deadline.again(every_s=5.0):
-                raise busy[0] from error
             return self._chosen(observed)
+
+    def _wait_for_busy(self) -> bool:
+        """Wait if a node was busy, and return whether one was. Raises: CtlError: `busy`: the time is over."""
+        busy = sorted(node for node, error in self._failed.items() if error.code == "busy")
+        if not busy:
+            return False
+        deadline = self._session.deadline
+        if deadline.left_s < _LAST_TRY_S or not deadline.again(every_s=_BUSY_POLL_S):
+            message = f"{node_list(busy, 'is', 'are')} busy with another backup; nothing was saved"
+            raise CtlError("busy", message, hint="repeat the command when that has ended, or wait with a longer --timeout")
+        self._failed = {}  # all are asked again
+        return True
 
     def _next_node(self, node: int, error: CtlError) -> None:
         """Note that a node failed. Raises: CtlError: no other one may be asked."""
@@ -361,7 +373,8 @@ class Saver:
             self._failed[node] = error
             return
         self._reported.add((node, error.code))
-        self._session.output.note(f"node {node}: {printable(error.message)}; asking another one")
+        then = "waiting, unless another one is free" if error.code == "busy" else "asking another one"
+        self._session.output.note(f"node {node}: {printable(error.message)}; {then}")
         self._failed[node] = error
 
     def _made_by(self, node: int) -> Source:

@@ -33,6 +33,7 @@ from raftctl.cluster.models import LogId, Membership, NodeStatus, Replication
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor
 from raftctl.errors import CtlError
+from tests.raftctl.fake_cluster import problem
 from tests.storage.golden.make_backup import DESCRIPTION, MEMBERSHIP
 
 KEYS = {b"a": b"1", b"cfg/x": b"\x00\xff", b"cfg/\xff": b"odd key", b"z": b"v" * 5000}
@@ -357,6 +358,18 @@ def test_the_follower_that_lags_least_is_asked_first_and_then_the_leader():
     assert error.value.exit_code == 5
     with pytest.raises(CtlError, match="node 1 failed: a; node 2 failed: b; node 3 failed: c"):
         order(observed(), failed={1: "a", 2: "b", 3: "c"})
+
+
+@pytest.mark.parametrize("options", ["", "--node 2", "--timeout 0"])
+def test_nodes_that_stay_busy_are_named_as_busy(cluster, raftctl, clock, tmp_path, options):
+    def busy(_request):
+        return problem(409, "busy", "backup 7 is being created or read", hint="try again")
+
+    cluster.hooks.append(lambda _request: clock.sleep(0.02))
+    cluster.answers("/v1/backup-stream", *[busy] * 200)
+    error = raftctl(f"backup save {tmp_path}/new --timeout 20s {options} -o json", code=5).error
+    assert error["code"] == "busy"
+    assert "busy with another backup" in error["message"]
 
 
 RECORD = BackupRecord(
