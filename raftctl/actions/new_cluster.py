@@ -15,7 +15,7 @@ from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary, opened
 from raftctl.actions.survey import survey
 from raftctl.checks.findings import Finding
-from raftctl.checks.restore_rules import member_rules, no_living_cluster, shares_address
+from raftctl.checks.restore_rules import member_rules, no_living_cluster, room_for_backup, shares_address
 from raftctl.client.http import NoTimeLeftError
 from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
 from raftctl.cluster.observation import Observation
@@ -70,14 +70,18 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
     ids = {node: cluster_id_of(checksum, status.incarnation) for node, status in statuses.items()}
     begun = [node for node, status in statuses.items() if status.cluster_id == ids[node]]
     first = begun[0] if begun else next(iter(members))
-    cluster, others = printable(statuses[first].cluster), sorted(members.keys() - {first})
+    memberships = [status.membership for status in statuses.values() if status.cluster_id == ids[first]]
+    voters = max(memberships, key=lambda membership: membership.order).voters if memberships else ()
+    cluster, others = printable(statuses[first].cluster), sorted(members.keys() - {first, *voters})
+    doing, how = ("completing", "begun with") if begun else ("beginning", "with")
     findings = member_rules(members, statuses, ids[first], for_shell(str(file)))
     signs = SignsOfLife() if begun else _neighbours(session, summary, members)
     findings.append(no_living_cluster(members, signs, ids[first], session.settings.context_name))
+    findings.append(room_for_backup(statuses, first, summary.size_bytes))
     upload = f"restore nothing: node {first} began with this backup earlier" if begun else f"send it to node {first}"
     return RestorePlan(
         name="restore",
-        what=f"beginning cluster {cluster} on {node_list(sorted(members))} with a backup of {printable(summary.about.cluster)}",
+        what=f"{doing} cluster {cluster} on {node_list(sorted(members))} {how} a backup of {printable(summary.about.cluster)}",
         cluster=statuses[first].cluster,
         tier=Tier.MODERATE,
         findings=findings,
@@ -237,5 +241,9 @@ class BackupUpload:
                     wait_s=_CHECK_WAIT_S if is_last else 0.0,
                 )
             except CtlError as error:
+                if error.code == "fatal":  # such as a full disk; the message ends with the remedy
+                    cause, _, remedy = error.message.partition("; hint: ")
+                    error.message = f"the restore failed on node {self._node}: {cause}"
+                    error.hint = f"on its machine: {remedy or error.hint}; then repeat this command"
                 if not error.is_transient or not self._session.deadline.again(_RETRY_S):
                     raise

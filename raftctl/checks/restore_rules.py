@@ -14,7 +14,7 @@ from raftctl.checks.recovery_advice import to_readmit
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.text import for_shell, listed, node_list, printable
+from raftctl.text import for_shell, human_bytes, listed, node_list, printable
 
 _NO_MEMBER: Final = ("no-living-cluster", "no running cluster has a member at these addresses")
 
@@ -66,6 +66,24 @@ def member_rules(
             hint="set the same cluster in every node.toml",
         ),
     ]
+
+
+def room_for_backup(statuses: Mapping[int, NodeStatus], first: int, size_bytes: int) -> Finding:
+    """Return the rule that no empty node reports too little space. `first` holds the file beside its data."""
+    short = [
+        f"node {node} has {human_bytes(status.free_bytes)} free"
+        for node, status in sorted(statuses.items())
+        if not status.cluster_id and status.free_bytes is not None
+        if status.free_bytes < size_bytes * (2 if node == first else 1)
+    ]
+    return finding(
+        "space",
+        not short,
+        "; ".join(short) or "no node reports too little",
+        f"{human_bytes(size_bytes)} free on each empty node, twice that on node {first}",
+        hint="free space on that disk, then repeat this command",
+        overridable=True,
+    )
 
 
 def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluster_id: str, context: str | None) -> Finding:

@@ -65,6 +65,46 @@ def test_a_repetition_says_that_it_restored_nothing(cluster, raftctl, file):
     assert cluster.mutations == []
 
 
+@pytest.mark.parametrize(
+    ("voters", "learners", "to_do", "done"),
+    [
+        ([1, 2], [], ["add node 3 as a voter", "add node 3 as a learner", "make node 3 a voter"], ["nodes 2 and 3 as"]),
+        ([1, 2], [3], ["add node 3 as a voter", "make node 3 a voter"], ["as a learner", "as learners"]),
+        ([1, 2, 3], [], ["compare the data of nodes 2 and 3"], ["beginning", "add ", "wait until", "make "]),
+    ],
+)
+def test_a_repetition_plans_only_what_is_left(cluster, raftctl, file, voters, learners, to_do, done):
+    nodes, cluster_id = cluster.nodes, begin(cluster, file)
+    cluster.nodes, cluster.voters, cluster.learners = nodes, voters, learners
+    for node in (*voters, *learners):
+        nodes[node] |= {"cluster_id": cluster_id, "birth": "started"}
+    cluster.lead(1)
+    line = f"backup restore {file} {member(1)} {member(2)} {member(3)}"
+    cluster.answers("/v1/kv/raftctl/lock", problem(403, "forbidden"), method="PUT")  # the run ends after its plan
+    run = raftctl(f"{line} --yes", code=12)
+    plans = raftctl(f"{line} --dry-run").out + run.out + run.err
+    assert [text for text in (*to_do, *done) if text in plans] == to_do
+
+
+@pytest.mark.parametrize(("node", "copies"), [(1, 2), (2, 1)])
+def test_a_node_without_space_for_the_backup_is_refused(cluster, raftctl, file, node, copies):
+    line = f"backup restore {file} {member(1)} {member(2)}"
+    cluster.nodes[node]["free_bytes"] = copies * file.stat().st_size
+    raftctl(f"{line} --dry-run")
+    cluster.nodes[node]["free_bytes"] -= 1
+    raftctl(f"{line} --dry-run", code=5)
+    assert f"node {node} has" in raftctl(f"{line} --yes", code=5).err
+    assert cluster.mutations == []
+
+
+def test_a_disk_that_fills_during_the_upload_is_named_with_what_to_do(cluster, raftctl, file):
+    full = problem(500, "fatal", "writing failed with ENOSPC; hint: free space", hint="read the node's log")
+    cluster.answers(PATH, reply(0), full, method="PUT")
+    error = raftctl(f"backup restore {file} {member(1)} --yes -o json", code=10).error
+    assert error["message"] == "the restore failed on node 1: writing failed with ENOSPC"
+    assert error["hint"] == "on its machine: free space; then repeat this command"
+
+
 @pytest.mark.parametrize("node", [1, 2])
 def test_a_node_with_data_of_another_cluster_is_refused(cluster, raftctl, file, node):
     cluster.nodes[node]["cluster_id"] = CLUSTER_ID

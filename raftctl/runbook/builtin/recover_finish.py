@@ -63,12 +63,15 @@ class FinishRecovery(Runbook):
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         others, voters = self.others, self._voters(observed)
-        steps = [
-            f"add {node_list(others, 'as a learner', 'as learners')}, which changes no quorum",
-            "wait until each has received all data",
-            f"make {node_list(others, 'a voter', 'voters')} in one joint change; every present voter stays",
-            f"compare the data of {node_list(others)} with the leader",
-        ]
+        steps = []
+        if new := [node for node in others if node not in observed.membership.members]:
+            steps.append(f"add {node_list(new, 'as a learner', 'as learners')}, which changes no quorum")
+        if joining := [node for node in others if node not in observed.membership.voters]:
+            steps += [
+                "wait until each has received all data",
+                f"make {node_list(joining, 'a voter', 'voters')} in one joint change; every present voter stays",
+            ]
+        steps.append(f"compare the data of {node_list(others)} with the leader")
         return Plan(
             cluster=observed.cluster,
             what=f"bringing cluster {observed.cluster} to {len(voters)} voters: {node_list(voters)}",
