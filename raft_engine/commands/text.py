@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any, Final
 
 from raft_engine.common.quantities import human_bytes
-from raft_engine.common.text import printable
+from raft_engine.common.text import LOG_ID_PATTERN, printable
 
 Report = dict[str, Any]
 _KINDS: Final = {
@@ -19,7 +20,7 @@ _KINDS: Final = {
 
 
 def log_id_text(value: Report | None) -> str:
-    return "-" if value is None else f"T{value['term']}-N{value['node_id']}.{value['index']}"
+    return "-" if value is None else f"entry {value['index']} of term {value['term']}"
 
 
 def report_lines(report: Report) -> list[str]:
@@ -32,23 +33,35 @@ def report_lines(report: Report) -> list[str]:
         *_snapshots(report["snapshots"]),
         *_state_machine(report["state_machine"]),
         *_retired(report["retired"]),
-        _row("notation", "T4-N2.238 is entry 238, written by leader 2 in term 4"),
         *(_row("note", note) for note in report["notes"]),
     ]
-    return [printable(line) for line in (*lines, *_verdict(report))]
+    return [
+        printable(re.sub(LOG_ID_PATTERN, r"entry \g<index> of term \g<term>", line)) for line in (*lines, *_verdict(report))
+    ]
 
 
 def entry_line(entry: Report) -> str:
-    """Return one entry: `1180  T5-N1  normal  put color (4 bytes) "blue"`."""
+    """Return one entry: `1180  term 5, leader 1  normal  put color (4 bytes) "blue"`."""
     what = entry["kind"]
     if "command" in entry:
         what += "  " + "; ".join(map(_operation, entry["command"]["operations"]))
     elif entry["kind"] == "membership":
-        what += f"  {entry['membership']}"
+        what += f"  {_members(entry['membership'])}"
     elif entry["data_bytes"]:
         shown = entry["data_hex"][:64]
         what += f"  {entry['data_bytes']} bytes {shown}" + ("…" if len(shown) < len(entry["data_hex"]) else "")
-    return f"{entry['index']:>10}  T{entry['term']}-N{entry['node_id']}  {printable(what)}"
+    return f"{entry['index']:>10}  {_written_by(entry)}  {printable(what)}"
+
+
+def _written_by(entries: Report) -> str:
+    return f"term {entries['term']}, " + (f"leader {entries['node_id']}" if entries["node_id"] else "no leader")
+
+
+def _members(membership: str) -> str:
+    """Return `Membership{1,2}->{1,3} learners{4}` in words."""
+    words = {"Membership": "voters", "->": "changing to", "learners": "learners"}
+    sets = re.findall(r"(Membership|->|learners)\{([\d,]*)\}", membership)
+    return "; ".join(f"{words[kind]} {ids.replace(',', ', ')}" for kind, ids in sets) or "no voters"
 
 
 def _operation(operation: Report) -> str:
@@ -97,8 +110,7 @@ def _log(log: Report | None) -> list[str]:
     lines = [_row("log", f"{there}; purged up to {log_id_text(log['purged'])}")]
     ends = [run["first_index"] - 1 for run in log["runs"][1:]] + [last["index"] if last is not None else 0]
     lines += [
-        _row("", f"T{run['term']}-N{run['node_id']}  {run['first_index']} to {end}")
-        for run, end in zip(log["runs"], ends, strict=False)
+        _row("", f"{run['first_index']} to {end}: {_written_by(run)}") for run, end in zip(log["runs"], ends, strict=False)
     ]
     return [*lines, *(_row("", _segment(segment)) for segment in log["segments"])]
 

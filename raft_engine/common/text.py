@@ -13,6 +13,8 @@ from typing import Any, Final
 
 BYTES_MAX: Final = 1024 * 1024
 """Settings of a large cluster need a hundredth of this. Parsing 100 MB takes half a minute."""
+LOG_ID_PATTERN: Final = r"(?<![\w/])(?<!-until )T(?P<term>\d+)-N\d+\.(?P<index>\d+)(?![\w-])"
+"""`T4-N2.238` in a sentence; not in the name of a file, nor as the value of `--recover-until`."""
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark is a prefix of this one

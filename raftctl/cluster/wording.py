@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from raft_engine.common.text import LOG_ID_PATTERN
 from raftctl.text import listed, node_list
 
 _REPLICATION: Final = {
@@ -37,7 +38,7 @@ def voter_sets(configs: Iterable[Iterable[object]]) -> str:
 
 def in_words(detail: str) -> str:
     """Return a message of a node of any version without `T4-N2.238`, `Membership{1,2}` and `[2]`."""
-    text = re.sub(r"(?<![\w/])(?<!-until )T\d+-N\d+\.(\d+)(?![\w-])", r"entry \1", detail)
+    text = re.sub(LOG_ID_PATTERN, r"entry \g<index>", detail)
     text = re.sub(r"Membership((?:(?:->)?\{[\d,]*\})+)(?: learners\{([\d,]+)\})?", _membership, text)
     text = re.sub(r"\b(by|outside) \[([\d, ]*)\]", lambda match: f"{match[1]} {node_list(_ids(match[2]))}", text)
     text = re.sub(r", refused by (?=\d+: )", "; ", text)

@@ -13,6 +13,7 @@ import sys
 import pytest
 
 from raft_engine.__main__ import main
+from raft_engine.commands.text import entry_line, report_lines
 from raft_engine.common.progress import ProgressBar
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.storage.directory.data_dir import DataDir
@@ -41,12 +42,11 @@ def test_people_see_everything_on_one_screen(directory, capsys):
         f"identity       node 1 of cluster 'demo', incarnation {incarnation}",
         "               process starts: 1; state: started",
         "vote           term 4, for node 2, who leads it",
-        "log            entries 4 to 9; purged up to T1-N1.3",
-        "               T1-N1  4 to 9",
+        "log            entries 4 to 9; purged up to entry 3 of term 1",
+        "               4 to 9: term 1, leader 1",
         f"               {first_segment(directory).name}  9 entries, 823 B of 8.0 KiB used",
-        "snapshot       up to T1-N1.5, 514 B",
-        f"state machine  applied T1-N1.9, 4 keys, {(directory / 'sm' / 'state-1.db').stat().st_size / 1024:.1f} KiB",
-        "notation       T4-N2.238 is entry 238, written by leader 2 in term 4",
+        "snapshot       up to entry 5 of term 1, 514 B",
+        f"state machine  applied entry 9 of term 1, 4 keys, {(directory / 'sm' / 'state-1.db').stat().st_size / 1024:.1f} KiB",
         "sound: every checksum was verified",
     ]
     assert err == ""
@@ -76,7 +76,7 @@ def test_a_blank_node_and_a_wiped_one_are_sound(tmp_path, directory, capsys):
     wiped.close()
     assert main(["inspect", str(directory)]) == 0
     out = capsys.readouterr().out
-    assert "recovering     until its log holds T5-N1.60: a rehearsal" in out
+    assert "recovering     until its log holds entry 60 of term 5: a rehearsal" in out
     assert f"retired        {retired}, " in out
 
 
@@ -119,7 +119,7 @@ def test_damage_is_reported_with_place_meaning_and_recovery(directory, capsys):
     assert lines[start + 3].startswith("  means: entries that the node acknowledged are lost or altered")
     assert lines[start + 4] == "what to do:"
     assert lines[-1] == "  raftctl rejoin-node 1"
-    assert "log            entries 4 to 5 are readable, later ones are not; purged up to T1-N1.3" in lines
+    assert "log            entries 4 to 5 are readable, later ones are not; purged up to entry 3 of term 1" in lines
 
 
 def test_a_damaged_state_machine_costs_no_promise(directory, capsys):
@@ -239,10 +239,10 @@ def test_entries_are_listed_for_people_with_what_they_do(directory, capsys):
     out = capsys.readouterr().out
     assert out[out.index("entries:\n") :].splitlines() == [
         "entries:",
-        "         5  T1-N1  normal  put 'key5' (7 bytes)",
-        "         6  T1-N1  normal  put 'key6' (7 bytes)",
-        "         7  T1-N1  normal  check 'key3' if at revision 3; put 'key3' (3 bytes); delete 'key4'",
-        "         8  T1-N1  normal  24 bytes 6f6620616e6f74686572207374617465206d616368696e65",
+        "         5  term 1, leader 1  normal  put 'key5' (7 bytes)",
+        "         6  term 1, leader 1  normal  put 'key6' (7 bytes)",
+        "         7  term 1, leader 1  normal  check 'key3' if at revision 3; put 'key3' (3 bytes); delete 'key4'",
+        "         8  term 1, leader 1  normal  24 bytes 6f6620616e6f74686572207374617465206d616368696e65",
     ]
 
 
@@ -325,3 +325,13 @@ def test_a_terminal_shows_a_progress_bar(monkeypatch):
     with ProgressBar(quiet=False, color=False, title="verifying") as bar:
         bar.update(1024**3, 4 * 1024**3, "bytes")
     assert "25 % 1.0 GiB of 4.0 GiB" in terminal.getvalue()
+
+
+def test_a_message_has_no_notation_but_a_file_keeps_its_name(directory, capsys):
+    report = inspected(capsys, directory) | {"notes": ["snapshots/T1-N1.5-000004d2.snap ends before T2-N1.51"]}
+    assert "note           snapshots/T1-N1.5-000004d2.snap ends before entry 51 of term 2" in report_lines(report)
+
+
+def test_a_membership_is_listed_in_words():
+    joint = {"index": 1, "term": 0, "node_id": 0, "kind": "membership", "membership": "Membership{1,2}->{1,3} learners{4}"}
+    assert entry_line(joint).strip() == "1  term 0, no leader  membership  voters 1, 2; changing to 1, 3; learners 4"
