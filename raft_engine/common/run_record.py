@@ -10,6 +10,8 @@ from typing import Any, Final
 import msgspec
 
 LOCK_KEY: Final = b"raftctl/lock"
+TTL_S: Final = 120.0
+"""Longer than a step ever goes without renewing the lock; short enough to wait for after a crash."""
 CLOCK_SKEW_S: Final = 15.0
 """Clocks are synchronised. Larger differences are caught by the compare-and-set."""
 _TEXT_MAX: Final = 300

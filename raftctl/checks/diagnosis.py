@@ -81,6 +81,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     etcd: Vitals = msgspec.field(default_factory=Vitals)
     run: RunSummary | None = None
     """The runbook that the cluster knows to be at work, or to have stopped."""
+    lock_left_s: float | None = None
+    """How long the lock of a running one lasts unless it is renewed; None: it cannot be read."""
     backup_problem: str = ""
     """What is wrong with the last recorded backup; empty: nothing."""
     settings: Mapping[int, NodeSettings | None] = {}

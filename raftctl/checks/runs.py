@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from raft_engine.common.run_record import LOCK_KEY, RunSummary
+from raft_engine.common.run_record import CLOCK_SKEW_S, LOCK_KEY, TTL_S, RunSummary
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
 from raftctl.cluster.models import Alarm, NodeStatus
 from raftctl.cluster.observation import Absence, Observation
-from raftctl.text import node_list
+from raftctl.text import human_seconds, node_list
 
 _OF_ITS_NODES: Final = frozenset(
     {"answers", "engine", "life", "links", "recovering", "lag", "needs-snapshot", "applying", "armed", "timers"}
@@ -19,6 +19,8 @@ _OF_THE_CLUSTER: Final = frozenset({"tolerance", "config-settled", "term-churn",
 """Rules of `doctor` that the steps of a run break for a while."""
 _ALARMS: Final = frozenset({"node_reverted", "not_admitted", "not_added", "removed"})
 _RULE: Final = "unfinished-runs"
+_LOCK_S_MAX: Final = TTL_S + 2 * CLOCK_SKEW_S
+"""One skew is added to every lock; the other is that between its writer and its reader."""
 
 
 def run_line(run: RunSummary, observed: Observation) -> str:
@@ -48,8 +50,7 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
     commands = facts.unfinished_runs.get(run.id)
     line = run_line(run, facts.now)
     if run.running and commands is None:
-        evidence = f"{line}; nothing to do, unless it was killed: that shows within about 2 minutes"
-        finding = Diagnosis(rule=_RULE, severity=Severity.INFO, evidence=evidence)
+        finding = _at_work(run, line, facts.lock_left_s)
     else:
         severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
         evidence = f"{line}; its process has ended" if run.running else line
@@ -60,6 +61,17 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
             fix += f"; if that is refused by now, or not wanted, give the run up: raftctl kv delete {LOCK_KEY.decode()}"
         finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)
     return [finding, *(one for one in found if one not in own)]
+
+
+def _at_work(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
+    """Return the finding about a run whose lock lasts another `left_s`."""
+    if left_s is not None and left_s > _LOCK_S_MAX:
+        evidence = f"{line}; its lock was dated by a wrong clock, and lasts another {human_seconds(left_s)}"
+        fix = f"wait for the run; only if its process is gone: {run.command} --override no-lock"
+        return Diagnosis(rule=_RULE, severity=Severity.WARN, evidence=evidence, fix=fix)
+    when = "when its lock expires" if left_s is None else f"within about {TTL_S / 60:g} minutes"
+    evidence = f"{line}; nothing to do, unless it was killed: that shows {when}"
+    return Diagnosis(rule=_RULE, severity=Severity.INFO, evidence=evidence)
 
 
 def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:

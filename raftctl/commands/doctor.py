@@ -38,7 +38,7 @@ from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
 from raftctl.runbook.journal import unfinished_runs
-from raftctl.runbook.takeover import current_run
+from raftctl.runbook.takeover import current_run, visible_lock
 from raftctl.session import Session
 from raftctl.text import printable
 from raftctl.views import cluster
@@ -108,6 +108,8 @@ def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
     entry = session.settings.context_or_none
     known = recall(session.settings.context_name or "") if session.settings.endpoints_are_of_context else None
     tokens = _own_tokens(session)
+    run = current_run(session, now)
+    lock = visible_lock(session, now) if run is not None and run.running else None
     return DoctorInput(
         before=before,
         now=now,
@@ -127,7 +129,8 @@ def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
         living_cluster=_living_cluster(session, now),
         unfinished_runs=_unfinished(session, now),
         etcd=vitals_of(session, now, only_judged=only_judged) if now.is_etcd else Vitals(),
-        run=current_run(session, now),
+        run=run,
+        lock_left_s=lock.left_s if lock is not None else None,
         backup_problem=_backup_problem(session, now),
         settings=settings,
         retired={} if now.is_etcd else Reports(now, "retired data", session.client.retired).found,

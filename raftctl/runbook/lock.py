@@ -29,7 +29,7 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.run_record import LOCK_KEY, Holder, Stage, decode_holder
+from raft_engine.common.run_record import LOCK_KEY, TTL_S, Holder, Stage, decode_holder
 from raftctl.checks.advice import TO_FINISH
 from raftctl.checks.findings import LockHolder
 from raftctl.client.interface import ClusterClient
@@ -38,8 +38,6 @@ from raftctl.errors import CtlError
 from raftctl.runbook.journal import RESUMABLE, find_run, has_journal, now_text
 from raftctl.text import human_seconds, printable
 
-TTL_S: Final = 120.0
-"""Longer than a step ever goes without renewing it; short enough to wait for after a crash."""
 _RENEW_AFTER_S: Final = TTL_S / 4
 _CLUSTER_UNWRITABLE: Final = frozenset(
     {

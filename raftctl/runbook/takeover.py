@@ -36,7 +36,7 @@ _NEED_A_QUORUM: Final = frozenset({"one-leader", "config-settled", "others-healt
 def current_run(session: Session, observed: Observation) -> RunSummary | None:
     """Return the run that is at work or has stopped; None if there is none, or nobody can say."""
     if observed.is_etcd:
-        held = _read(session, observed)
+        held = visible_lock(session, observed)
         run = held.holder.summary(observed.cluster_id, dt.datetime.now(dt.UTC)) if held is not None else None
     else:
         informed = [node.status for node in observed.nodes if node.status is not None and "run" in (node.raw or {})]
@@ -45,7 +45,8 @@ def current_run(session: Session, observed: Observation) -> RunSummary | None:
     return None if run is None or is_over(run.id) else run
 
 
-def _read(session: Session, observed: Observation) -> HeldLock | None:
+def visible_lock(session: Session, observed: Observation) -> HeldLock | None:
+    """Return the lock; None if it is free, or cannot be read."""
     if observed.is_etcd and not observed.quorum.reached:
         return None
     try:
@@ -63,7 +64,7 @@ class Takeover(msgspec.Struct, frozen=True):
 
 def plan_run(session: Session, runbook: Runbook, observed: Observation) -> tuple[Plan, Sequence[Finding], Takeover | None]:
     """Return the plan, its rules after `--override`, and the run that it finishes, if any."""
-    held = _read(session, observed)
+    held = visible_lock(session, observed)
     holder = held.blocking(observed.cluster_id) if held is not None and observed.quorum.reached else None
     earlier = _earlier(session, runbook, observed, held)
     fresh = None

@@ -94,6 +94,16 @@ def test_status_and_doctor_name_a_run_in_place_of_its_steps(cluster, raftctl, ki
     assert "to finish it: raftctl rejoin-node 3" in raftctl("rolling-restart --yes -o json", code=5).error["hint"]
 
 
+def test_doctor_says_how_long_a_lock_from_a_wrong_clock_lasts(cluster, raftctl, killer):
+    dies(killer, REJOIN, "after node/wipe")
+    cluster.rewrite_lock(expires_at="2999-01-01T00:00:00Z")
+    (finding,) = raftctl("doctor -o json", code=10).data["findings"]
+    assert "2 minutes" not in finding["evidence"]
+    assert "its lock was dated by a wrong clock, and lasts another" in finding["evidence"]
+    raftctl(f"{finding['fix'].rpartition(': raftctl ')[2]} {YES}")
+    assert is_rebuilt(cluster)
+
+
 def test_doctor_says_how_to_give_up_a_run_that_cannot_be_repeated(cluster, raftctl, killer):
     dies(killer, REJOIN, "after node/wipe")
     expire(cluster)
