@@ -108,8 +108,10 @@ class Command(Terminal):
 
     @property
     def asks_foreign(self):
-        """Whether the only endpoint that it was given belongs to the other cluster."""
-        return self.world.foreign is not None and self.options.get("-e") == [self.world.foreign.url]
+        """Whether, of the endpoints that it was given, perhaps only one of the other cluster answers."""
+        urls = self.options.get("-e", [])
+        is_named = self.world.foreign is not None and self.world.foreign.url in urls
+        return is_named and (len(urls) == 1 or not self.is_quiet)
 
     @property
     def confirmation(self):
