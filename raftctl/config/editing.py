@@ -19,7 +19,7 @@ import tomlkit.container
 import tomlkit.items
 
 from raftctl.config.file import ConfigFile, ContextEntry, no_such_context, parse, text_of
-from raftctl.config.known_clusters import remember
+from raftctl.config.known_clusters import unbind
 from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import config_path
 from raftctl.errors import CtlError
@@ -47,7 +47,7 @@ def _editing(name: str, *, forgets: bool = True, may_be_new: bool = False) -> It
             raise no_such_context(name, config)
         yield path, text, config
     if forgets:
-        remember(name, None)
+        unbind(name)
 
 
 def use_context(name: str) -> None:

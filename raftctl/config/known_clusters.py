@@ -35,17 +35,13 @@ class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
     peers: dict[int, tuple[str, ...]] = {}
 
 
-_FORGOTTEN: Final = KnownCluster("", "", {})
-"""Hides an entry of version 0.2, which may belong to a context of another file."""
-
-
 def recall(context: str) -> KnownCluster | None:
     """Return the cluster that a context has reached."""
     known = _read()
     found = known.get(_key(context))
     if found is None and context in known and _has_endpoint_in(context, known[context]):
         return known[context]
-    return None if found == _FORGOTTEN else found
+    return found if found is not None and found.id else None
 
 
 def known_members() -> list[list[str]]:
@@ -53,16 +49,25 @@ def known_members() -> list[list[str]]:
     return [list(cluster.nodes) for cluster in _read().values()]
 
 
-def remember(context: str, cluster: KnownCluster | None) -> None:
-    """Keep the cluster of a context; None: forget it."""
+def unbind(context: str) -> None:
+    """Let a context reach any cluster. The URLs of the members stay known until it does: one of
+    them may have lost its disk, and must not begin a second cluster.
+
+    The entry without an id also hides one of version 0.2, which may belong to a context of another
+    file.
+    """
+    known = _read()
+    if (found := known.get(_key(context)) or known.get(context)) is not None:
+        remember(context, KnownCluster("", "", found.nodes))
+
+
+def remember(context: str, cluster: KnownCluster) -> None:
+    """Keep the cluster of a context."""
     key, path = _key(context), state_path() / _FILE
-    if cluster is None and context in _read():
-        cluster = _FORGOTTEN
     if _read().get(key) == cluster:
         return
     with exclusive(path), contextlib.suppress(OSError):
-        known = _read() | {key: cluster}
-        replace_file(path, msgspec.json.encode({name: one for name, one in known.items() if one is not None}))
+        replace_file(path, msgspec.json.encode(_read() | {key: cluster}))
 
 
 def _key(context: str) -> str:

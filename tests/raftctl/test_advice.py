@@ -42,8 +42,10 @@ def test_blank_node_at_another_address_is_given_that_first(cluster, raftctl):
     assert fixes(raftctl, "life")[0].endswith(f"raftctl member set-address 3=127.0.0.1:9303,{url(3)}")
 
 
-def test_member_that_lost_its_disk_is_not_made_a_second_cluster(cluster, raftctl):
+@pytest.mark.parametrize("then", ["status", "context use demo"])
+def test_member_that_lost_its_disk_is_not_made_a_second_cluster(cluster, raftctl, then):
     raftctl("status")
+    raftctl(then)
     cluster.lose(3)
     cluster.nodes[3] |= {"cluster_id": "", "membership": {}}
     assert raftctl(f"init -e {url(3)} -o json", code=5).error["rule_ids"] == ["no-living-cluster"]
