@@ -31,6 +31,7 @@ from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.deadline import Deadline, TimeoutMeaning, timeout_meaning_of
 from raftctl.errors import CtlError, ExitCode
+from raftctl.output.aiming import SHOW_USERS_TEXT
 from raftctl.output.prompt import Tier, check_name, confirm
 from raftctl.output.render import Output
 from raftctl.text import expiry, for_shell, printable
@@ -300,6 +301,7 @@ class Invocation:
         self.session.settings.check()
         self.session.timeout_meaning = timeout_meaning_of(function)
         self.session.command = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
+        self.session.output.shows_users_text = self.session.command.startswith(SHOW_USERS_TEXT)
         signals.allow_interrupts()
         session = self.session
 

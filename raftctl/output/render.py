@@ -15,8 +15,9 @@ from raftctl import signals
 from raftctl.config.settings import ColorChoice, OutputFormat, Settings
 from raftctl.errors import CtlError
 from raftctl.output import document, streams
-from raftctl.output.folding import folded
-from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, paint, plain, widened
+from raftctl.output.aiming import aimed, aimed_fields
+from raftctl.output.folding import Verbatim, folded
+from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, paint, plain, widened, with_texts
 from raftctl.text import printable
 
 View = Sequence[Table | str]
@@ -31,6 +32,8 @@ class Page(NamedTuple):
     names: Sequence[str] = ()
 
 
+_QUOTED: Final = ("| ", "$ ")
+"""The beginning of a line that a runbook's command printed, or that is such a command."""
 _MARK: Final = "the items"
 _UNFOLDED: Final = 100_000
 """The width of a pipe."""
@@ -50,6 +53,8 @@ class Output:
         """A change was sent: the exit code must report its outcome, whatever happens to the
         output.
         """
+        self.shows_users_text = False
+        """The result has keys, values or recorded lines, which stay as they are."""
         self._lost_by: streams.OutputLostError | None = None
 
     # -- data --------------------------------------------------------------------------------------
@@ -145,18 +150,27 @@ class Output:
         """Write a document for each item; without an indent, on one line."""
         name, at = self._settings.context_name, document.now()
         whole = (document.document(kind, name, item, self.warnings, at) for item in items)
+        if not self.shows_users_text:
+            whole = (aimed_fields(one, self._settings) for one in whole)
         self._write("".join(document.as_text(one, indent=indent) + "\n" for one in whole))
 
     def _drawn(self, part: Table | str, stream: TextIO) -> str:
         if isinstance(part, str):
-            return _fitted(part, stream)
+            return _fitted(self._aimed(part), stream)
+        if not self.shows_users_text:
+            part = with_texts(part, self._aimed)
         if not stream.isatty():
             return drawn(part, _UNFOLDED, color=True) if self._colors(stream) else plain(part)
         return drawn(part, terminal_columns(stream), color=self._colors(stream))
 
     def prose(self, text: str, indent: str = "  ") -> str:
         """Return a sentence for a view, folded with this indent. `text` must be printable."""
-        return _fitted(text, sys.stdout, indent)
+        return _fitted(self._aimed(text), sys.stdout, indent)
+
+    def _aimed(self, text: str) -> str:
+        """Return a line with this command's `-c` or `-e` in the commands that it recommends."""
+        is_ours = not (self.shows_users_text or isinstance(text, Verbatim) or text.lstrip().startswith(_QUOTED))
+        return aimed(text, self._settings) if is_ours else text
 
     def line(self, text: str, tone: Tone = Tone.PLAIN) -> str:
         """Return a coloured line for a view. `text` must be printable."""
@@ -218,9 +232,10 @@ class Output:
         terminal.
         """
         if self._settings.output not in {OutputFormat.JSON, OutputFormat.JSONL} or sys.stderr.isatty():
-            _write_stderr(_fitted(text, sys.stderr))
+            _write_stderr(_fitted(self._aimed(text), sys.stderr))
 
     def warn(self, text: str) -> None:
+        text = aimed(text, self._settings)
         self.warnings.append(printable(text))
         if self.for_people and not self._settings.flags.quiet:
             _write_stderr(self._labelled("warning:", Tone.WARN, text))
@@ -231,7 +246,7 @@ class Output:
 
     def error(self, error: CtlError) -> None:
         """Print `error:` and `hint:`, or a document with `-o json`."""
-        output = self._settings.output_of_errors
+        output, error.hint = self._settings.output_of_errors, aimed(error.hint, self._settings)
         if output in {OutputFormat.JSON, OutputFormat.JSONL}:
             indent = 2 if output is OutputFormat.JSON else None
             context = self._settings.flags.context or (
@@ -263,7 +278,7 @@ class Output:
 
 def _fitted(text: str, stream: TextIO, indent: str | None = None) -> str:
     """Return text for a stream: folded on a terminal, unless a runbook's command printed it, or it is one."""
-    is_folded = stream.isatty() and not text.lstrip().startswith(("| ", "$ "))
+    is_folded = stream.isatty() and not text.lstrip().startswith(_QUOTED)
     return folded(text, terminal_columns(stream), indent) if is_folded else text
 
 

@@ -14,7 +14,7 @@ from tests.operator.procedures import SURE
 
 COMMANDS_MAX = 10
 ROUNDS_MAX = 16
-_COMMAND = re.compile(r"raftctl ((?:[a-z][\w-]*)(?: (?:--?[\w-]+|[\w./:=,'-]*\w'?))*)")
+_COMMAND = re.compile(r"raftctl ((?:-c \w+ )?)((?:[a-z][\w-]*)(?: (?:--?[\w-]+|[\w./:=,'-]*\w'?))*)")
 _PROSE = re.compile(r",? (?:or|unless|continues|finishes|undoes|writes|shows|starts|adds|lists|then|as|and) .*")
 _ONLY_LOOKS = ("status", "doctor", "watch", "top", "nodes", "runs list", "runs show", "context show", "context list")
 
@@ -69,8 +69,8 @@ class Operator:
             if (found := re.search(words, advice)) and act(self, node, found):
                 self.world.note(f"  the operator follows: {advice}")
                 return True
-        for text in () if "refused at present" in advice else _COMMAND.findall(advice):
-            line = _PROSE.sub("", text)
+        for options, text in () if "refused at present" in advice else _COMMAND.findall(advice):
+            line = f"{_PROSE.sub('', text)} {options}".rstrip()
             state = (line, self.world.illness(), self.world.disturbances, len(self.world.engines()))
             if line.startswith((*_ONLY_LOOKS, "recover plan")) or re.search(r"\b[A-Z]+\b", line) or state in self._tried:
                 continue

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 
+from raftctl.output.aiming import LOCAL
 from tests.operator.command import Command
 from tests.operator.drawing import is_long
 from tests.operator.kernel import kernel
@@ -16,6 +17,10 @@ PATIENCE_S = 4000.0
 """Longer than any limit of a command."""
 _REFUSALS = frozenset({2, 3, 5, 12, 13, 20})
 _SAYS_UNCHANGED = re.compile(r"nothing was (changed|done)\b(?! now)")
+_UNAIMED = re.compile(
+    r"raftctl (?:rejoin-node|replace-node|member|transfer-leader|elect|drain|init|doctor)\b(?!.* -[ce] ).*"
+)
+_ADVICE_FIELD = re.compile(r'"(?:hint|fix)": "([^"]*)')
 _MAY_BE_IN_PART = frozenset({"rolling-restart", "runbook run", "backup restore", "retired remove", "member add"})
 """Their steps stand each by itself, and stay when a later one is refused."""
 _ORDER_OF_CONFIRMATIONS = ("", "yes", "name")
@@ -126,6 +131,10 @@ def _judge_output(world, command):
         world.fail("secret", f"{command} prints a token")
     if command.code == 14 and command.name != "backup verify" and "damaged.raftbackup" not in str(command):
         world.fail("untrue", f"{command} reports damage, and there is none")
+    advice = "\n".join(_ADVICE_FIELD.findall(text)) if command.option("-o") in {"json", "jsonl"} else text
+    is_aimed = (command.has("-e") or command.has("-c")) and not command.name.startswith((*LOCAL, "history"))
+    if is_aimed and (found := _UNAIMED.search(advice)):
+        world.fail("bad advice", f"{command} recommends {found[0]} for the current context")
     if command.option("-o") != "json" or command.code in {KILLED, 130} or command.name in {"watch", "top", "help"}:
         return
     try:

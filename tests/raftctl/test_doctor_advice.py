@@ -455,7 +455,7 @@ def test_a_copied_machine_that_is_no_member_s_gets_an_id_of_its_own(cluster, raf
     assert f"{url(4)} answers as a second node 2, besides {url(2)}" == finding["evidence"]
     Operator(cluster, raftctl).follow(finding["fix"], 4)
     [finding] = [one for one in raftctl("doctor -o json", *endpoints, code=10).data["findings"] if one["severity"] != "info"]
-    assert f"raftctl member add 4=127.0.0.1:9204,{url(4)}" == finding["fix"]
+    assert f"raftctl -e {','.join(endpoints[1::2])} member add 4=127.0.0.1:9204,{url(4)}" == finding["fix"]
 
 
 def test_an_endpoint_that_may_be_another_name_of_a_silent_member_is_not_called_retired(cluster, raftctl):

@@ -229,7 +229,7 @@ def test_a_write_that_a_proxy_gave_up_may_have_been_carried_out(cluster, raftctl
 def test_a_read_that_is_not_answered_in_time_says_what_to_check(cluster, raftctl):
     cluster.answers("/v1/kv/colour", *[httpx.ReadTimeout("slow")] * 9, method="GET")
     error = raftctl(f"kv get colour -e {url(1)} --timeout 0 -o json", code=4).error
-    assert "are the nodes running? see: raftctl status" == error["hint"]
+    assert f"are the nodes running? see: raftctl -e {url(1)} status" == error["hint"]
 
 
 # -- long lists ------------------------------------------------------------------------------------

@@ -302,9 +302,9 @@ def test_a_learner_without_its_disk_is_readmitted(cluster, raftctl):
 def test_doctor_of_one_unknown_empty_node_names_the_other_members_first(cluster, raftctl):
     lose_disk(cluster, 3)
     fix = raftctl(f"doctor -e {url(3)} -o json", code=11).data["findings"][0]["fix"]
-    assert fix.index("raftctl doctor -e URL") < fix.index("raftctl init")
+    assert fix.index("raftctl doctor -e URL") < fix.index(f"raftctl -e {url(3)} init")
 
 
 def test_a_refusal_for_lack_of_a_cluster_leaves_the_advice_to_doctor(cluster, raftctl):
     lose_disk(cluster, 3)
-    assert raftctl(f"transfer-leader -e {url(3)} -o json", code=11).error["hint"] == "see: raftctl doctor"
+    assert raftctl(f"transfer-leader -e {url(3)} -o json", code=11).error["hint"] == f"see: raftctl -e {url(3)} doctor"

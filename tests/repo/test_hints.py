@@ -11,13 +11,12 @@ from typing import Any
 
 from raft_engine.commands.program import make_parser
 from raftctl.cli.app import whole_tree
+from raftctl.output.aiming import PROSE
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMAND = re.compile(r"raftctl ([^;:,()\n\"'`|…]+)")
 """Up to what ends a command in a sentence."""
 ENGINE_COMMAND = re.compile(COMMAND.pattern.replace("raftctl", "raft-engine"))
-VERBS = {"management", "cannot", "ended", "has", "of", "works"}
-"""Words behind the name of the program where it is the subject of a sentence."""
 
 
 def texts(tree: ast.Module) -> Iterator[str]:
@@ -43,7 +42,7 @@ def hints(command: re.Pattern[str] = COMMAND) -> list[tuple[str, str]]:
             if command.search(source):
                 for text in texts(ast.parse(source)):
                     found |= {(path.relative_to(ROOT).as_posix(), line.strip()) for line in command.findall(text)}
-    return sorted((file, line) for file, line in found if re.match("-|[a-z]", line) and line.split()[0] not in VERBS)
+    return sorted((file, line) for file, line in found if re.match("-|[a-z]", line) and line.split()[0] not in PROSE)
 
 
 def test_every_command_that_a_message_names_can_be_typed():
