@@ -11,7 +11,15 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.health import QUORUM_SILENT_MS_MAX
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
-from raftctl.checks.recovery_advice import RESTORE_ALL, is_retired, to_add, to_begin, to_move, to_restore_quorum
+from raftctl.checks.recovery_advice import (
+    FOR_SILENT_LEADER,
+    RESTORE_ALL,
+    is_retired,
+    to_add,
+    to_begin,
+    to_move,
+    to_restore_quorum,
+)
 from raftctl.cluster import quorum
 from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
 from raftctl.config.endpoint_url import host_and_port
@@ -38,6 +46,8 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
         living = facts.living_cluster
         evidence = "the cluster is not initialised" if living is None else f"only empty nodes were polled; {living.measured}"
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=f"{''.join(wrong)}{to_begin(facts)}")
+    elif doubt := observed.doubt_of_lost_leader:
+        yield Diagnosis(severity=Severity.WARN, evidence=doubt, fix=FOR_SILENT_LEADER)
     elif sure:
         evidence = f"{leaderless}; {node_list(sure)} could win an election"
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=f"raftctl elect --node {sure[0]}")

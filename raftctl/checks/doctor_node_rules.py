@@ -66,16 +66,18 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _to_reach(facts: DoctorInput, node: NodeReport) -> str:
-    """A node that moved is found once its new address is named."""
+    """A node that moved is found once its new address is named. Without `-c`, `-e` would drop the
+    context's certificates and token.
+    """
     start = "start its process (raftctl dev up)" if facts.is_local else "start its process"
     fix = f"{start}, restart it if it hangs, or unblock {node.management}"
     if not facts.is_local and facts.now.role(node.node_id) == "voter" and facts.now.quorum.reached:
         fix += f"; if its machine is gone for good: raftctl replace-node {node.node_id} --with URL"
-    others = [f" -e {quote(other.management)}" for other in facts.now.nodes if other.status is not None]
+    others = dict.fromkeys(f" -e {quote(other.management)}" for other in facts.now.nodes if other.status is not None)
     scheme = "https" if node.management.startswith("https:") else "http"
-    return (
-        f"{fix}; if it has another address now: raftctl -e {scheme}://ITS-ADDRESS{''.join(others)} doctor" if others else fix
-    )
+    context = f"-c {quote(facts.context)} " if facts.context is not None else ""
+    search = f"raftctl {context}-e {scheme}://ITS-ADDRESS{''.join(others)} doctor"
+    return f"{fix}; if it has another address now: {search}" if others else fix
 
 
 def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -118,7 +120,8 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
     start begins like this.
 
     Without a leader only an address mismatch can be detected. So it is for the leader itself, which
-    replicates from any address, while its followers need the right one for their reads.
+    replicates from any address, while its followers need the right one for their reads. A
+    management URL that is out of date stops no replication, but clients are sent there.
     """
     observed = facts.now
     leader = observed.leader
@@ -149,6 +152,10 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
             evidence = f"its peers use the address {known.raft}; the node advertises {status.advertised.raft}"
             severity = Severity.WARN if leader is None else Severity.INFO
             yield Diagnosis(severity=severity, node=node, evidence=evidence, fix=_move_back(facts, known, status))
+        elif not moved and (stale := observed.stale_url(node)) is not None:
+            evidence = f"the membership names it at {stale}; the node advertises {status.advertised.management}"
+            fix = f"raftctl member set-address {quote(f'{node}={known.raft},{status.advertised.management}')}"
+            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
 
 
 def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> str:

@@ -47,11 +47,14 @@ _ORDER = list(Condition)
 
 
 class Check(msgspec.Struct, frozen=True):
-    """`condition`: the condition of the cluster by this check alone."""
+    """`condition`: the condition of the cluster by this check alone. `is_unknown`: it could not be
+    checked, and `condition` is the worst that may be so.
+    """
 
     name: str
     condition: Condition
     measured: str
+    is_unknown: bool = False
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -86,8 +89,8 @@ def _leader(observed: Observation) -> Check:
     if leader is None and observed.quorum.unknown:
         return _check("leader", False, f"no polled node leads (latest term {observed.term})")
     if leader is None:
-        measured = observed.doubt_of_lost_quorum or f"no node leads (latest term {observed.term})"
-        return _check("leader", False, measured, Condition.NO_QUORUM)
+        doubt = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
+        return Check("leader", Condition.NO_QUORUM, doubt or f"no node leads (latest term {observed.term})", bool(doubt))
     dissent = [
         status.node_id
         for status in observed.statuses
@@ -148,7 +151,8 @@ def _replication(observed: Observation) -> Check:
     """The lag of an unreachable node is unknown: it may have lost everything."""
     leader = observed.leader
     if leader is None:
-        return _check("replication", False, "unknown: no node leads")
+        is_followed = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
+        return _check("replication", False, f"unknown: {'the leader does not answer' if is_followed else 'no node leads'}")
     ill: list[str] = []
     lags: list[int] = []
     for node_id, target in (leader.replication or {}).items():

@@ -19,6 +19,10 @@ from raftctl.text import node_list
 
 _NO_QUORUM: Final = "re-adding it empty needs a quorum of the other voters, which is not up; if a majority is destroyed: raftctl recover plan"
 
+FOR_SILENT_LEADER: Final = (
+    "if it has just failed, they elect another one by themselves; if this lasts, it leads, and only its endpoint is "
+    "out of reach from here"
+)
 TO_RESTORE_ETCD: Final = "raftctl backup restore --from-survivor, which runs etcdutl and shows its plan first"
 IF_ALL_CORRUPT: Final = "if no majority has sound data: raftctl backup restore FILE"
 RESTORE_ALL: Final = 'restore a backup (docs/disaster.md, "Everything is gone")'
@@ -141,12 +145,10 @@ def no_leader(observed: Observation) -> tuple[str, str]:
     if not quorum.reached:
         text = f"no node leads: {quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
         return text, f"no election can succeed without a quorum: {to_restore_quorum(observed)}; see: raftctl doctor"
+    if doubt := observed.doubt_of_lost_leader:
+        return f"no node that answers leads; {doubt}", f"{FOR_SILENT_LEADER}; see: raftctl doctor"
     if observed.is_etcd:
         return "no node leads", "members of etcd elect a leader by themselves; if none does, check their logs and links"
-    named = next((status.leader for status in observed.statuses if status.term == observed.term and status.leader), None)
-    if named is not None and observed.status(named) is None:
-        text = f"no node that answers leads; the others follow node {named}, which does not answer"
-        return text, "is it reachable from here? see: raftctl doctor; raftctl elect --node N starts an election"
     moved = [status for status in observed.statuses if observed.moved_from(status.node_id) is not None]
     if moved and not _has_quorum_in_place(observed):
         numbers = node_list([status.node_id for status in moved])

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from raftctl.cluster.models import Membership, NodeStatus, Replication, index_of
+from raftctl.config.endpoint_url import host_and_port
 
 ALL_NODES: Final[Container[int]] = range(1 << 64)
 """Every node id, and 0 for an endpoint without a known id. For a poll whose result may refuse an
@@ -165,15 +166,26 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return leader if all(status.leader == leader.node_id for status in followed) else None
 
     @property
-    def doubt_of_lost_quorum(self) -> str:
-        """Why writes may be possible although too few voters answer; empty if nothing suggests it. A
-        follower forgets its leader after an election timeout, so only endpoints may be out of reach.
+    def _silent_leader(self) -> int | None:
+        """The node that is followed in the latest term, if it does not answer. A follower forgets its
+        leader after an election timeout, so it has just failed, or only its endpoint is out of reach.
         """
         followed = {status.leader for status in self.statuses if status.state == "follower" and status.term == self.term}
-        silent = [node_id for node_id in followed if node_id is not None and self.status(node_id) is None]
-        if not silent or not self.quorum.is_lost:
+        return next((node_id for node_id in followed if node_id is not None and self.status(node_id) is None), None)
+
+    @property
+    def doubt_of_lost_leader(self) -> str:
+        """Why a quorum may have a leader although none answers; empty if nothing suggests it."""
+        if self.leader is not None or self._silent_leader is None or not self.quorum.reached or self.quorum.unknown:
             return ""
-        return f"leader {silent[0]} does not answer but still has a follower, so writes may be possible"
+        return f"the others follow node {self._silent_leader}, which does not answer"
+
+    @property
+    def doubt_of_lost_quorum(self) -> str:
+        """Why writes may be possible although too few voters answer; empty if nothing suggests it."""
+        if self._silent_leader is None or not self.quorum.is_lost:
+            return ""
+        return f"leader {self._silent_leader} does not answer but still has a follower, so writes may be possible"
 
     @functools.cached_property
     def view(self) -> NodeStatus | None:
@@ -251,6 +263,18 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """The raft address that its peers use, if the node itself advertises another one."""
         known = self.membership.nodes.get(node_id)
         return known.raft if known is not None and self.listens_elsewhere(node_id, known.raft) else None
+
+    def stale_url(self, node_id: int) -> str | None:
+        """The management URL in the membership, if the node advertises another one and was not reached
+        at this. A tunnel or balancer changes neither.
+        """
+        known, report = self.membership.nodes.get(node_id), self.report(node_id)
+        if known is None or report is None or report.status is None:
+            return None
+        stored, own = host_and_port(known.management), host_and_port(report.status.advertised.management)
+        if stored is None or own is None or stored == host_and_port(report.management):
+            return None
+        return known.management if _are_apart(f"{stored[0]}:{stored[1]}", f"{own[0]}:{own[1]}") else None
 
     def listens_elsewhere(self, node_id: int, raft: str) -> bool:
         """Whether it answers, and advertises a raft address that is certainly not this one."""

@@ -9,7 +9,7 @@ import msgspec
 
 from raft_engine.common.run_record import RunSummary
 from raftctl.checks.advice import workable
-from raftctl.checks.health import Health
+from raftctl.checks.health import Check, Health
 from raftctl.checks.runs import is_planned, run_line
 from raftctl.cluster.models import LogId, NodeStatus, Replication
 from raftctl.cluster.observation import NodeReport, Observation, Quorum
@@ -154,7 +154,8 @@ def nodes_table(observed: Observation, *, wide: bool) -> Table:
 def _node_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:
     status = node.status
     row: list[Cell | str] = [*_node_cells(observed, node), observed.role(node.node_id), _state(observed, node)]
-    row += [node.management, node.raft or "-"]
+    stale = observed.stale_url(node.node_id or 0)
+    row += [node.management + (f" (stored: {printable(stale)})" if stale else ""), node.raft or "-"]
     row.append(status.version if status is not None else "-")
     if wide:
         row += [status.incarnation, status.cluster_id] if status is not None else ["-", "-"]
@@ -178,7 +179,7 @@ def headline(observed: Observation) -> str:
     who = (
         f"node {leader.node_id} leads term {leader.term}"
         if leader is not None
-        else f"no leader (latest term {observed.term})"
+        else observed.doubt_of_lost_leader or f"no leader (latest term {observed.term})"
     )
     if not quorum.voters:
         return f"Cluster {printable(observed.cluster)}: {who}, not initialised"
@@ -260,11 +261,12 @@ def node_names(observed: Observation) -> list[int]:
 def health_table(health: Health) -> Table:
     return Table(
         [Column("CHECK"), Column("RESULT"), Column("MEASURED")],
-        [
-            [check.name, Cell(check.condition.value, condition_tone(check.condition)), check.measured]
-            for check in health.checks
-        ],
+        [[check.name, _result(check), check.measured] for check in health.checks],
     )
+
+
+def _result(check: Check) -> Cell:
+    return Cell("unknown", Tone.WARN) if check.is_unknown else Cell(check.condition.value, condition_tone(check.condition))
 
 
 def condition_tone(condition: str) -> Tone:

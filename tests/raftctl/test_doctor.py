@@ -500,7 +500,7 @@ def test_nodes_are_not_reported_as_silent_to_a_caller_without_a_token(cluster, r
 def test_a_node_that_may_have_moved_is_looked_for_with_its_own_scheme(scheme):
     node, other = (Mock(management=f"{scheme}://n{number}:9101") for number in (1, 2))
     assert f"raftctl -e {scheme}://ITS-ADDRESS -e {other.management} doctor" in _to_reach(
-        Mock(now=Mock(nodes=[other])), node
+        Mock(now=Mock(nodes=[other]), context=None), node
     )
 
 

@@ -1,0 +1,104 @@
+"""What is said when endpoints are out of reach, and the nodes behind them may be well."""
+
+from __future__ import annotations
+
+import itertools
+import shlex
+
+import pytest
+
+from raftctl.commands import doctor
+from tests.raftctl.fake_cluster import REFUSED, node_of, url
+
+FOLLOWED = "the others follow node 1, which does not answer"
+ELSEWHERE = 9
+
+
+@pytest.fixture(autouse=True)
+def _at_once(monkeypatch):
+    monkeypatch.setattr(doctor, "_POLL_AGAIN_S", 0.0)
+
+
+def findings(raftctl, options=""):
+    return {one["rule"]: one for one in raftctl(f"{options} doctor -o json", code=None).data["findings"]}
+
+
+def forward(cluster, *nodes):
+    """Let the port `ELSEWHERE` lead to these nodes in turn, also if their own ports are closed."""
+    turns, answer = itertools.cycle(nodes), cluster._answer
+
+    def forwarded(request):
+        if node_of(request) != ELSEWHERE:
+            return answer(request)
+        node = next(turns)
+        request.url = request.url.copy_with(port=9100 + node)
+        down, cluster.down = cluster.down, {}
+        reply = answer(request)
+        cluster.down = down
+        reply.headers["x-raft-node"] = str(node)
+        return reply
+
+    cluster._answer = forwarded
+
+
+def name_only(raftctl, endpoint):
+    raftctl.config.write_text(f'current-context = "demo"\n[contexts.demo]\nendpoints = ["{endpoint}"]\n')
+
+
+@pytest.mark.parametrize(("command", "code"), [("status", 0), ("health", 11), ("doctor", 11), ("heartbeat", 11)])
+def test_a_leader_that_is_followed_is_not_called_missing(cluster, raftctl, clock, command, code):
+    cluster.down[1] = REFUSED
+    result = raftctl(command, code=code)
+    printed = " ".join((result.out + result.err).split())
+    assert FOLLOWED in printed
+    assert [] == [claim for claim in ("no leader (", "no node leads", "raftctl elect", "no_quorum") if claim in printed]
+
+
+def test_programs_get_the_released_condition_for_a_leader_that_does_not_answer(cluster, raftctl):
+    cluster.down[1] = REFUSED
+    check = raftctl("health -o json", code=11).data["checks"][0]
+    assert "no_quorum" in check.values()
+    assert FOLLOWED in check["measured"]
+
+
+def test_an_election_is_advised_once_the_followers_have_forgotten_their_leader(cluster, raftctl):
+    cluster.lead(None)
+    cluster.down[1] = REFUSED
+    assert findings(raftctl)["leader"]["fix"] == "raftctl elect --node 2"
+
+
+def test_the_advice_leads_from_a_moved_endpoint_to_a_corrected_membership(cluster, raftctl):
+    token = raftctl.config.with_name("token")
+    token.touch(0o600)
+    token.write_text("secret")
+    raftctl.config.write_text(f'{raftctl.config.read_text()}token-file = "{token}"\n')
+    cluster.down[1] = REFUSED
+    cluster.nodes[1]["advertised"]["management"] = url(ELSEWHERE)
+    forward(cluster, 1)
+    search = findings(raftctl)["answers"]["fix"].rpartition(": raftctl ")[2]
+    options = search.replace("http://ITS-ADDRESS", url(ELSEWHERE)).removesuffix(" doctor")
+    cluster.headers.clear()
+    (stale,) = findings(raftctl, options).values()
+    assert cluster.headers[0].get("authorization") == "Bearer secret"
+    assert (stale["node"], stale["severity"], url(1) in stale["evidence"]) == (1, "warn", True)
+    assert url(1) in raftctl(f"{options} member list").out
+    raftctl(f"{options} --yes", *shlex.split(stale["fix"][stale["fix"].index("member set-address") :]))
+    assert cluster.moved == {1: cluster.address(1) | {"management": url(ELSEWHERE)}}
+    assert findings(raftctl, options) == {}
+
+
+def test_a_member_behind_a_tunnel_has_not_moved(cluster, raftctl):
+    cluster.down[1] = REFUSED
+    forward(cluster, 1)
+    assert findings(raftctl, f"-e {url(ELSEWHERE)}") == {}
+
+
+def test_a_member_that_answers_at_its_stored_address_has_not_moved(cluster, raftctl):
+    cluster.nodes[1]["advertised"]["management"] = "http://10.0.0.1:8080"
+    assert findings(raftctl) == {}
+
+
+def test_a_balancer_is_named_once_in_the_search_for_a_node(cluster, raftctl):
+    cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
+    forward(cluster, 1, 2)
+    assert findings(raftctl, f"-e {url(ELSEWHERE)}")["answers"]["fix"].count(url(ELSEWHERE)) == 1
