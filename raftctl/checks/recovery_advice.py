@@ -173,9 +173,11 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> s
     lost = [node for node in down if _is_lost(observed, node)]
     ill = [node for node in down if node not in silent and node not in lost]
     had = "its old data directory" if len(silent) == 1 else "their old data directories"
-    parts = [f"start {node_list(silent)} with {had}"] if silent else []
-    if ill:
-        parts.append(f"fix {node_list(ill)} as raftctl doctor shows")
+    answering = [status for status in observed.statuses if status.node_id in ill]
+    parts = [_to_count_again(observed, status) for status in answering if status.stopped]  # the quickest way
+    if silent:
+        parts.append(f"start {node_list(silent)} with {had}")
+    parts += [_to_count_again(observed, status) for status in answering if not status.stopped]
     if lost:
         parts.append(
             f"restore the data directory of node {' or '.join(map(str, lost))} as it was when the node stopped, and restart its "
@@ -184,6 +186,21 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> s
     if silent or lost:
         parts.append("if a majority is destroyed: raftctl recover plan")
     return "; ".join(parts)
+
+
+def _to_count_again(observed: Observation, status: NodeStatus) -> str:
+    """For a voter that answers and has its data directory. `doctor` may have no finding of its own
+    about it, as that of a run takes their place.
+    """
+    node, why = status.node_id, observed.absence(status.node_id)
+    if status.fatal is not None:
+        return f"remove the cause of the failure of node {node}, and restart its process"
+    if status.stopped:
+        runs = [one.run for one in observed.statuses if one.run is not None and one.run.running and node in one.run.nodes]
+        return f"restart the process of node {node} to start its stopped engine{', unless a run is still at work' if runs else ''}"
+    if why is Absence.UNREACHED:
+        return f"check the link from the leader to node {node}"
+    return f"node {node} {why}, see raftctl status"
 
 
 def _is_lost(observed: Observation, node: int) -> bool:

@@ -48,6 +48,7 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
         return list(found)
     own = [one for one in found if _is_step(facts, run, one) or (one.rule == _RULE and run.id in one.evidence)]
     commands = facts.unfinished_runs.get(run.id)
+    others = [one for one in found if one not in own]
     line = run_line(run, facts.now)
     if run.running and commands is None:
         finding = _at_work(run, line, facts.lock_left_s)
@@ -55,12 +56,15 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
         severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
         evidence = f"{line}; its process has ended" if run.running else line
         fix = ", or: ".join(commands or [run.command])
+        if not commands and facts.now.quorum.is_lost and not facts.now.absences.keys() <= {*run.nodes}:
+            fix = f"once there is a quorum: {fix}"  # without one, only a run that alone took it away is taken over
+            return [*others, Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)]
         if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
             fix += f"; if the run's driver cannot, start {node_list(silent)} first"
         elif not commands and severity is Severity.WARN and not facts.now.is_etcd:
             fix += f"; if that is refused by now, or not wanted, give the run up: raftctl kv delete {LOCK_KEY.decode()}"
         finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)
-    return [finding, *(one for one in found if one not in own)]
+    return [finding, *others]
 
 
 def _at_work(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:

@@ -136,6 +136,14 @@ class Operator:
         machine.start_engine()
         return True
 
+    def restart(self, node, found):
+        machine = self.world.machine(int(found[1]))
+        if any(not first.has_ended for first in self.world.runs.values() if first is machine.stopped_by) and found[2]:
+            return False
+        machine.stop()
+        machine.start()
+        return True
+
     def save_backup(self, node, found):
         world = self.world
         if world.illness():
@@ -170,6 +178,7 @@ class Operator:
 
 
 BY_HAND = {
+    r"restart the process of node (\d+) to start its stopped engine(, unless)?": Operator.restart,
     r"(?:start|bring back) nodes? [\d, and]*\d": Operator.start,
     r"(?:^|first: )start its process": Operator.start,
     r"^start its process(?=,)": Operator.start_empty,

@@ -12,7 +12,7 @@ from raft_engine.common.run_record import LOCK_KEY, decode_holder
 from raftctl.runbook.journal import read_runs, runs_path
 from raftctl.runbook.lock import TTL_S
 from raftctl.session import Session
-from tests.raftctl.fake_cluster import problem
+from tests.raftctl.fake_cluster import REFUSED, problem
 from tests.raftctl.killing import Killer
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
@@ -113,6 +113,24 @@ def test_doctor_says_how_to_give_up_a_run_that_cannot_be_repeated(cluster, raftc
     fix = raftctl("doctor -o json", code=10).data["findings"][0]["fix"]
     raftctl(fix.rpartition(": raftctl ")[2])
     raftctl("doctor")
+
+
+def test_doctor_begins_with_the_stopped_engine_that_a_quorum_lacks(cluster, raftctl, killer):
+    dies(killer, REJOIN, "after node/stop-raft")
+    expire(cluster)
+    cluster.elect(None, 2)
+    cluster.down[1] = REFUSED
+    fixes = {one["rule"]: one["fix"] for one in raftctl("doctor -o json", code=11).data["findings"]}
+    assert next(iter(fixes.values())).startswith("restart the process of node 3 to start its stopped engine; start node 1")
+    assert fixes["unfinished-runs"] == "once there is a quorum: raftctl rejoin-node 3"
+    assert [] == [fix for fix in fixes.values() if "doctor shows" in fix]
+
+
+def test_doctor_does_not_interrupt_a_run_for_a_quorum(cluster, raftctl, killer):
+    dies(killer, REJOIN, "after node/stop-raft")
+    cluster.elect(None, 2)
+    cluster.down[1] = REFUSED
+    assert "stopped engine, unless a run is still at work" in raftctl("doctor -o json", code=11).data["findings"][0]["fix"]
 
 
 def test_a_fault_beside_the_run_is_reported(cluster, raftctl, killer):
