@@ -63,6 +63,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     has_two_polls: bool = True
     context: str | None = None
     endpoints: Sequence[str] = ()
+    are_endpoints_typed: bool = False
+    """Whether they come from an option or a variable, even if a context is named, too."""
     clocks: Mapping[int, Clock] = {}
     token_path: str = ""
     token_mode: int | None = None

@@ -216,13 +216,15 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
     missing = [node for place, node in members.items() if place not in named and node not in reached]
     missing = [] if facts.now.is_etcd else missing  # the context remembers its members
     retired = [node.management for node in facts.now.nodes if is_retired(facts.now, node)]
-    if facts.context is None:
+    if facts.context is None or facts.are_endpoints_typed:
         if retired:
             verbs = "does not answer, and is" if len(retired) == 1 else "do not answer, and are"
             evidence = f"{listed(retired)} {verbs} no member's address: removed, or moved"
             yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix="name the members: raftctl nodes lists them")
     elif missing or retired:
         parts = [f"lacks {node_list(sorted(missing))}"] if missing else []
+        if missing and named.isdisjoint(members):  # which ones it reaches may be the choice of a balancer
+            parts = ["names no member's own address"]
         parts += (
             [f"names {listed(retired)}, which {'is' if len(retired) == 1 else 'are'} silent and no member's address"]
             if retired

@@ -75,13 +75,16 @@ class Discovery:
         via = self._through_balancers(answers)
         members = _members(answers.values())
         homes, found = _ids_by_url(members), _found(answers.values())
+        needless = [url for url, node_id in homes.items() if node_id in found and url not in self.endpoints]
+        answers = {url: answer for url, answer in answers.items() if url not in needless or not _is_silent(answer)}
         self._add_to_inventory(members)
         if self._http.has_time and _silent_leader(answers, members) is not None:
             known = [url for url, answer in answers.items() if not _is_silent(answer)]
             again = self._ask_all(
                 [url for url in known if url not in via], self._http.poll_timeout_s
             )  # by now another node may lead
-            answers = self._of_one_cluster(answers | again)
+            same = {url: answer for url, answer in again.items() if len(_found([answers[url], answer])) < 2}
+            answers = self._of_one_cluster(answers | same)  # if a balancer chose another node, the first would be lost
         names = {url: node_id for url, node_id in homes.items() if node_id not in found}
         if self.may_wait:
             leader = _silent_leader(answers, members)

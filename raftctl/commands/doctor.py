@@ -116,6 +116,7 @@ def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
         has_two_polls=again is not None,
         context=session.settings.context_name,
         endpoints=session.settings.endpoints,
+        are_endpoints_typed=not session.settings.endpoints_are_of_context,
         clocks=_clocks(clocks),
         token_path=path,
         token_mode=mode,

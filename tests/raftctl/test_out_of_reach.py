@@ -102,3 +102,32 @@ def test_a_balancer_is_named_once_in_the_search_for_a_node(cluster, raftctl):
     cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
     forward(cluster, 1, 2)
     assert findings(raftctl, f"-e {url(ELSEWHERE)}")["answers"]["fix"].count(url(ELSEWHERE)) == 1
+
+
+def test_typed_endpoints_are_not_taken_for_those_of_the_context(cluster, raftctl):
+    assert findings(raftctl, f"-c demo -e {url(1)}") == {}
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+def test_what_a_context_lacks_does_not_depend_on_the_choice_of_its_balancer(cluster, raftctl, node):
+    name_only(raftctl, url(ELSEWHERE))
+    forward(cluster, node)
+    assert findings(raftctl)["endpoints"]["evidence"] == "the context demo names no member's own address"
+
+
+@pytest.mark.parametrize("leader", [None, 1, 3])
+@pytest.mark.parametrize("turns", list(itertools.permutations((1, 2, 3))), ids=str)
+def test_behind_a_balancer_each_member_is_one_row(cluster, raftctl, leader, turns):
+    cluster.lead(leader)
+    cluster.down[3] = REFUSED
+    forward(cluster, *turns)
+    assert [row["node_id"] for row in raftctl(f"status -e {url(ELSEWHERE)} -o json").data["nodes"]] == [1, 2, 3]
+
+
+def test_the_dead_address_of_a_member_behind_a_balancer_is_no_endpoint(cluster, raftctl):
+    name_only(raftctl, url(ELSEWHERE))
+    cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
+    cluster.lead(2)
+    cluster.nodes[1]["leader"] = None
+    forward(cluster, 1, 3, 2)
+    assert [row["node_id"] for row in raftctl("status -o json").data["nodes"]] == [1, 2, 3]
