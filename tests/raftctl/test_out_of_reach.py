@@ -82,7 +82,7 @@ def test_the_advice_leads_from_a_moved_endpoint_to_a_corrected_membership(cluste
     assert cluster.headers[0].get("authorization") == "Bearer secret"
     assert (stale["node"], stale["severity"], url(1) in stale["evidence"]) == (1, "warn", True)
     assert url(1) in raftctl(f"{options} member list").out
-    raftctl(f"{options} --yes", *shlex.split(stale["fix"][stale["fix"].index("member set-address") :]))
+    raftctl("--yes", *shlex.split(stale["fix"].removeprefix("raftctl ")))
     assert cluster.moved == {1: cluster.address(1) | {"management": url(ELSEWHERE)}}
     assert findings(raftctl, options) == {}
 
@@ -101,7 +101,8 @@ def test_a_member_that_answers_at_its_stored_address_has_not_moved(cluster, raft
 def test_a_balancer_is_named_once_in_the_search_for_a_node(cluster, raftctl):
     cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
     forward(cluster, 1, 2)
-    assert findings(raftctl, f"-e {url(ELSEWHERE)}")["answers"]["fix"].count(url(ELSEWHERE)) == 1
+    search = findings(raftctl, f"-e {url(ELSEWHERE)}")["answers"]["fix"].rpartition(": raftctl ")[2]
+    assert search == f"-e http://ITS-ADDRESS -e {url(ELSEWHERE)} doctor"
 
 
 def test_typed_endpoints_are_not_taken_for_those_of_the_context(cluster, raftctl):
