@@ -74,6 +74,10 @@ class Deadline:
         time.sleep(min(every_s, left_s / 2))
         return True
 
+    def within(self, most_s: float) -> Deadline:
+        """Return the deadline of a wait that this one may shorten; its `seconds` are those to announce."""
+        return Deadline(min(most_s, self.seconds, math.ceil(min(most_s, self.left_s))))
+
     def server_wait_s(self, most_s: float) -> float:
         """How long a node may hold back its reply (`?wait=`) so that the reply still arrives in
         time; 0: it must not.

@@ -205,14 +205,15 @@ class Session:
     def _has_acted(self) -> None:
         self.output.acted = True
 
-    def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
+    def observe(self, *, full_timeout_for: Container[int] = (), last: Observation | None = None) -> Observation:
         """Poll all nodes.
 
         Args:
             full_timeout_for: as in `ClusterClient.observe`.
+            last: in a loop, the poll before; it is returned if the deadline cuts this one short.
         Raises: CtlError: no node answers.
         """
-        observed = self.client.observe(full_timeout_for=full_timeout_for)
+        observed = self.client.observe(full_timeout_for=full_timeout_for).unless_cut_short(last)
         if not observed.statuses:
             raise no_answer_error(observed)
         self.seen = observed

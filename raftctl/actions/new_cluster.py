@@ -17,12 +17,13 @@ from raftctl.actions.survey import survey
 from raftctl.checks.findings import Finding
 from raftctl.checks.restore_rules import member_rules, no_living_cluster, room_for_backup, shares_address
 from raftctl.client.http import NoTimeLeftError
+from raftctl.client.interface import ClusterClient
 from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.config.endpoint_url import ENDPOINT_HINT, endpoint_url, host_and_port
 from raftctl.config.known_clusters import known_members
-from raftctl.deadline import STARTED_WITHIN_S, Deadline
+from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import IS_IT_THERE, CtlError, ExitCode, usage
 from raftctl.output.prompt import Tier
 from raftctl.session import CREDENTIALS_HINT, Session
@@ -123,10 +124,10 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
     started a moment ago, and gets some time; one that rejects the credentials does not.
     """
     urls = [address.management for address in members.values()]
-    client, starting = session.client_of(urls), Deadline(STARTED_WITHIN_S)
+    client, starting = session.client_of(urls), session.deadline.within(STARTED_WITHIN_S)
     is_noted = False
+    answers = client.statuses_at(urls)
     while True:
-        answers = client.statuses_at(urls)
         statuses = {
             node: one for node, url in zip(members, urls, strict=True) if isinstance(one := answers[url], NodeStatus)
         }
@@ -144,8 +145,17 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
             message = f"{node_list(silent, 'does', 'do')} not answer at {where}; nothing was changed"
             raise CtlError("unreachable", message, hint="start it, empty")
         if not is_noted:
-            session.output.note(f"waiting up to {STARTED_WITHIN_S:g} s for {where}")
+            session.output.note(f"waiting up to {starting.seconds:g} s for {where}")
             is_noted = True
+        answers = ask_again(client, answers)
+
+
+def ask_again(client: ClusterClient, last: Mapping[str, NodeStatus | CtlError]) -> dict[str, NodeStatus | CtlError]:
+    """Return the status at each URL, or why there is none; the last answers if the deadline cut the
+    poll short.
+    """
+    answers = client.statuses_at([*last])
+    return dict(last if any(isinstance(answer, NoTimeLeftError) for answer in answers.values()) else answers)
 
 
 def may_be_starting(error: CtlError) -> bool:
@@ -199,15 +209,15 @@ class BackupUpload:
                     f"node {self._node} was emptied again meanwhile, and began cluster {cluster_id[:8]} with the backup"
                 )
                 raise CtlError("precondition_failed", message, hint="repeat this command to go on with it")
-        while True:
-            observed = self._session.observe()
-            if observed.leader is not None:
-                self._session.changes.seen()
-                return observed
+        observed = self._session.observe()
+        while observed.leader is None:
             if not self._session.deadline.again():
                 raise CtlError(
                     "not_observed", f"node {self._node} has the backup, but does not lead yet", hint="see: raftctl status"
                 )
+            observed = self._session.observe(last=observed)
+        self._session.changes.seen()
+        return observed
 
     def _send(self, file: BinaryIO) -> str:
         size = file.seek(0, 2)

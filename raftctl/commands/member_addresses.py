@@ -13,11 +13,11 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.tls import with_https
-from raftctl.actions.new_cluster import may_be_starting
+from raftctl.actions.new_cluster import ask_again, may_be_starting
 from raftctl.client.interface import ClusterClient
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, endpoint_url, machine_host
-from raftctl.deadline import STARTED_WITHIN_S, Deadline
+from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 
@@ -114,16 +114,18 @@ def _members_of_context(session: Session) -> list[NodeStatus]:
 
 def _await_status(session: Session, client: ClusterClient, url: str) -> NodeStatus:
     """A node that does not answer may have been started a moment ago. Raises: CtlError."""
-    starting, is_noted = Deadline(STARTED_WITHIN_S), False
-    while isinstance(status := client.statuses_at([url])[url], CtlError):
+    starting, is_noted = session.deadline.within(STARTED_WITHIN_S), False
+    status = client.statuses_at([url])[url]
+    while isinstance(status, CtlError):
         if not may_be_starting(status) or starting.is_over or not session.deadline.again(every_s=0.5):
             message = f"the node cannot be asked for its addresses: {status.message}"
             raise CtlError(
                 status.code, message, hint=f"{status.hint or 'start it'}; or {_OTHERWISE}".replace("?; or", "? Or")
             )
         if not is_noted:
-            session.output.note(f"waiting up to {STARTED_WITHIN_S:g} s for {url}")
+            session.output.note(f"waiting up to {starting.seconds:g} s for {url}")
             is_noted = True
+        status = ask_again(client, {url: status})[url]
     return status
 
 

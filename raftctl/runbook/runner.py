@@ -20,7 +20,7 @@ from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.deadline import STARTED_WITHIN_S, TRANSIENT_S, Deadline, poll
+from raftctl.deadline import STARTED_WITHIN_S, TRANSIENT_S, poll
 from raftctl.errors import CtlError
 from raftctl.output.tables import Table, Tone
 from raftctl.runbook.explain import explain_runbook
@@ -108,28 +108,35 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
     rules fail, or for longer rules that the runbook awaits.
 
     Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken
-    for one that is gone.
+    for one that is gone. A round that the deadline cuts short does not replace the one before it.
     """
-    again, starting = poll(TRANSIENT_S, every_s=0.2), Deadline(STARTED_WITHIN_S)
+    again, starting = poll(TRANSIENT_S, every_s=0.2), session.deadline.within(STARTED_WITHIN_S)
     is_noted = False
     with_full_timeout = False
     seen = session.seen  # the command has just polled
-    observe = session.client.observe if runbook.replaces_cluster else session.observe
+    last: tuple[Observation, Plan, Sequence[Finding], Takeover | None] | None = None
     while True:
         try:
-            observed = seen or observe(full_timeout_for=ALL_NODES if with_full_timeout else ())
+            observed = seen or _observe(session, runbook, last[0] if last else None, fully=with_full_timeout)
         except CtlError as error:
             may_start = error.code == "unreachable" and bool(runbook.awaits) and not session.flags.dry_run
             if not may_start or starting.is_over or not session.deadline.again(every_s=0.5):
                 raise
             continue
         seen = None
+        if last is not None and observed is last[0]:
+            return last
         session.check_name(observed.cluster or session.settings.context_name or "")
         try:
             plan, findings, earlier = plan_run(session, runbook, observed)
         except CtlError as error:
+            if last is not None and session.deadline.is_over:
+                return last
             raise naming_unfinished(error, observed.cluster, observed.lasting_id) from error
         failed = {item.rule for item in findings if item.verdict.refuses}
+        if failed and last is not None and session.deadline.is_over:
+            return last
+        last = observed, plan, findings, earlier
         if (
             failed
             and not with_full_timeout
@@ -139,15 +146,23 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
             with_full_timeout = True
             continue
         if not failed or session.flags.dry_run or session.deadline.is_over:
-            return observed, plan, findings, earlier
+            return last
         if failed <= TRANSIENT_RULES and again():
             continue
         if not failed <= runbook.awaits or starting.is_over or not session.deadline.again(every_s=0.5):
-            return observed, plan, findings, earlier
+            return last
         if not is_noted:
             missing = "; ".join(item.measured for item in findings if item.verdict.refuses)
-            session.output.note(f"waiting up to {STARTED_WITHIN_S:g} s: {missing}")
+            session.output.note(f"waiting up to {starting.seconds:g} s: {missing}")
             is_noted = True
+
+
+def _observe(session: Session, runbook: Runbook, last: Observation | None, *, fully: bool) -> Observation:
+    """Raises: CtlError: no node answers, and the runbook needs one."""
+    slow = ALL_NODES if fully else ()
+    if runbook.replaces_cluster:
+        return session.client.observe(full_timeout_for=slow).unless_cut_short(last)
+    return session.observe(full_timeout_for=slow, last=last)
 
 
 def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:

@@ -164,6 +164,19 @@ def test_a_node_that_does_not_run_is_named(cluster, raftctl, file):
     assert cluster.mutations == []
 
 
+def test_only_the_node_that_does_not_run_is_named_when_the_last_poll_is_cut_short(cluster, raftctl, file, clock):
+    def late(request):
+        if clock.now >= ends_at - 0.1:
+            raise httpx.ReadTimeout("cut short", request=request)
+
+    ends_at = clock.now + 3
+    cluster.hooks.insert(0, late)
+    cluster.down[2] = httpx.ConnectError("[Errno 111] Connection refused")
+    got = raftctl(f"backup restore {file} {member(1)} {member(2)} --yes --timeout 3s", code=4)
+    assert f"node 2 does not answer at {url(2)}" in got.err
+    assert "waiting up to 3 s" in got.err
+
+
 def test_a_node_that_was_just_started_gets_time_to_answer(cluster, raftctl, file):
     refused = httpx.ConnectError("[Errno 111] Connection refused")
     cluster.answers("/v1/status", *[refused] * 4, method="GET", node=2)

@@ -19,7 +19,7 @@ from raftctl.client.transport import no_answer
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.session import no_answer_error
-from tests.raftctl.fake_cluster import log_id, node_of, problem, timeout_of, url
+from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, problem, timeout_of, url
 from tests.raftctl.rejoin_cluster import RejoinCluster
 
 CLUSTER = RejoinCluster
@@ -216,6 +216,45 @@ def test_a_refusal_of_a_run_waits_for_all_silent_nodes_at_once(raftctl, clock, h
     hanging |= {2, 3}
     raftctl("rejoin-node 3 --yes --confirm demo", code=5)
     assert clock.now == pytest.approx(BEGUN + 1 + 5)
+
+
+@pytest.fixture
+def slow(cluster, clock):
+    """A request takes 50 ms, and is cut short if it has less."""
+
+    def wait(request):
+        if timeout_of(request) < 0.05:
+            cluster.never(request)
+        clock.sleep(0.05)
+
+    cluster.hooks.insert(0, wait)
+
+
+@pytest.mark.usefixtures("slow")
+@pytest.mark.parametrize("ms", range(1000, 1400, 40))
+def test_a_run_is_refused_by_the_last_whole_poll(cluster, raftctl, ms):
+    cluster.lead(None)
+    cluster.down |= {1: REFUSED, 3: REFUSED}
+    whole = raftctl("rolling-restart --yes -o json", code=5).error["message"]
+    assert whole == raftctl(f"rolling-restart --yes --timeout {ms}ms -o json", code=5).error["message"]
+
+
+@pytest.mark.usefixtures("slow")
+def test_a_new_member_that_refuses_connections_is_reported_so_to_the_end(cluster, raftctl):
+    cluster.down[4] = REFUSED
+    assert "onnection refused" in raftctl(f"member add {url(4)} --yes --timeout 1s -o json", code=4).error["message"]
+
+
+@pytest.mark.parametrize(("timeout", "shown"), [("3s", "3"), ("500ms", "0.5"), ("5m", "30")])
+def test_the_wait_for_a_new_member_is_announced_with_the_time_that_applies(cluster, raftctl, timeout, shown):
+    cluster.down[4] = REFUSED
+    assert f"waiting up to {shown} s for" in raftctl(f"member add {url(4)} --yes --timeout {timeout}", code=4).err
+
+
+def test_a_wait_is_no_longer_than_the_time_that_is_left(clock):
+    deadline = Deadline(30.0)
+    clock.sleep(20.2)
+    assert 10 == deadline.within(30.0).seconds
 
 
 def test_keys_are_not_waited_for_at_one_silent_node_after_the_other(raftctl, clock, hanging):
