@@ -12,10 +12,14 @@ from typing import Annotated
 import msgspec
 import typer
 
+from raftctl.cluster.observation import Observation
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import ExitCode
+from raftctl.runbook.journal import unfinished_run
+from raftctl.runbook.takeover import current_run
 from raftctl.session import Session, no_answer_error
+from raftctl.views.cluster import run_lines
 from raftctl.views.dashboard import Screen, lines, plain_line
 from raftctl.views.samples import Sample, Sampler
 
@@ -45,7 +49,7 @@ def top(
                 observed = session.client.observe()
                 sample = sampler.take(begun, observed)
                 happened.extend(f"{time.strftime('%H:%M:%S')}  {text}" for text in sample.changes)
-                _show(session, screen, sample, sampler, happened)
+                _show(session, screen, observed, sample, sampler, happened)
                 polls += 1
                 if polls == count and not observed.statuses:
                     raise no_answer_error(observed)
@@ -60,12 +64,17 @@ def top(
         session.exit_code = ExitCode.INTERRUPTED
 
 
-def _show(session: Session, screen: Screen | None, sample: Sample, sampler: Sampler, happened: deque[str]) -> None:
+def _show(
+    session: Session, screen: Screen | None, observed: Observation, sample: Sample, sampler: Sampler, happened: deque[str]
+) -> None:
     output = session.output
+    run = current_run(session, observed)
+    runs = run_lines(run, observed, unfinished_run(observed.cluster, observed.lasting_id)) if observed.statuses else []
     if screen is None:
-        data = msgspec.to_builtins(sample)
-        output.show_one_of_many("top", data, f"{time.strftime('%H:%M:%S')}  {plain_line(sample)}", name=sample.condition)
+        data = msgspec.to_builtins(sample) | {"run": msgspec.to_builtins(run)}
+        line = "; ".join([plain_line(sample), *runs])
+        output.show_one_of_many("top", data, f"{time.strftime('%H:%M:%S')}  {line}", name=sample.condition)
         return
     size = os.get_terminal_size(sys.stdout.fileno())
     unicode = (sys.stdout.encoding or "").lower().replace("-", "") == "utf8"
-    screen.draw(lines(sample, sampler, list(happened), width=size.columns, height=size.lines, unicode=unicode))
+    screen.draw(lines(sample, sampler, list(happened), width=size.columns, height=size.lines, unicode=unicode, runs=runs))

@@ -43,9 +43,16 @@ Line = tuple[str, Tone]
 
 
 def lines(
-    sample: Sample, sampler: Sampler, happened: Sequence[str], *, width: int, height: int, unicode: bool
+    sample: Sample,
+    sampler: Sampler,
+    happened: Sequence[str],
+    *,
+    width: int,
+    height: int,
+    unicode: bool,
+    runs: Sequence[str] = (),
 ) -> list[Line]:
-    """Return at most `height` lines of at most `width` characters."""
+    """Return at most `height` lines of at most `width` characters. `runs`: what `status` says of runbooks."""
     title = f"{_title(sample)}  [{sample.condition}]"
     shown: list[Line] = [
         (
@@ -53,6 +60,7 @@ def lines(
             condition_tone(sample.condition),
         ),
         (_quorum(sample), Tone.PLAIN),
+        *((part, Tone.WARN) for text in runs for part in folded(text, width, "  ").split("\n")),
         (_commit(sample, sampler, width, unicode=unicode), Tone.PLAIN),
         ("", Tone.PLAIN),
         *_table(sample, sampler, width, unicode=unicode),

@@ -40,6 +40,12 @@ def test_rates_are_entries_per_second_since_the_last_poll(cluster, observe):
     assert [150.0] * 3 == [node.applied_per_s for node in second.nodes]
 
 
+def test_a_run_is_on_the_screen_in_full(observe):
+    sampler, run = Sampler(), "drain of node 1 has stopped (alice@ci, step 1 of 2); to finish it: raftctl drain 1"
+    shown = lines(sampler.take(1.0, observe()), sampler, [], width=60, height=20, unicode=True, runs=[run])
+    assert run in " ".join(" ".join(text for text, _ in shown).split())
+
+
 def test_the_lag_of_a_node_that_does_not_answer_is_not_counted(cluster, observe):
     cluster.target(3).update(lag=63, state="unreachable")
     cluster.down[3] = REFUSED
