@@ -53,7 +53,7 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
 
     `what`: its name for people. `command`: what to type to finish it. `goal`: a digest of its
     parameters, which may hold secrets. `titles`: of all steps, by name and in order. `nodes`: those
-    that it works on at present.
+    that it works on at present. `drivers`: of the steps that use one, by name.
     """
 
     cluster_id: str
@@ -63,6 +63,7 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     titles: dict[str, str]
     nodes: list[int]
     progress: RunProgress
+    drivers: dict[str, str] = {}
 
 
 class RunSummary(msgspec.Struct, frozen=True, kw_only=True):

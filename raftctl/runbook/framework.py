@@ -101,7 +101,8 @@ def _nothing(_run: Run) -> None:
 class Step(msgspec.Struct, frozen=True, kw_only=True):
     """One step; see the rules above. `undo` None: there is nothing to undo. `nodes`: those that it
     works on, besides the `node` of its runbook. `why_gone`: says if the node that `undo` would work
-    on is not there any more; see `steps/node_outage.py`.
+    on is not there any more; see `steps/node_outage.py`. `driver`: the one that it uses on its node, if
+    any. `stops`: it begins by stopping that node.
     """
 
     name: str
@@ -112,6 +113,8 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     undo: Callable[[Run], None] | None = None
     nodes: Sequence[int] = ()
     why_gone: Callable[[Observation], str] | None = None
+    driver: str = ""
+    stops: bool = False
 
 
 class Runbook(abc.ABC):
@@ -195,13 +198,13 @@ class Runbook(abc.ABC):
 
 
 class Run:
-    """One run in this process."""
+    """One run in this process. Without a journal it is only planned: it can list its steps."""
 
     def __init__(
         self,
         session: Session,
         runbook: Runbook,
-        journal: Journal,
+        journal: Journal | None,
         lock: ClusterLock,
         progress: RunProgress,
         overrides: Sequence[str] = (),
@@ -211,7 +214,7 @@ class Run:
         self.session = session
         self.client: ClusterClient = session.client
         self.output = session.output
-        self.run_id = journal.run_id
+        self.run_id = "" if journal is None else journal.run_id
         self.overrides = tuple(overrides)
         self.progress = progress
         self._journal = journal
@@ -235,6 +238,7 @@ class Run:
 
     def write(self, event: str, **more: object) -> None:
         """Write an event to the journal, and apply it."""
+        assert self._journal is not None, "a run that is only planned does nothing"
         plain = msgspec.to_builtins(more, str_keys=True)
         with signals.deferred():  # journal and memory must not differ
             self._journal.write(event, **plain)
@@ -255,6 +259,7 @@ class Run:
             command=runbook.command,
             goal=runbook.goal,
             titles={step.name: step.title for step in steps},
+            drivers={step.name: step.driver for step in steps if step.driver},
             nodes=[*current.nodes, *([] if runbook.node is None else [runbook.node])],
             progress=shared(progress),
         )
@@ -307,12 +312,12 @@ class Run:
             raise self._failed(runbook, current, error) from error
 
     def _do(self, step: Step, title: str) -> None:
-        self.output.note(self.output.tone(title, Tone.STRONG))
         self._lock.keep()
         self._step = step.name
         step.precheck(self)
         self.write("step_begun", step=step.name)
         self._lock.keep()
+        self.output.note(self.output.tone(title, Tone.STRONG))  # only now, so that `status` is never behind
         facts = step.do(self)
         step.verify(self)
         summary = str(facts.pop("summary", ""))

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from typing import NamedTuple
 
 import msgspec
 
-from raft_engine.common.run_record import RunProgress
+from raft_engine.common.run_record import RunProgress, RunSummary
 from raftctl import __version__, signals
 from raftctl.actions.perform import show_rules, warn_of
 from raftctl.checks.advice import TO_FINISH
@@ -46,8 +47,7 @@ def start(session: Session, runbook: Runbook) -> None:
     if session.explains:
         explain_runbook(session, observed, runbook.name, runbook.params, plan, findings)
         return
-    stopped = current_run(session, observed) if earlier is None else None
-    stopped = None if stopped is None or stopped.running else stopped
+    stopped = _stopped_run(session, observed) if earlier is None else None
     error = refusal(findings, plan.what)
     if error is None and stopped is not None:
         session.output.warn(printable(f"{stopped.text}; this run takes its place in the cluster's record"))
@@ -56,8 +56,7 @@ def start(session: Session, runbook: Runbook) -> None:
     else:
         _announce_plan(session, plan, findings)
     if error is not None:
-        to_finish = "" if stopped is None else printable(f"{stopped.text}; to {TO_FINISH} {stopped.command}")
-        raise naming_unfinished(_brief_refusal(session, error, plan), plan.cluster, observed.lasting_id, to_finish)
+        raise naming_unfinished(_brief_refusal(session, error, plan), plan.cluster, observed.lasting_id, _to_finish(stopped))
     if session.flags.dry_run:
         return
     warn_of(session, findings)
@@ -91,6 +90,15 @@ def start(session: Session, runbook: Runbook) -> None:
         journal.close()
 
 
+def _stopped_run(session: Session, observed: Observation) -> RunSummary | None:
+    run = current_run(session, observed)
+    return None if run is None or run.running else run
+
+
+def _to_finish(stopped: RunSummary | None) -> str:
+    return "" if stopped is None else printable(f"{stopped.text}; to {TO_FINISH} {stopped.command}")
+
+
 def _inherit(run: Run, earlier: Takeover) -> None:
     """Write the steps of an earlier run into the journal of the run that finishes it."""
     by = f"by run {printable(earlier.lock.holder.run)}"
@@ -103,40 +111,40 @@ def _inherit(run: Run, earlier: Takeover) -> None:
     run.show_progress()
 
 
-def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Sequence[Finding], Takeover | None]:
-    """Return the observation, and what `plan_run` returns. Planning is repeated while only transient
-    rules fail, or for longer rules that the runbook awaits.
+class _Planned(NamedTuple):
+    """An observation, and what `plan_run` returns for it."""
+
+    observed: Observation
+    plan: Plan
+    findings: Sequence[Finding]
+    earlier: Takeover | None
+
+
+def _planned(session: Session, runbook: Runbook) -> _Planned:
+    """Plan; again while only transient rules fail, or for longer rules that the runbook awaits.
 
     Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken
-    for one that is gone. A round that the deadline cuts short does not replace the one before it.
+    for one that is gone.
     """
     again, starting = poll(TRANSIENT_S, every_s=0.2), session.deadline.within(STARTED_WITHIN_S)
     is_noted = False
     with_full_timeout = False
     seen = session.seen  # the command has just polled
-    last: tuple[Observation, Plan, Sequence[Finding], Takeover | None] | None = None
+    last: _Planned | None = None
     while True:
         try:
-            observed = seen or _observe(session, runbook, last[0] if last else None, fully=with_full_timeout)
+            observed = seen or _observe(session, runbook, last.observed if last else None, fully=with_full_timeout)
         except CtlError as error:
             may_start = error.code == "unreachable" and bool(runbook.awaits) and not session.flags.dry_run
             if not may_start or starting.is_over or not session.deadline.again(every_s=0.5):
                 raise
             continue
         seen = None
-        if last is not None and observed is last[0]:
-            return last
-        session.check_name(observed.cluster or session.settings.context_name or "")
-        try:
-            plan, findings, earlier = plan_run(session, runbook, observed)
-        except CtlError as error:
-            if last is not None and session.deadline.is_over:
-                return last
-            raise naming_unfinished(error, observed.cluster, observed.lasting_id) from error
-        failed = {item.rule for item in findings if item.verdict.refuses}
-        if failed and last is not None and session.deadline.is_over:
-            return last
-        last = observed, plan, findings, earlier
+        planned = _round(session, runbook, observed, last)
+        if planned is last:
+            return planned
+        last = planned
+        failed = {item.rule for item in last.findings if item.verdict.refuses}
         if (
             failed
             and not with_full_timeout
@@ -152,7 +160,7 @@ def _planned(session: Session, runbook: Runbook) -> tuple[Observation, Plan, Seq
         if not failed <= runbook.awaits or starting.is_over or not session.deadline.again(every_s=0.5):
             return last
         if not is_noted:
-            missing = "; ".join(item.measured for item in findings if item.verdict.refuses)
+            missing = "; ".join(item.measured for item in last.findings if item.verdict.refuses)
             session.output.note(f"waiting up to {starting.seconds:g} s: {missing}")
             is_noted = True
 
@@ -163,6 +171,23 @@ def _observe(session: Session, runbook: Runbook, last: Observation | None, *, fu
     if runbook.replaces_cluster:
         return session.client.observe(full_timeout_for=slow).unless_cut_short(last)
     return session.observe(full_timeout_for=slow, last=last)
+
+
+def _round(session: Session, runbook: Runbook, observed: Observation, last: _Planned | None) -> _Planned:
+    """Plan once. Return `last` if the deadline cut short the poll, or the requests of a plan that fails."""
+    if last is not None and observed is last.observed:
+        return last
+    session.check_name(observed.cluster or session.settings.context_name or "")
+    try:
+        planned = _Planned(observed, *plan_run(session, runbook, observed))
+    except CtlError as error:
+        if last is not None and session.deadline.is_over:
+            return last
+        stopped = _stopped_run(session, observed)
+        other = "" if stopped is None or stopped.command == runbook.command else _to_finish(stopped)
+        raise naming_unfinished(error, observed.cluster, observed.lasting_id, other) from error
+    is_refused = any(item.verdict.refuses for item in planned.findings)
+    return last if last is not None and is_refused and session.deadline.is_over else planned
 
 
 def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:

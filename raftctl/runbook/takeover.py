@@ -15,16 +15,17 @@ from typing import Final
 
 import msgspec
 
-from raft_engine.common.run_record import RunProgress, RunSummary
-from raftctl.checks.findings import Finding, Verdict, unknown, with_overrides
+from raft_engine.common.run_record import RunProgress, RunSummary, Stage
+from raftctl.checks.advice import TO_FINISH
+from raftctl.checks.findings import Finding, Verdict, finding, unknown, with_overrides
 from raftctl.checks.member_rules import no_lock
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.framework import Plan, Runbook, shared
+from raftctl.runbook.framework import Plan, Run, Runbook, Step, shared
 from raftctl.runbook.journal import has_journal
-from raftctl.runbook.lock import HeldLock, is_over, read_lock
+from raftctl.runbook.lock import HeldLock, NoLock, is_over, read_lock
 from raftctl.session import Session
 from raftctl.text import printable
 
@@ -83,7 +84,7 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation) -> tuple
     if not observed.quorum.reached:
         why = f"without a quorum it cannot be seen whether run {printable(earlier.lock.holder.run)} is still at work"
         lock = unknown(lock.rule, why, lock.threshold, hint="if its process is gone: --override no-lock", overridable=True)
-    plan = _finishing(runbook, observed, earlier, fresh, lock)
+    plan = _finishing(session, runbook, observed, earlier, fresh, lock)
     rules = {item.rule for item in plan.findings}
     return plan, with_overrides(plan.findings, [rule for rule in session.flags.override if rule in rules]), earlier
 
@@ -99,7 +100,9 @@ def _earlier(session: Session, runbook: Runbook, observed: Observation, held: He
     return None if progress is None else Takeover(held, progress)
 
 
-def _finishing(runbook: Runbook, observed: Observation, earlier: Takeover, fresh: Plan | None, lock: Finding) -> Plan:
+def _finishing(
+    session: Session, runbook: Runbook, observed: Observation, earlier: Takeover, fresh: Plan | None, lock: Finding
+) -> Plan:
     """Return the plan of the remaining steps, with the rules that the earlier steps do not break."""
     holder, progress = earlier.lock.holder, earlier.progress
     stage = holder.stage
@@ -107,17 +110,52 @@ def _finishing(runbook: Runbook, observed: Observation, earlier: Takeover, fresh
     broken = {lock.rule, *runbook.broken_rules(observed, progress)}
     if not observed.quorum.reached and observed.absences.keys() <= {*stage.nodes}:
         broken |= _NEED_A_QUORUM
-    left = sorted((name for name in stage.titles if name not in progress.done), key=lambda name: name not in progress.begun)
-    steps = [stage.titles[name] for name in left]
+    steps = runbook.steps(Run(session, runbook, None, NoLock(session.client, "", runbook.name), progress))
+    left = [step for step in steps if step.name not in progress.done]
     if progress.undoing:
-        steps = [f"undo: {title}" for name, title in reversed(stage.titles.items()) if name in progress.begun]
+        left = [step for step in reversed(steps) if step.name in progress.begun and step.undo is not None]
+    titles = ["undo: " * progress.undoing + step.title for step in left]
+    kept = [item for item in (fresh.findings if fresh else ()) if item.rule not in broken]
     return Plan(
         cluster=observed.cluster,
         what=printable(f"finishing {'the undo of ' * progress.undoing}{stage.what} on cluster {observed.cluster}"),
-        findings=[*(item for item in (fresh.findings if fresh else ()) if item.rule not in broken), lock],
-        steps=[printable(step[:1].lower() + step[1:]) for step in steps],
+        findings=[*kept, *_same_driver(runbook, observed, stage, left), lock],
+        steps=[printable(title[:1].lower() + title[1:]) for title in titles],
         notes=[printable(f"{holder.operator} began it on {holder.host} at {holder.since}, as run {holder.run}")],
         tier=fresh.tier if fresh is not None else Tier.SEVERE,
         node=runbook.node,
         facts=progress.facts,
     )
+
+
+def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Sequence[Step]) -> list[Finding]:
+    """Return a finding if a remaining step has another driver than in the earlier run: a refusal if
+    that one cannot go on from the state of the node, else a warning.
+    """
+    changed: dict[int, Step] = {}
+    for step in left:
+        if step.driver and stage.drivers.get(step.name, step.driver) != step.driver:
+            changed.setdefault(runbook.node or step.nodes[0], step)
+    found = []
+    for node, step in changed.items():
+        was, status = printable(stage.drivers[step.name]), observed.status(node)
+        why = ""
+        if step.driver == "http" and status is None:
+            why = ", which cannot start a process that is down"
+        elif was == "http" and status is not None and status.stopped and (stage.progress.undoing or not step.stops):
+            why = ", which cannot go on while the engine is stopped inside its process"
+        measured = f"the run began with the driver {was} for node {node}, and this one has {step.driver}{why}"
+        hint = f"{TO_FINISH} {_command_with(runbook, stage, node, was)}"
+        found.append(finding("same-driver", not why, measured, "the driver that began the run", hint=hint))
+    refused = [item for item in found if item.verdict.refuses]
+    return refused[:1] or [msgspec.structs.replace(item, verdict=Verdict.WARN) for item in found[:1]]
+
+
+def _command_with(runbook: Runbook, stage: Stage, node: int, driver: str) -> str:
+    """Return what to type to finish a run with its driver, whichever one the context has."""
+    command = printable(stage.command)
+    if command.endswith(f" --driver {driver}"):
+        return command
+    if runbook.node is not None:
+        return f"{command} --driver {driver}"
+    return f"{command}, in a context that gives node {node} the driver {driver}"

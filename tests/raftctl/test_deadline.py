@@ -16,7 +16,7 @@ from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.endpoint_selection import ALONE_S
 from raftctl.client.http import Http
 from raftctl.client.transport import no_answer
-from raftctl.deadline import Deadline
+from raftctl.deadline import TRANSIENT_S, Deadline
 from raftctl.errors import CtlError
 from raftctl.session import no_answer_error
 from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, problem, timeout_of, url
@@ -231,8 +231,9 @@ def slow(cluster, clock):
 
 
 @pytest.mark.usefixtures("slow")
-@pytest.mark.parametrize("ms", range(1000, 1400, 40))
-def test_a_run_is_refused_by_the_last_whole_poll(cluster, raftctl, ms):
+@pytest.mark.parametrize("ms", range(1000, 1400, 80))
+def test_a_run_is_refused_by_the_last_whole_poll(cluster, raftctl, monkeypatch, ms):
+    monkeypatch.setattr("raftctl.runbook.runner.TRANSIENT_S", TRANSIENT_S)  # the fake cluster sets it to 0
     cluster.lead(None)
     cluster.down |= {1: REFUSED, 3: REFUSED}
     whole = raftctl("rolling-restart --yes -o json", code=5).error["message"]

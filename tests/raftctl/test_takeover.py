@@ -9,6 +9,8 @@ import shutil
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
+from raftctl.output.render import Output
+from raftctl.runbook.drivers.command import CommandDriver
 from raftctl.runbook.journal import read_runs, runs_path
 from raftctl.runbook.lock import TTL_S
 from raftctl.session import Session
@@ -193,6 +195,100 @@ def test_nodes_that_were_restarted_before_are_restarted_again(raftctl, killer):
         before = cluster.starts()
         raftctl("rolling-restart --yes")
         assert (cluster.starts(), cluster.sins) == ([starts + 1 for starts in before], [])
+
+
+@pytest.fixture
+def site(raftctl, tmp_path):
+    """A second context, `site`, whose nodes have the driver command."""
+    endpoints = raftctl.config.read_text().splitlines()[-1]
+    entry = 'driver = "command"\nstop = "true"\nwipe = "true"\nstart = "true"\n'
+    nodes = "".join(f"[contexts.site.nodes.{node}]\n{entry}" for node in (1, 2, 3))
+    raftctl.config.write_text(f"{raftctl.config.read_text()}[contexts.site]\n{endpoints}\n{nodes}")
+    (tmp_path / "book.toml").write_text(BOOK)
+
+
+def dies_with_the_process_down(cluster, killer, monkeypatch, line: str) -> None:
+    def stop(*_arguments: object) -> None:
+        killer.around("stop", lambda: cluster.down.update({3: REFUSED}))
+
+    monkeypatch.setattr(CommandDriver, "_run", stop)
+    assert dies(killer, f"-c site {line} {YES}", "after stop")
+    expire(cluster)
+
+
+@pytest.mark.usefixtures("site")
+@pytest.mark.parametrize(
+    ("line", "more"),
+    [
+        ("rolling-restart --only 3", " --driver command"),
+        ("rejoin-node 3", " --driver command"),
+        ("runbook run BOOK --set password=x", " with the same --set, in a context that gives node 3 the driver command"),
+    ],
+)
+def test_http_does_not_take_over_a_process_that_is_down(cluster, raftctl, killer, monkeypatch, tmp_path, line, more):
+    line = line.replace("BOOK", str(tmp_path / "book.toml"))
+    dies_with_the_process_down(cluster, killer, monkeypatch, line)
+    record = cluster.keys[LOCK_KEY]
+    error = raftctl(f"{line} {YES} -o json", code=5).error
+    assert error["rule_ids"] == ["same-driver"]
+    assert error["hint"].endswith(f"raftctl {line.partition(' --set')[0]}{more}")
+    assert cluster.keys[LOCK_KEY] == record
+
+
+@pytest.mark.usefixtures("site")
+def test_a_driver_without_its_commands_does_not_take_over(cluster, raftctl, killer, monkeypatch):
+    dies_with_the_process_down(cluster, killer, monkeypatch, "rejoin-node 3")
+    record = cluster.keys[LOCK_KEY]
+    assert "needs contexts" in raftctl(f"{REJOIN} --driver command -o json", code=3).error["message"]
+    assert "raftctl rejoin-node 3 --driver command" in raftctl(f"{REJOIN} --driver local -o json", code=None).error["hint"]
+    assert cluster.keys[LOCK_KEY] == record
+
+
+@pytest.mark.usefixtures("site")
+def test_commands_do_not_take_over_an_engine_that_is_stopped_in_its_process(cluster, raftctl, killer):
+    dies(killer, REJOIN, "after node/wipe")
+    expire(cluster)
+    hint = raftctl(f"-c site {REJOIN} -o json", code=5).error["hint"]
+    raftctl(f"-c site {hint.rpartition(': raftctl ')[2]} {YES}")
+    assert is_rebuilt(cluster)
+
+
+@pytest.mark.usefixtures("site")
+def test_the_plan_names_the_driver_that_will_run_and_warns_of_the_change(raftctl, killer):
+    with OperationsCluster().serving() as cluster:
+        dies(killer, "rolling-restart --yes", "after node/stop-raft#2")
+        expire(cluster)
+        plan = raftctl("-c site rolling-restart --dry-run -o json").data
+        assert plan["steps"][:3] == [f"restart node {node} (command)" for node in (3, 2, 1)]
+        assert [rule["verdict"] for rule in plan["rules"] if rule["rule"] == "same-driver"] == ["warn"]
+
+
+def test_the_receipt_names_the_driver_that_finished_the_run(cluster, raftctl, killer):
+    dies(killer, REJOIN, "after node/wipe")
+    stage = json.loads(cluster.keys[LOCK_KEY][0])["stage"]
+    stage["progress"]["facts"]["driver"] = "manual"
+    cluster.rewrite_lock(stage=stage)
+    expire(cluster)
+    assert raftctl(f"{REJOIN} -o json").data["driver"] == "http"
+
+
+def test_the_cluster_knows_of_a_step_when_it_is_printed(cluster, raftctl, monkeypatch):
+    known = []
+
+    def note(_output: Output, text: str) -> None:
+        if text.startswith("["):
+            known.append(len(decode_holder(cluster.keys[LOCK_KEY][0]).stage.progress.begun))
+
+    monkeypatch.setattr(Output, "note", note)
+    raftctl(REJOIN)
+    assert known == [*range(1, 9)]
+
+
+def test_top_names_an_unfinished_run_as_status_does(cluster, raftctl, killer):
+    dies(killer, REJOIN, "after node/wipe")
+    expire(cluster)
+    assert "to finish it: raftctl rejoin-node 3" in " ".join(raftctl("top --count 1").out.split())
+    assert raftctl("top --count 1 -o json").data["run"] == raftctl("status -o json").data["run"]
 
 
 def test_the_cluster_learns_no_parameter_and_no_command(raftctl, killer, tmp_path):

@@ -32,7 +32,7 @@ from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
-from raftctl.runbook.drivers.selection import driver_of, undoes_wipes, with_driver
+from raftctl.runbook.drivers.selection import check_driver, driver_of, undoes_wipes, with_driver
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.steps import wipe
 from raftctl.runbook.steps.catch_up import watch_catch_up
@@ -76,6 +76,9 @@ class Rejoin(Runbook):
         self.params: RejoinParams = params
         self.node = self._target = params.node
         self.command = with_driver(f"raftctl rejoin-node {params.node}", [params.driver])
+
+    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the context is sufficient)
+        return with_own_driver(session, self.params, progress)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         if "stop" not in progress.begun:
@@ -121,7 +124,7 @@ class Rejoin(Runbook):
         )
 
     def steps(self, run: Run) -> Sequence[Step]:
-        node = self._target
+        node, driver = self._target, self.params.driver
         gone = partial(self._why_gone, run)
         first = Step(
             name="transfer",
@@ -133,7 +136,9 @@ class Rejoin(Runbook):
             Step(name="preflight", title="Check all rules again", do=self._preflight),
             Step(
                 name="stop",
-                title=f"Stop the engine of node {node} ({self.params.driver})",
+                title=f"Stop the engine of node {node} ({driver})",
+                driver=driver,
+                stops=True,
                 precheck=lambda run: self._check_identity(run, status_if_up(run.client, node), may_be_silent=True),
                 do=self._stop,
                 verify=self._is_silent,
@@ -149,6 +154,7 @@ class Rejoin(Runbook):
             Step(
                 name="wipe",
                 title=f"Wipe node {node}, keeping its vote",
+                driver=driver,
                 do=self._wipe,
                 verify=lambda run: wipe.check_wiped(run, node),
                 undo=lambda run: wipe.take_back(run, node, self._driver(run)),
@@ -157,6 +163,7 @@ class Rejoin(Runbook):
             Step(
                 name="start",
                 title=f"Start node {node}",
+                driver=driver,
                 do=self._start,
                 verify=self._is_up,
                 undo=self._stop_again,
@@ -368,6 +375,16 @@ class Rejoin(Runbook):
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         return [*proof_lines(data), *_barrier_lines(data)]
+
+
+def with_own_driver(session: Session, params: RejoinParams, progress: RunProgress) -> RunProgress:
+    """Return the progress of an earlier run for one with these parameters, which may skip the step
+    that checks its driver.
+
+    Raises: CtlError: config, the settings of the driver are missing or wrong.
+    """
+    check_driver(session, params.node, params.driver, wipes=not params.blank)
+    return msgspec.structs.replace(progress, facts=progress.facts | {"driver": params.driver})
 
 
 def proof_lines(data: Mapping[str, Any]) -> list[str]:

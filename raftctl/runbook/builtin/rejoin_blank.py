@@ -24,7 +24,7 @@ from raftctl.cluster.models import Expect, index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines
+from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines, with_own_driver
 from raftctl.runbook.drivers.interface import status_if_up
 from raftctl.runbook.drivers.selection import driver_of, with_driver
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
@@ -51,6 +51,9 @@ class RejoinBlank(Runbook):
         self.params: RejoinParams = params
         self.node = self._target = params.node
         self.command = with_driver(f"raftctl rejoin-node {params.node} --blank", [params.driver])
+
+    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the context is sufficient)
+        return with_own_driver(session, self.params, progress)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         is_admitted = progress.facts.get("incarnation") in observed.membership.incarnations.get(self._target, ())
@@ -87,8 +90,8 @@ class RejoinBlank(Runbook):
         )
 
     def steps(self, run: Run) -> Sequence[Step]:
-        node = self._target
-        first = Step(name="start", title=f"Start node {node} ({self.params.driver})", do=self._start)
+        node, driver = self._target, self.params.driver
+        first = Step(name="start", title=f"Start node {node} ({driver})", do=self._start, driver=driver)
         return [
             *([first] if run.facts["starts"] else []),
             Step(name="preflight", title="Check all rules again", do=self._preflight),

@@ -90,9 +90,12 @@ class RollingRestart(Runbook):
 
     def step_of(self, node: int) -> Step:
         """Restart one node; also a step of other runbooks."""
+        driver = self.params.drivers.get(node, "http")
         return Step(
             name=f"restart-{node}",
-            title=f"Restart node {node} ({self.params.drivers.get(node, 'http')})",
+            title=f"Restart node {node} ({driver})",
+            driver=driver,
+            stops=True,
             precheck=partial(self._wait_until_safe_to_stop, node=node),
             do=partial(self._restart, node=node),
             undo=partial(self._ensure_running, node=node),

@@ -74,7 +74,7 @@ def with_driver(command: str, names: Iterable[str]) -> str:
     return command if others or name == "http" else f"{command} --driver {name}"
 
 
-def check_driver(session: Session, node: int, name: str) -> None:
+def check_driver(session: Session, node: int, name: str, *, wipes: bool = False) -> None:
     """Check the settings of a node's driver before the first node is restarted.
 
     Raises: CtlError: usage, there is no such driver; config, its settings are missing or wrong.
@@ -84,7 +84,7 @@ def check_driver(session: Session, node: int, name: str) -> None:
     if name == "command":
         check_commands_are_ours()
         warn_of_templates(session.output, session.settings.node(node), node)
-        for where, program in check_templates(session.settings.node(node), node, wipes=False).items():
+        for where, program in check_templates(session.settings.node(node), node, wipes=wipes).items():
             check_program(program, where)
     elif name == "local":
         Sandbox.load(_sandbox(session)).check_has(node)

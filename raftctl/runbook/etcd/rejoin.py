@@ -115,18 +115,27 @@ class EtcdRejoin(Runbook):
         )
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the facts are sufficient)
-        node = self.node
+        node, driver = self.node, self.params.driver
         return [
             Step(name="preflight", title="Check all rules again, and save a snapshot", do=self._prepare),
             Step(
-                name="stop", title=f"Stop node {node}", precheck=self._is_not_rebuilt, do=self._stop, undo=self._start_again
+                name="stop",
+                title=f"Stop node {node}",
+                precheck=self._is_not_rebuilt,
+                do=self._stop,
+                undo=self._start_again,
+                driver=driver,
             ),
             Step(name="remove", title=f"Remove the old id of node {node}", do=remove_old),
             Step(
-                name="wipe", title=f"Empty the data directory of node {node}", precheck=self._is_not_rebuilt, do=self._wipe
+                name="wipe",
+                title=f"Empty the data directory of node {node}",
+                precheck=self._is_not_rebuilt,
+                do=self._wipe,
+                driver=driver,
             ),
             Step(name="add", title=f"Add node {node} again", do=add_again),
-            Step(name="start", title=f"Start node {node}", do=self._start),
+            Step(name="start", title=f"Start node {node}", do=self._start, driver=driver),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
             Step(name="prove", title="Compare the data of all members", do=lambda run: prove_equal(run, node)),
         ]

@@ -172,6 +172,8 @@ class FileRunbook(Runbook):
             undo=self._undo_of(entry, node),
             nodes=[] if node is None else [node],
             why_gone=partial(why_gone, node or 0) if entry.do in {"drain", "restart"} else None,
+            driver=self._driver(entry, node or 0) if entry.do == "restart" else "",
+            stops=entry.do == "restart",
         )
 
     def commands(self, cluster: str) -> list[str]:
