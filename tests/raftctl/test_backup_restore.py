@@ -44,6 +44,17 @@ def begin(cluster, file) -> str:
     return cluster_id
 
 
+def cut_polls_short(cluster, clock, *, after_s: float) -> None:
+    """Let no request be answered from then on, as when the deadline leaves it too little time."""
+    late_at = clock.now + after_s
+
+    def cut(request):
+        if clock.now >= late_at:
+            raise httpx.ReadTimeout("cut short", request=request)
+
+    cluster.hooks.insert(0, cut)
+
+
 def test_an_upload_goes_on_where_the_node_says(cluster, raftctl, file):
     size, part = file.stat().st_size, 700 * 1024
     lost = httpx.ReadError("connection reset")
@@ -54,6 +65,17 @@ def test_an_upload_goes_on_where_the_node_says(cluster, raftctl, file):
     assert "context demo now belongs" in got.err
     sent = [body["offset"] for _, _, path, body in cluster.mutations if path == PATH]
     assert sent == [0, 0, part, part, 0, part]
+
+
+def test_a_node_that_does_not_lead_in_time_is_not_reported_as_silent(cluster, raftctl, file, clock):
+    def without_a_leader(_request):
+        cluster_id = begin(cluster, file)
+        cluster.lead(None)
+        return reply(file.stat().st_size, cluster_id)
+
+    cut_polls_short(cluster, clock, after_s=2.9)
+    cluster.answers(PATH, without_a_leader, method="PUT")
+    assert "does not lead yet" in raftctl(f"backup restore {file} {member(1)} --yes --timeout 3s", code=7).err
 
 
 def test_a_repetition_says_that_it_restored_nothing(cluster, raftctl, file):
@@ -165,12 +187,7 @@ def test_a_node_that_does_not_run_is_named(cluster, raftctl, file):
 
 
 def test_only_the_node_that_does_not_run_is_named_when_the_last_poll_is_cut_short(cluster, raftctl, file, clock):
-    def late(request):
-        if clock.now >= ends_at - 0.1:
-            raise httpx.ReadTimeout("cut short", request=request)
-
-    ends_at = clock.now + 3
-    cluster.hooks.insert(0, late)
+    cut_polls_short(cluster, clock, after_s=2.9)
     cluster.down[2] = httpx.ConnectError("[Errno 111] Connection refused")
     got = raftctl(f"backup restore {file} {member(1)} {member(2)} --yes --timeout 3s", code=4)
     assert f"node 2 does not answer at {url(2)}" in got.err
