@@ -213,11 +213,18 @@ class Session:
             last: in a loop, the poll before; it is returned if the deadline cuts this one short.
         Raises: CtlError: no node answers.
         """
-        observed = self.client.observe(full_timeout_for=full_timeout_for).unless_cut_short(last)
+        observed = self.unless_cut_short(self.client.observe(full_timeout_for=full_timeout_for), last)
         if not observed.statuses:
             raise no_answer_error(observed)
         self.seen = observed
         return observed
+
+    def unless_cut_short(self, observed: Observation, last: Observation | None) -> Observation:
+        """Return a poll, or the one before it if the deadline has cut it short: that one says more."""
+        if last is None or len(observed.statuses) > len(last.statuses):
+            return observed
+        is_late = self.deadline.is_over and len(observed.statuses) < len(last.statuses)
+        return last if is_late or any(node.is_unknown for node in observed.nodes) else observed
 
     def observe_with_leader(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         """Poll all nodes; while a quorum is up without a leader, again, for the time of a few

@@ -217,11 +217,6 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         unknown = sum(1 for node_id in config if self.absence(node_id) is Absence.UNKNOWN)
         return Quorum(len(config), needed, reachable, max(0, reachable - needed), unknown)
 
-    def unless_cut_short(self, last: Observation | None) -> Observation:
-        """Return this poll, or the one before it if the deadline cut this one short: that one says more."""
-        is_cut_short = any(node.is_unknown for node in self.nodes)
-        return last if last is not None and is_cut_short and len(self.statuses) <= len(last.statuses) else self
-
     def leads(self, node_id: int) -> bool:
         return self.leader is not None and self.leader.node_id == node_id
 

@@ -53,7 +53,7 @@ def restore_etcd(
     observed = client.observe(full_timeout_for=ALL_NODES)
     again = poll(_FORGETS_S, every_s=0.5)
     while snapshot is None and observed.doubt_of_lost_quorum and again():
-        observed = client.observe(full_timeout_for=ALL_NODES).unless_cut_short(observed)
+        observed = session.unless_cut_short(client.observe(full_timeout_for=ALL_NODES), observed)
     if not observed.statuses:
         error = no_answer_error(observed)
         if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:  # the new cluster could not be seen either

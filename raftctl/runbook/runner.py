@@ -169,7 +169,7 @@ def _observe(session: Session, runbook: Runbook, last: Observation | None, *, fu
     """Raises: CtlError: no node answers, and the runbook needs one."""
     slow = ALL_NODES if fully else ()
     if runbook.replaces_cluster:
-        return session.client.observe(full_timeout_for=slow).unless_cut_short(last)
+        return session.unless_cut_short(session.client.observe(full_timeout_for=slow), last)
     return session.observe(full_timeout_for=slow, last=last)
 
 

@@ -16,9 +16,11 @@ from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.endpoint_selection import ALONE_S
 from raftctl.client.http import Http
 from raftctl.client.transport import no_answer
+from raftctl.config.file import ConfigFile
+from raftctl.config.settings import Flags
 from raftctl.deadline import TRANSIENT_S, Deadline
 from raftctl.errors import CtlError
-from raftctl.session import no_answer_error
+from raftctl.session import Session, no_answer_error
 from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, problem, timeout_of, url
 from tests.raftctl.rejoin_cluster import RejoinCluster
 
@@ -250,6 +252,17 @@ def test_a_new_member_that_refuses_connections_is_reported_so_to_the_end(cluster
 def test_the_wait_for_a_new_member_is_announced_with_the_time_that_applies(cluster, raftctl, timeout, shown):
     cluster.down[4] = REFUSED
     assert f"waiting up to {shown} s for" in raftctl(f"member add {url(4)} --yes --timeout {timeout}", code=4).err
+
+
+def test_a_poll_that_is_silent_when_the_time_is_over_does_not_replace_the_last(cluster, client, clock):
+    """On etcd a call that the deadline cuts short looks like one to a member that hangs."""
+    session, last = Session(Flags(), ConfigFile()), client.observe()
+    session.deadline.begin(3.0)
+    cluster.down[3] = REFUSED
+    silent = client.observe()
+    assert session.unless_cut_short(silent, last) is silent
+    clock.sleep(3.0)
+    assert session.unless_cut_short(silent, last) is last
 
 
 def test_a_wait_is_no_longer_than_the_time_that_is_left(clock):
