@@ -61,6 +61,8 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
             return [*others, Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)]
         if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
             fix += f"; if the run's driver cannot, start {node_list(silent)} first"
+            if not facts.now.is_etcd:
+                fix += "; if its machine is gone for good, start the node on a new one, empty"
         elif not commands and severity is Severity.WARN and not facts.now.is_etcd:
             fix += f"; if that is refused by now, or not wanted, give the run up: raftctl kv delete {LOCK_KEY.decode()}"
         finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)

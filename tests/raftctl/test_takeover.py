@@ -128,6 +128,13 @@ def test_doctor_begins_with_the_stopped_engine_that_a_quorum_lacks(cluster, raft
     assert [] == [fix for fix in fixes.values() if "doctor shows" in fix]
 
 
+def test_a_stopped_run_does_not_hide_what_to_do_about_a_lost_machine(cluster, raftctl, killer):
+    dies(killer, REJOIN, "after node/stop-raft")
+    expire(cluster)
+    cluster.down[3] = REFUSED
+    assert "if its machine is gone for good" in raftctl("doctor -o json", code=10).data["findings"][0]["fix"]
+
+
 def test_doctor_does_not_interrupt_a_run_for_a_quorum(cluster, raftctl, killer):
     dies(killer, REJOIN, "after node/stop-raft")
     cluster.elect(None, 2)
