@@ -143,7 +143,9 @@ class TlsBody(msgspec.Struct, frozen=True):
 
 
 class KeyValueCounts(msgspec.Struct, frozen=True):
-    """The content of the store: number of keys, and total size of keys and values."""
+    """The content of the store: number of keys, and total size of keys and values. Under a heavy
+    load they are some seconds old.
+    """
 
     keys: int
     bytes: int
