@@ -29,7 +29,7 @@ from raftctl.config.node_number import node_number
 from raftctl.config.paths import config_path
 from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.credentials.renewal import how_to_renew
-from raftctl.deadline import Deadline, TimeoutMeaning, timeout_meaning_of
+from raftctl.deadline import TRANSIENT_S, Deadline, TimeoutMeaning, timeout_meaning_of
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.aiming import SHOW_USERS_TEXT
 from raftctl.output.prompt import Tier, check_name, confirm
@@ -42,8 +42,6 @@ than once.
 """
 CREDENTIALS_HINT: Final = "see --token-file, and --cert with --key"
 _ANOTHER: Final = "correct the endpoints; if that is the right cluster now: raftctl context use NAME"
-_ELECT_S_MIN: Final = 3.0
-"""How long it may take until every node knows of a change."""
 
 
 class TypedNode(str):
@@ -237,7 +235,7 @@ class Session:
         """
         observed = self.observe(full_timeout_for=full_timeout_for)
         election_ms = max((status.election_timeout_max_ms or 0.0 for status in observed.statuses), default=0.0)
-        elections = Deadline(max(_ELECTIONS * election_ms / 1000, _ELECT_S_MIN))
+        elections = Deadline(max(_ELECTIONS * election_ms / 1000, TRANSIENT_S))
         while observed.leader is None and observed.quorum.reached and not elections.is_over and self.deadline.again():
             seen = self.client.observe(full_timeout_for=full_timeout_for)
             if not seen.statuses or (seen.leader is None and seen.quorum.unknown):  # cut short: the last one says more

@@ -246,7 +246,8 @@ class Output:
 
     def error(self, error: CtlError) -> None:
         """Print `error:` and `hint:`, or a document with `-o json`."""
-        output, error.hint = self._settings.output_of_errors, aimed(error.hint, self._settings)
+        error.hint = aimed(error.hint, self._settings)
+        output = self._settings.output_of_errors
         if output in {OutputFormat.JSON, OutputFormat.JSONL}:
             indent = 2 if output is OutputFormat.JSON else None
             context = self._settings.flags.context or (
