@@ -120,10 +120,10 @@ simulate-operator: $(TOOLS) ## The real raftctl on simulated clusters under faul
 	@$(BIN)/python -m tests.operator --commands $(COMMANDS) --first $(FIRST) --jobs $(JOBS)
 
 crash-points: $(TOOLS) ## The stores in every crash, each recovery cut and failed too; MIXED=200 further scripts, ONLY=wipe for some
-	@$(BIN)/python -m raft_engine.testing.crash_campaign --jobs 2 --mixed $(MIXED) --only "$(ONLY)"
+	@$(BIN)/python -m tests.campaigns.crash_campaign --jobs 2 --mixed $(MIXED) --only "$(ONLY)"
 
 fuzz: $(TOOLS) ## N=10000000 inputs for the decoders of everything that comes from a disk, a peer or a client
-	@$(BIN)/python -m raft_engine.testing.fuzz_campaign --inputs $(N) --jobs 2
+	@$(BIN)/python -m tests.campaigns.fuzz_campaign --inputs $(N) --jobs 2
 
 storage-campaign: $(TOOLS) ## Three real processes killed, their disks failing and full, every acknowledged write checked, for MINUTES=5 minutes
 	@$(IN_SANDBOX) $(BIN)/python scripts/storage_campaign.py --minutes $(MINUTES) --directory $(SANDBOX)/nodes

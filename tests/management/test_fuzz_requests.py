@@ -17,7 +17,7 @@ from raft_engine.management.request_response import (
     unescape,
     wants_redirect,
 )
-from raft_engine.testing.fuzz import Target, fuzz
+from tests.campaigns.fuzz import Target, fuzz
 
 INPUTS = 10_000
 HEADERS = b"Host: localhost\r\nUser-Agent: a/1\r\nAccept: */*\r\nConnection: keep-alive\r\n"

@@ -25,14 +25,14 @@ from raft_engine.storage.log.seal import Before, Seals
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.storage.two_slots import TwoSlots
-from raft_engine.testing.crash_campaign import SCRIPTS, explored
 from raft_engine.testing.crash_points import QUICK, CrashPointFailure, Effort, Script, Subject, explore
 from raft_engine.testing.crash_starts import Starts
 from raft_engine.testing.log_scripts import LOG_SCRIPTS, SEGMENT_BYTES, log_subject
-from raft_engine.testing.node_scripts import NODE_SCRIPTS, NODE_SUBJECT
 from raft_engine.testing.snapshot_scripts import SNAPSHOT_SCRIPTS, snapshot_subject
 from raft_engine.testing.storage_suite import LOG_CASES, run_suite
 from raft_engine.types.ids import LogIndex
+from tests.campaigns.crash_campaign import SCRIPTS, explored
+from tests.campaigns.node_scripts import NODE_SCRIPTS, NODE_SUBJECT
 from tests.storage.one_file_log import OneFileLog
 
 EVERY_KILL = replace(QUICK, kills_then_calls_every=1, losses_every=1)

@@ -14,12 +14,12 @@ from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.storage.memory import MemorySnapshots
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.crash_points import DATA, QUICK, explore
-from raft_engine.testing.point_scripts import POINT_SCRIPTS, POINT_SUBJECT, StartedNode, restart, snapshot, write
 from raft_engine.testing.sim.disk import SimDisk, SimFiles
 from raft_engine.testing.sim.file_store import encode_file
 from raft_engine.testing.storage_cases.given import log_id, stored
 from raft_engine.types.messages import SnapshotChunk
 from raft_engine.types.vote import Vote
+from tests.campaigns.point_scripts import POINT_SCRIPTS, POINT_SUBJECT, StartedNode, restart, snapshot, write
 
 
 def node_after(*calls) -> StartedNode:

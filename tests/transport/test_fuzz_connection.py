@@ -13,9 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft_engine.errors import TransportError
-from raft_engine.testing.fuzz import input_of
-from raft_engine.testing.fuzz_targets import TARGETS
 from raft_engine.transport.connection import Connection
+from tests.campaigns.fuzz import input_of
+from tests.campaigns.fuzz_targets import TARGETS
 from tests.properties import examples
 
 FRAME_BYTES_MAX = 4096

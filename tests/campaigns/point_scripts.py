@@ -22,7 +22,6 @@ from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.crash_scripts import DATA, Call, Script, Subject
 from raft_engine.testing.log_scripts import SEGMENT_BYTES
-from raft_engine.testing.replacement_scripts import ADDRESS, NEW_IDENTITY
 from raft_engine.testing.sim.file_store import FileStore, encode_file
 from raft_engine.testing.snapshot_scripts import SnapshotView, shipped
 from raft_engine.testing.storage_cases.given import log_id, stored
@@ -32,6 +31,7 @@ from raft_engine.types.log_id import LogId
 from raft_engine.types.messages import SnapshotChunk
 from raft_engine.types.snapshot import POINT_SUFFIX, SnapshotMeta
 from raft_engine.types.vote import Vote
+from tests.campaigns.replacement_scripts import ADDRESS, NEW_IDENTITY
 
 _MEMBERS: Final = stored(1, 1, 1, 2, 3)
 _LEADER: Final = Vote(Term(1), NodeId(1), committed=True)

@@ -100,7 +100,7 @@ class _Machine:
     def applied(self) -> LogId:
         return self._applied
 
-    def apply(self, entries: Sequence[Entry]) -> Sequence[object]:  # noqa: ARG002 (the protocol names it)
+    def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
         raise AssertionError("a node that only starts applies nothing")
 
     def snapshot(self) -> Iterator[bytes]:

@@ -9,8 +9,8 @@ Then, in most cases, lengths and checksums are corrected. Otherwise, the code af
 would never run.
 Input number n of a target is the same on every machine.
 
-    python -m raft_engine.testing.fuzz_campaign --inputs 1000000 --jobs 2
-    python -m raft_engine.testing.fuzz_campaign --only frame --first 4711 --inputs 1
+    python -m tests.campaigns.fuzz_campaign --inputs 1000000 --jobs 2
+    python -m tests.campaigns.fuzz_campaign --only frame --first 4711 --inputs 1
 
 Source: "The Fuzzing Book" (Zeller et al.), chapters on mutation and grammars; the interesting
 numbers are AFL's.
@@ -116,7 +116,7 @@ def fuzz(target: Target, first: int, count: int) -> int:
 
 def input_of(target: Target, number: int) -> bytes:
     """Return the input with this number."""
-    chance = random.Random(f"{target.name} {number}")  # noqa: S311 (an input must be repeatable)
+    chance = random.Random(f"{target.name} {number}")
     data = bytearray(chance.choice(target.samples))
     for _ in range(chance.choice((0, 1, 1, 1, 2, 2, 3, 5, 8))):
         chance.choice(_MUTATIONS)(data, target.samples, chance)

@@ -43,7 +43,6 @@ from raft_engine.storage.log.index import encode_index, make_index, read_index, 
 from raft_engine.storage.log.seal import Seals, checksums_in, checksums_of
 from raft_engine.storage.snapshot_format import check_snapshot, encode_snapshot, read_chunks, read_meta
 from raft_engine.storage.two_slots import SLOT_BYTES, Slot, encode_slot, newest_slot, read_slots
-from raft_engine.testing.fuzz import Target
 from raft_engine.testing.storage_cases.given import entry, log_id, membership, membership_entry, stored
 from raft_engine.transport.codec import FrameReader, FrameWriter
 from raft_engine.transport.handshake import (
@@ -81,6 +80,7 @@ from raft_engine.types.messages import (
 )
 from raft_engine.types.snapshot import SnapshotMeta
 from raft_engine.types.vote import Vote
+from tests.campaigns.fuzz import Target
 
 _VOTE: Final = Vote(Term(3), NodeId(2), committed=True)
 _ME: Final = PeerId(NodeId(1), Incarnation("01" * 16))
@@ -98,16 +98,16 @@ class OneFile(Files):
     def __init__(self, data: bytes) -> None:
         self._data = data
 
-    def open(self, path: Path, *, create: bool = False, write: bool = True) -> int:  # noqa: ARG002 (one file for all)
+    def open(self, path: Path, *, create: bool = False, write: bool = True) -> int:
         return 3
 
     def close(self, descriptor: int) -> None:
         """No file is open."""
 
-    def size(self, descriptor: int) -> int:  # noqa: ARG002
+    def size(self, descriptor: int) -> int:
         return len(self._data)
 
-    def pread(self, descriptor: int, count: int, offset: int) -> bytes:  # noqa: ARG002
+    def pread(self, descriptor: int, count: int, offset: int) -> bytes:
         return self._data[offset : offset + count]
 
 

@@ -19,7 +19,14 @@ from raft_engine.storage.interface import LogState
 from raft_engine.testing import log_scripts
 from raft_engine.testing.crash_scripts import DATA, Script
 from raft_engine.testing.log_scripts import LogView
-from raft_engine.testing.node_scripts import (
+from raft_engine.testing.snapshot_scripts import SnapshotView
+from raft_engine.testing.storage_suite import log_id
+from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.hard_state import HardState
+from raft_engine.types.ids import Incarnation, NodeId, PeerId
+from raft_engine.types.membership import NodeAddress, StoredMembership, uniform
+from raft_engine.types.vote import Vote
+from tests.campaigns.node_scripts import (
     BLANK_LOG,
     RICH,
     WITH_ENTRIES,
@@ -37,13 +44,6 @@ from raft_engine.testing.node_scripts import (
     sorted_retired,
     wipe,
 )
-from raft_engine.testing.snapshot_scripts import SnapshotView
-from raft_engine.testing.storage_suite import log_id
-from raft_engine.types.bootstrap import BootstrapState
-from raft_engine.types.hard_state import HardState
-from raft_engine.types.ids import Incarnation, NodeId, PeerId
-from raft_engine.types.membership import NodeAddress, StoredMembership, uniform
-from raft_engine.types.vote import Vote
 
 BASE: Final = log_id(900, 7000)
 _CHUNKS: Final = (b"a" * 700, b"b" * 900)

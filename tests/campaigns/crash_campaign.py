@@ -1,8 +1,8 @@
 """Checks the bundled stores after every possible crash: the campaign command.
 
-    python -m raft_engine.testing.crash_campaign --jobs 2
-    python -m raft_engine.testing.crash_campaign --only "wipe" --quick
-    python -m raft_engine.testing.crash_campaign --mixed 200
+    python -m tests.campaigns.crash_campaign --jobs 2
+    python -m tests.campaigns.crash_campaign --only "wipe" --quick
+    python -m tests.campaigns.crash_campaign --mixed 200
 
 Every script is checked completely: each crash point, each way to interrupt or fail the recovery
 after it, and each altered byte.
@@ -27,10 +27,10 @@ from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.testing.crash_points import QUICK, THOROUGH, CrashPointFailure, Effort, Report, Script, Subject, explore
 from raft_engine.testing.log_scripts import LOG_SCRIPTS, SEGMENT_BYTES, log_subject, mixed_script
-from raft_engine.testing.node_scripts import NODE_SCRIPTS, NODE_SUBJECT
-from raft_engine.testing.point_scripts import POINT_SCRIPTS, POINT_SUBJECT
-from raft_engine.testing.replacement_scripts import REPLACEMENT_SCRIPTS
 from raft_engine.testing.snapshot_scripts import SNAPSHOT_SCRIPTS, snapshot_subject
+from tests.campaigns.node_scripts import NODE_SCRIPTS, NODE_SUBJECT
+from tests.campaigns.point_scripts import POINT_SCRIPTS, POINT_SUBJECT
+from tests.campaigns.replacement_scripts import REPLACEMENT_SCRIPTS
 
 LOG_SUBJECT: Final = log_subject(
     lambda directory, files: SegmentLog(directory, files=files, segment_bytes=SEGMENT_BYTES, prepare_ahead=False)
@@ -60,7 +60,7 @@ def explored(name: str, effort: Effort) -> Report:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m raft_engine.testing.crash_campaign", description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m tests.campaigns.crash_campaign", description=__doc__.split("\n")[0])
     parser.add_argument("--only", default="", help="scripts whose name contains this")
     parser.add_argument("--mixed", type=int, default=0, metavar="N", help="add N scripts with random calls")
     parser.add_argument("--quick", action="store_true", help="only the cases of the tests")

@@ -1,7 +1,7 @@
 """Gives invalid input to every decoder: the campaign command.
 
-    python -m raft_engine.testing.fuzz_campaign --inputs 10000000 --jobs 2
-    python -m raft_engine.testing.fuzz_campaign --only frame --first 4711 --inputs 1
+    python -m tests.campaigns.fuzz_campaign --inputs 10000000 --jobs 2
+    python -m tests.campaigns.fuzz_campaign --only frame --first 4711 --inputs 1
 
 The inputs are spread evenly over the decoders. Input number n of a decoder is the same on every
 machine.
@@ -20,15 +20,15 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from raft_engine.testing.fuzz import FuzzFailure, fuzz
-from raft_engine.testing.fuzz_targets import TARGETS
+from tests.campaigns.fuzz import FuzzFailure, fuzz
+from tests.campaigns.fuzz_targets import TARGETS
 
 _SHARE: Final = 20_000
 _SAID_EVERY_S: Final = 10
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m raft_engine.testing.fuzz_campaign", description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m tests.campaigns.fuzz_campaign", description=__doc__.split("\n")[0])
     parser.add_argument(
         "--inputs", type=int, default=1_000_000, metavar="N", help="number of inputs, for all decoders together"
     )

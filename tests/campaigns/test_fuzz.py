@@ -9,9 +9,9 @@ from raft_engine.storage.directory.wipe_plans import Wipe, decode_plan
 from raft_engine.storage.identity import decode_identity
 from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES
 from raft_engine.storage.log.seal import SEAL_BYTES
-from raft_engine.testing import fuzz as harness
-from raft_engine.testing.fuzz import FuzzFailure, Target, fuzz, input_of
-from raft_engine.testing.fuzz_targets import TARGETS
+from tests.campaigns import fuzz as harness
+from tests.campaigns.fuzz import FuzzFailure, Target, fuzz, input_of
+from tests.campaigns.fuzz_targets import TARGETS
 
 INPUTS_EACH = 8_000
 
