@@ -28,6 +28,7 @@ from zlib import crc32
 
 import msgspec
 
+from raft_engine.common.pacer import Pacer
 from raft_engine.errors import Damaged, NewerFormat, StorageError, StorageFailed
 from raft_engine.kv.blocks import Block, Row, pack_blocks
 from raft_engine.kv.commands import Applied, ConditionFailed
@@ -54,6 +55,7 @@ _READER_CACHE_KIB: Final = 2 * 1024
 _VIEW_CACHE_KIB: Final = 4 * 1024
 """Each layer adds its new rows in order, so a scan has one page of every layer in use."""
 _FETCH_ROWS: Final = 256
+_STEPS_PER_PAUSE: Final = 50_000
 _BUSY_S: Final = 10
 _CHECKPOINT_TRIES: Final = 10
 _CHECKPOINT_RETRY_S: Final = 0.003
@@ -395,6 +397,26 @@ class Pinned:
         except sqlite3.Error as error:
             raise_translated(error, "copying the state machine", self._path)
 
+    def check_structure(self) -> None:
+        """Verify every table, every index and the list of free pages, at the pace that clients allow.
+
+        A scan of the rows does not read all of these, and a later write relies on them.
+
+        Raises:
+            Damaged: The structure is inconsistent.
+            StorageFailed: The disk failed.
+        """
+        self._connection.set_progress_handler(Pacer().pause, _STEPS_PER_PAUSE)
+        try:
+            [(finding,)] = self._connection.execute("PRAGMA integrity_check(1)").fetchall()
+        except sqlite3.Error as error:
+            raise_translated(error, "checking the state machine", self._path)
+        finally:
+            self._connection.set_progress_handler(None, 0)
+        if finding != "ok":
+            message = f"its structure is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
+            raise Damaged(message, path=str(self._path), hint=REBUILD_HINT)
+
     def blocks(self) -> Iterator[Block]:
         """Yield the keys in order. May raise Damaged or StorageFailed."""
         count = 0
@@ -407,8 +429,9 @@ class Pinned:
     def remembered(self) -> Iterator[Remembered]:
         """Yield the stored results in order. May raise Damaged or StorageFailed."""
         expected = self.meta.window_from
+        cursor = self._connection.cursor()
         try:
-            cursor = self._connection.execute(f"{_SELECT_REMEMBERED} ORDER BY number")
+            cursor.execute(f"{_SELECT_REMEMBERED} ORDER BY number")
             while rows := cursor.fetchmany(_FETCH_ROWS):
                 for row in rows:
                     numbered = _checked_remembered(row, self._path)
@@ -418,6 +441,9 @@ class Pinned:
                     yield numbered.known
         except sqlite3.Error as error:
             raise_translated(error, "reading the state machine", self._path)
+        except Damaged:
+            cursor.close()  # as in `read_rows`
+            raise
         if expected != self.meta.window_to:
             raise Damaged(f"idempotency key {expected} is missing", path=str(self._path), hint=REBUILD_HINT)
 
@@ -452,6 +478,7 @@ def read_rows(connection: sqlite3.Connection, path: Path, start: bytes = b"", en
         except TypeError:
             is_intact = False
         if not is_intact:
+            cursor.close()  # the traceback would keep it, and with it the transaction
             checked_item(key, value, revision, crc, path)
         yield key, value, revision
 

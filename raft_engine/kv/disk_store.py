@@ -266,7 +266,7 @@ class DiskStore(KeyValueStore, SendsFile):
             self._now = _Now((_Layer(),), replacement, Lister(replacement.path), ReadCache())
             self._number = number
             self._continue_from(replacement)
-            self._digests.damage = ""
+            self.known_damage.clear()
         lister.close()
         replaced.close()
         try:
@@ -335,7 +335,7 @@ class DiskStore(KeyValueStore, SendsFile):
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
         self._replace_by(path)
         if self._checked is not None and self._checked[0] == last_log_id:
-            self._digests.mark(DiskView(last_log_id), self._checked[1])
+            self._digests.mark(DiskView(last_log_id, self.known_damage), self._checked[1])
 
     def _after_commit(self, job: Callable[[Database], T]) -> Future[T]:
         """Let the writing thread call `job` when it has committed the newest layer."""
@@ -348,14 +348,14 @@ class DiskStore(KeyValueStore, SendsFile):
     # --- scrubbing --------------------------------------------------------------------------------
 
     def scrub(self) -> Digest:
-        """Begin to read and verify every row. What is wrong is in `damage` afterwards."""
+        """Begin to verify every row and the structure of the file. What is wrong is in `damage` afterwards."""
         with self._gate:
-            return self._digests.anew(self._view(self.last_applied))
+            return self._digests.anew(self._view(self.last_applied, checks_structure=True))
 
     @property
     def damage(self) -> str:
-        """What a scan of all rows has found to be wrong, if anything."""
-        return self._digests.damage
+        """What any read or write has found to be wrong with the database, if anything."""
+        return self.known_damage.reason
 
     # --- reading ----------------------------------------------------------------------------------
 
@@ -374,6 +374,9 @@ class DiskStore(KeyValueStore, SendsFile):
                 found = now.database.get(key)
             except sqlite3.ProgrammingError:
                 self._check_replaced(now.database)
+            except RaftError as error:
+                self.known_damage.record_error(error)
+                raise
             else:
                 now.read.keep(key, found)
                 if time.monotonic() - begun > SLOW_READ_S and self._has_waited_for_disk():
@@ -420,7 +423,7 @@ class DiskStore(KeyValueStore, SendsFile):
             # plain bytes.
             changes = changes_from([now.layers[0].items.copy(), *(layer.items for layer in now.layers[1:])], start, prefix)
             try:
-                with now.lister.span(start, prefix, changes) as (written, span):
+                with self.known_damage.recording(), now.lister.span(start, prefix, changes) as (written, span):
                     # otherwise a layer was written that this read saw only in part
                     if written <= applied:
                         return read(span)
@@ -450,7 +453,8 @@ class DiskStore(KeyValueStore, SendsFile):
                 written, key_count, data_bytes = now.lister.counts_after(changes)
             except sqlite3.ProgrammingError:
                 self._check_replaced(now.database)
-            except RaftError:
+            except RaftError as error:
+                self.known_damage.record_error(error)
                 return now.database.meta.key_count, now.database.meta.data_bytes
             else:
                 if written <= applied:
@@ -487,7 +491,11 @@ class DiskStore(KeyValueStore, SendsFile):
     def _recall(self, key: bytes) -> Remembered | None:
         found = next((layer.remembered[key] for layer in self._now.layers if key in layer.remembered), None)
         if found is None:
-            found = self._now.database.recall(key)
+            try:
+                found = self._now.database.recall(key)
+            except RaftError as error:
+                self.known_damage.record_error(error)
+                raise
         return found.known if found is not None and found.number >= self._window_from else None
 
     def _remember(self, known: Remembered) -> None:
@@ -502,17 +510,17 @@ class DiskStore(KeyValueStore, SendsFile):
     def spool_directory(self) -> Path | None:
         return self._directory if self._now.database.wal_bytes() > HELD_BACK_BYTES_MAX else None
 
-    def _view(self, last_applied: LogId) -> DiskView:
-        view = self._add_view(last_applied)
+    def _view(self, last_applied: LogId, *, checks_structure: bool = False) -> DiskView:
+        view = self._add_view(last_applied, checks_structure=checks_structure)
         self._freeze(last_applied)
         self._changed.notify_all()
         return view
 
-    def _add_view(self, last_applied: LogId) -> DiskView:
+    def _add_view(self, last_applied: LogId, *, checks_structure: bool = False) -> DiskView:
         """Return a view that is opened after the newest layer, which must be frozen next."""
         self._check_open()
         self._check_sound()
-        view = DiskView(last_applied)
+        view = DiskView(last_applied, self.known_damage, checks_structure=checks_structure)
         self._views.add(view)
         self._now.layers[0].views.append(weakref.ref(view))
         return view
@@ -629,6 +637,7 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def _fail(self, error: RaftError) -> None:
         logger.critical("the state machine can no longer be written: %s", error)
+        self.known_damage.record_error(error)
         with self._gate:
             self._failure, on_failure = error, self._on_failure
             self._changed.notify_all()

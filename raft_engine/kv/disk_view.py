@@ -12,14 +12,22 @@ from concurrent.futures import Future
 from raft_engine.errors import RaftError
 from raft_engine.kv.blocks import Block
 from raft_engine.kv.database import Database, Pinned
+from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.views import Remembered
 from raft_engine.types.log_id import LogId
 
 
 class DiskView:
-    """A `View` of the database. The first read waits until the view is open."""
+    """A `View` of the database. The first read waits until the view is open.
 
-    def __init__(self, last_applied: LogId) -> None:
+    Args:
+        damage: Records the damage that a read finds.
+        checks_structure: Whether `blocks` also verifies the structure of the whole file.
+    """
+
+    def __init__(self, last_applied: LogId, damage: KnownDamage, *, checks_structure: bool = False) -> None:
+        self.damage = damage
+        self._checks_structure = checks_structure
         self._last_applied = last_applied
         self._pinned: Future[Pinned] = Future()
         self._finalizer = weakref.finalize(self, _release, self._pinned)
@@ -46,10 +54,14 @@ class DiskView:
         return self._finalizer.alive
 
     def blocks(self) -> Iterator[Block]:
-        return self._pinned.result().blocks()
+        with self.damage.recording():
+            yield from self.pinned.blocks()
+            if self._checks_structure:
+                self.pinned.check_structure()
 
     def remembered(self) -> Iterator[Remembered]:
-        return self._pinned.result().remembered()
+        with self.damage.recording():
+            yield from self.pinned.remembered()
 
     def close(self) -> None:
         self._finalizer()
@@ -60,6 +72,7 @@ class DiskView:
             try:
                 self._pinned.set_result(database.pinned())
             except RaftError as error:
+                self.damage.record_error(error)
                 self._pinned.set_exception(error)
 
     def fail(self, error: RaftError) -> None:

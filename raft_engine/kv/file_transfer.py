@@ -62,7 +62,8 @@ class HeldDatabase:
             if self._is_in_file.result():
                 self._size = self._database.file_size()
             else:
-                self._use_copy(lambda path, _descriptor: pinned.copy_to(path))
+                with self._view.damage.recording():
+                    self._use_copy(lambda path, _descriptor: pinned.copy_to(path))
         except BaseException:
             self.close()
             raise
@@ -142,7 +143,7 @@ class HeldDatabase:
 
 
 def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> str:
-    """Verify the tables and every row of a file that nothing else has open, and return its digest.
+    """Verify the structure and every row of a file that nothing else has open, and return its digest.
 
     May raise Damaged, NewerFormat or StorageFailed.
     """
@@ -157,6 +158,7 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
     with closing(pinned):
         if pinned.last_applied != last_log_id:
             raise Damaged(f"it holds the state after {pinned.last_applied}, not after {last_log_id}", path=str(path))
+        pinned.check_structure()
         steps = digest_steps(pinned)
         try:
             while True:

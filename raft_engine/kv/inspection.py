@@ -98,6 +98,7 @@ def _verified(view: Pinned, progress: Callable[[int, int], None]) -> Report:
     for _block in view.blocks():
         progress(view.read_count, meta.key_count)
     remembered = sum(1 for _ in view.remembered())
+    view.check_structure()
     progress(meta.key_count, meta.key_count)
     applied = meta.applied
     return {

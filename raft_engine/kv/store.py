@@ -39,6 +39,7 @@ from raft_engine.kv.commands import (
     decode_command,
 )
 from raft_engine.kv.digests import MARK_DATA, Digest, Digests
+from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.plain_puts import collect_puts
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.kv.views import Item, Remembered, View
@@ -76,6 +77,7 @@ class KeyValueStore(ABC):
     def __init__(self) -> None:
         self._gate = Lock()
         self._digests = Digests()
+        self.known_damage = KnownDamage()
         self.last_applied = BEFORE_LOG
 
     # --- StateMachine -----------------------------------------------------------------------------

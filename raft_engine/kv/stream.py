@@ -16,6 +16,7 @@ from __future__ import annotations
 import hashlib
 import operator
 from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing
 from itertools import islice
 from typing import Annotated, Final, Literal
 
@@ -66,9 +67,9 @@ _decode = msgspec.msgpack.Decoder(Head | KeyBlock | RememberedBlock).decode
 
 def encode_state(view: View) -> Iterator[bytes]:
     """Yield the whole stream, one block at a time, at the pace that clients allow."""
-    yield framed(Head(STREAM_VERSION, view.last_applied, view.key_count, view.remembered_count))
-    yield from paced(_encode_body(view))
-    view.close()
+    with closing(view):
+        yield framed(Head(STREAM_VERSION, view.last_applied, view.key_count, view.remembered_count))
+        yield from paced(_encode_body(view))
 
 
 def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -97,10 +98,10 @@ def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
 def digest_steps(view: View) -> Generator[None, None, str]:
     """Compute the digest, yielding after each block; return it in hexadecimal."""
     digest = hashlib.sha256()
-    for block in paced(_encode_body(view)):
-        digest.update(block)
-        yield
-    view.close()
+    with closing(view):
+        for block in paced(_encode_body(view)):
+            digest.update(block)
+            yield
     return digest.hexdigest()
 
 
