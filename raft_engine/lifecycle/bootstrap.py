@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 
+from raft_engine.core.quorum import majority
 from raft_engine.errors import InitializeError, NotAllowed, NotInMembers, TransportError
 from raft_engine.storage.identity import Identity, bootstrap_state
 from raft_engine.types.bootstrap import (
@@ -296,7 +297,7 @@ async def _start_all(cluster: str, cluster_id: str, me: NodeId, membership: Memb
     others = {node_id: address for node_id, address in membership.nodes.items() if node_id != me}
     replies = await _ask_all(others, request, ask)
     refusals = {node_id: why for node_id, reply in replies.items() if (why := _why_not(reply))}
-    quorum = len(membership.nodes) // 2 + 1
+    quorum = majority(len(membership.nodes))
     if len(others) - len(refusals) + 1 >= quorum:
         own = await _ask_all({me: membership.nodes[me]}, request, ask)
         refusals.update({node_id: why for node_id, reply in own.items() if (why := _why_not(reply))})

@@ -9,6 +9,7 @@ import time
 import msgspec
 from msgspec import UNSET
 
+from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.management import schema
 from raft_engine.management.control import NodeControl
@@ -90,6 +91,7 @@ def unmet_expectation(expect: Expectation, metrics: RaftMetrics) -> str | None:
 
 def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> schema.Status:
     """Return the body of `/v1/status`."""
+    alarms = (*node.alarms, *metrics.alarms)
     return schema.Status(
         cluster=node.cluster,
         cluster_id=node.cluster_id,
@@ -119,7 +121,8 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         last_quorum_acked_ms_ago=_rounded(metrics.last_quorum_acked_ms_ago),
         election_timeout_max_ms=node.election_timeout_max_ms,
         runtime_config=runtime_config_body(metrics.runtime_flags),
-        alarms=[_alarm_body(alarm) for alarm in (*node.alarms, *metrics.alarms)],
+        alarms=[_alarm_body(alarm) for alarm in alarms],
+        excluded=exclusion(alarm.code for alarm in alarms),
         fatal=node.fatal or metrics.fatal,
         fatal_code=_fatal_code(node.fatal or metrics.fatal),
         free_bytes=node.free_bytes(),

@@ -383,7 +383,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     `fatal`: `directory_gone` or `engine_failed`; null without one. `birth`: the deprecated name of
     `bootstrap_state`, the only one that nodes of version 0.1 send. `continues`: after a recovery,
     the last entry that was kept of each replaced cluster, by cluster id. `run`: the runbook that
-    is at work or has stopped, as far as this node has applied the log.
+    is at work or has stopped, as far as this node has applied the log. `excluded`: the code of the
+    alarm that excludes this node from every quorum; null if there is no such alarm.
     """
 
     cluster: str
@@ -420,6 +421,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     kv: KeyValueCounts
     tls: TlsBody | None = None
     run: RunBody | None = None
+    excluded: str | None = None
     continues: dict[str, LogIdBody | None] | UnsetType = UNSET
     replication: dict[int, ReplicationBody] | UnsetType = UNSET
 
@@ -447,7 +449,7 @@ class MemberError(msgspec.Struct, frozen=True):
 
 class Member(msgspec.Struct, frozen=True):
     """One member as seen by the asked node. Either `status` (unchanged from that member) or `error`
-    is null.
+    is null. `excluded` is as in a status, and is also set for members that run a version before 0.4.
     """
 
     raft: str
@@ -455,6 +457,19 @@ class Member(msgspec.Struct, frozen=True):
     voter: bool
     status: dict[str, Any] | None
     error: MemberError | None
+    excluded: str | None = None
+
+
+class HealthLimits(msgspec.Struct, frozen=True):
+    """The limits that `raftctl health` applies. A node may lag by `lag_max` entries, and a leader may
+    be without contact to a quorum for `quorum_silent_ms_max`. `accepted_alarms` do not degrade
+    health. `step_alarms` are expected on the nodes that a runbook works on.
+    """
+
+    lag_max: int
+    quorum_silent_ms_max: float
+    accepted_alarms: list[str]
+    step_alarms: list[str]
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
@@ -474,6 +489,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     reachable: int
     failure_tolerance: int
     has_quorum: bool
+    limits: HealthLimits | None = None
 
 
 class ActionReply(msgspec.Struct, frozen=True, kw_only=True):

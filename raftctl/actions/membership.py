@@ -10,10 +10,10 @@ from collections.abc import Callable, Collection, Container, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from raft_engine.common.limits import LAG_MAX
 from raftctl.actions.action import Action, wait_s
 from raftctl.actions.triggers import leader_of
 from raftctl.checks.findings import Finding, Verdict, finding
-from raftctl.checks.limits import LAG_MAX
 from raftctl.checks.member_rules import config_settled, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.trigger_rules import check_member, has_leader

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from shlex import quote
 from typing import Final
 
+from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
-from raftctl.checks.health import QUORUM_SILENT_MS_MAX
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
 from raftctl.checks.recovery_advice import (

@@ -9,11 +9,12 @@ from collections.abc import Iterator, Mapping
 from shlex import quote
 from typing import Final
 
+from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.certificates import seconds
+from raft_engine.common.limits import LAG_MAX
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
-from raftctl.checks.health import ALLOWED_ALARMS
-from raftctl.checks.limits import LAG_MAX, SPACE_RESERVE_BYTES
+from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from raftctl.checks.recovery_advice import (
     for_missing_directory,
     for_new_incarnation,
@@ -342,7 +343,7 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
             ):
                 continue
             evidence = f"{alarm.code}: {alarm.detail}"
-            severity = Severity.INFO if alarm.code in ALLOWED_ALARMS else Severity.BAD
+            severity = Severity.INFO if alarm.code in ACCEPTED_ALARMS else Severity.BAD
             yield Diagnosis(severity=severity, node=alarm.node or status.node_id, evidence=evidence, fix=alarm.hint)
 
 

@@ -10,22 +10,11 @@ import enum
 
 import msgspec
 
-from raftctl.checks.limits import LAG_MAX
+from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
+from raft_engine.common.limits import LAG_MAX, QUORUM_SILENT_MS_MAX
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.errors import ExitCode
 from raftctl.text import by_count, human_ms, listed, node_list
-
-QUORUM_SILENT_MS_MAX = 2000.0
-"""A leader without quorum contact for this long may have been deposed; far above any common
-election timeout.
-"""
-
-ALLOWED_ALARMS = frozenset(
-    {"insecure_plaintext", "insecure_anyone", "tls_not_required", "expired_accepted", "tokens_exposed", "settings_exposed"}
-)
-"""Alarms about what the operator has allowed in node.toml or for its files. They say nothing about
-the health of the cluster.
-"""
 
 
 class Condition(enum.StrEnum):
@@ -186,7 +175,7 @@ def _alarms(observed: Observation) -> Check:
         f"node {status.node_id}: {alarm.code}"
         for status in observed.of_members
         for alarm in status.alarms
-        if alarm.code not in ALLOWED_ALARMS
+        if alarm.code not in ACCEPTED_ALARMS
     ]
     found += [f"node {status.node_id}: {status.fatal}" for status in observed.of_members if status.fatal is not None]
     found += [f"{_name(node)}: superseded" for node in observed.nodes if node.is_superseded]

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-LAG_MAX: Final = 5000
-"""Entries that a healthy node may lag behind: replication_lag_threshold of openraft."""
 CONTACT_MS_MIN: Final = 1000.0
 """Shorter silence never counts against a node: three election timeouts of the default engine, which
 covers a busy machine.

@@ -4,8 +4,9 @@ other run.
 
 from __future__ import annotations
 
+from raft_engine.common.limits import LAG_MAX
 from raftctl.checks.findings import Finding, LockHolder, finding
-from raftctl.checks.limits import CONTACT_MS_MIN, LAG_MAX, SPACE_RESERVE_BYTES
+from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
 from raftctl.checks.recovery_advice import to_restore_quorum
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Absence, Observation

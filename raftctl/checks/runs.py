@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from raft_engine.common.alarm_codes import STEP_ALARMS
 from raft_engine.common.run_record import CLOCK_SKEW_S, LOCK_KEY, TTL_S, RunSummary
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
 from raftctl.cluster.models import Alarm, NodeStatus
@@ -17,7 +18,6 @@ _OF_ITS_NODES: Final = frozenset(
 )
 _OF_THE_CLUSTER: Final = frozenset({"tolerance", "config-settled", "term-churn", "odd-voters", "stale-leader"})
 """Rules of `doctor` that the steps of a run break for a while."""
-_ALARMS: Final = frozenset({"node_reverted", "not_admitted", "not_added", "removed"})
 _RULE: Final = "unfinished-runs"
 _LOCK_S_MAX: Final = TTL_S + 2 * CLOCK_SKEW_S
 """One skew is added to every lock; the other is that between its writer and its reader."""
@@ -38,7 +38,7 @@ def _absence(observed: Observation, node: int) -> Absence | None:
 
 def is_planned(run: RunSummary | None, status: NodeStatus, alarm: Alarm) -> bool:
     """Whether an alarm is part of a step that is being done."""
-    return run is not None and run.running and alarm.code in _ALARMS and (alarm.node or status.node_id) in run.nodes
+    return run is not None and run.running and alarm.code in STEP_ALARMS and (alarm.node or status.node_id) in run.nodes
 
 
 def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
@@ -90,4 +90,4 @@ def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
     status = facts.now.status(one.node or 0)
     if one.node not in run.nodes or (status is not None and status.fatal is not None):
         return False
-    return one.rule in _OF_ITS_NODES or (one.rule == "alarms" and one.evidence.partition(":")[0] in _ALARMS)
+    return one.rule in _OF_ITS_NODES or (one.rule == "alarms" and one.evidence.partition(":")[0] in STEP_ALARMS)

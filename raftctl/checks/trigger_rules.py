@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 import msgspec
 
+from raft_engine.common.limits import LAG_MAX
 from raftctl.checks.findings import Finding, Verdict, finding
-from raftctl.checks.limits import LAG_MAX
 from raftctl.checks.member_rules import no_other_recovering
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.cluster.models import NodeStatus, index_of

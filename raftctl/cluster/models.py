@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.run_record import RunSummary
 from raftctl.cluster.wording import in_words, replication_state
 
@@ -226,6 +227,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     last_quorum_acked_ms_ago: float | None = None
     runtime_config: RuntimeConfig = RuntimeConfig()
     alarms: tuple[Alarm, ...] = ()
+    excluded: str | None = None
     fatal: str | None = None
     fatal_code: str | None = None
     free_bytes: int | None = None
@@ -262,10 +264,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
 
     @property
     def takes_no_part(self) -> bool:
-        """It counts for nothing: its directory is an older copy, or an unconfirmed one, or another
-        process is the member.
-        """
-        return any(alarm.code in {"older_copy", "copied_directory", "displaced", "superseded"} for alarm in self.alarms)
+        """Whether the node is excluded from every quorum, for example because its directory is an older copy."""
+        return (self.excluded or exclusion(alarm.code for alarm in self.alarms)) is not None
 
     @property
     def directory_gone(self) -> bool:

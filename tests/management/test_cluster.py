@@ -47,10 +47,12 @@ def test_another_incarnation_of_a_voter_does_not_count():
     [
         {3: {"recovering": {"until": None, "reason": "wiped"}}},
         {3: {"alarms": [{"code": "low_space"}, {"code": "older_copy"}]}},
+        {3: {"alarms": [{"code": "superseded"}]}},
+        {3: {"excluded": "a_reason_of_a_later_version"}},
         {1: {"state": "leader", "replication": {"2": {"state": "replicate"}, "3": {"state": "reverted"}}}},
         {1: {"state": "leader", "term": 2, "replication": {"2": {"state": "replicate"}, "3": {"state": "unreachable"}}}},
     ],
-    ids=["recovering", "an older copy", "fenced by the leader", "not reached by its leader"],
+    ids=["recovering", "an older copy", "superseded", "excluded", "fenced by the leader", "not reached by its leader"],
 )
 def test_a_voter_that_acknowledges_nothing_does_not_count(changes):
     answers = {node_id: answer | changes.get(node_id, {}) for node_id, answer in statuses(1, 2, 3).items()}

@@ -9,9 +9,14 @@ import re
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import msgspec
 import pytest
 
 from raft_engine.management.page import page
+from raft_engine.management.routes.cluster_status import LIMITS
+from raftctl.checks.health import health_of
+from raftctl.cluster.models import NodeStatus
+from raftctl.cluster.observation import NodeReport, Observation
 from tests.browser import chromium
 
 TAG = "<img src=x onerror=alert(1)>"
@@ -52,7 +57,11 @@ def cluster(count: int = 3, leader: int | None = 1, name: str = "orders", errors
         for node_id in ids
     }
     if leader is not None:
-        rows = {str(n): {"state": "replicate", "lag": 0, "matching": {"index": 5000}} for n in ids if n != leader}
+        rows = {
+            str(n): {"state": "replicate", "lag": 0, "matching": {"term": 7, "node_id": 1, "index": 5000}}
+            for n in ids
+            if n != leader
+        }
         rows |= {str(n): {"state": "unreachable", "lag": 5000, "matching": None} for n in errors}
         members[str(leader)]["status"]["replication"] = rows
     needed, up = count // 2 + 1, count - len(errors)
@@ -65,6 +74,7 @@ def cluster(count: int = 3, leader: int | None = 1, name: str = "orders", errors
         "reachable": up,
         "failure_tolerance": max(0, up - needed),
         "has_quorum": up >= needed,
+        "limits": msgspec.to_builtins(LIMITS),
     }
 
 
@@ -140,8 +150,8 @@ def test_the_browser_may_run_only_the_script_of_the_page():
 
 @needs_browser
 def test_it_shows_what_is_wrong_and_what_to_do(browser, stub):
-    alarm = {"code": "low_space", "detail": "2 MiB are free", "hint": "free some space", "node": None}
-    stub.cluster = cluster(errors=(3,), n2={"alarms": [alarm]})
+    low = {"code": "low_space", "detail": "2 MiB are free", "hint": "free some space", "node": None}
+    stub.cluster = cluster(errors=(3,), n2={"alarms": [low]})
     browser.open(stub.url)
     text = browser.shows("degraded: node 1 leads; 2 of 3 voters up; no more may fail", "does not answer")
     assert "Node 3 (127.0.0.1:3): does not answer" in text
@@ -155,6 +165,65 @@ def test_it_shows_what_is_wrong_and_what_to_do(browser, stub):
         "NO QUORUM: no leader; 1 of 3 voters up; writes are not possible", "node 1: does not answer", "No node leads"
     )
     assert browser.errors() == []
+
+
+def alarm(code: str):
+    return {"alarms": [{"code": code, "detail": "", "hint": "", "node": None}]}
+
+
+def replicating(**changes):
+    made = cluster()
+    made["members"]["1"]["status"]["replication"]["2"] |= changes
+    return made
+
+
+def verdicts_of_raftctl(reply) -> dict[str, str]:
+    rest = {"cluster": "orders", "membership": {"configs": [[1, 2, 3]]}}
+    nodes = tuple(
+        NodeReport(
+            node_id=int(node_id),
+            management=member["management"],
+            status=member["status"] and msgspec.convert(member["status"] | rest, NodeStatus, str_keys=True),
+        )
+        for node_id, member in reply["members"].items()
+    )
+    return {check.name: check.condition.replace("_", " ") for check in health_of(Observation(nodes=nodes)).checks}
+
+
+@needs_browser
+@pytest.mark.parametrize(
+    "reply",
+    [
+        pytest.param(cluster(), id="healthy"),
+        pytest.param(cluster(errors=(3,)), id="unreachable"),
+        pytest.param(cluster(leader=None), id="no leader"),
+        pytest.param(cluster(n2={"term": 6}), id="dissent"),
+        pytest.param(cluster(n1={"last_quorum_acked_ms_ago": LIMITS.quorum_silent_ms_max + 1}), id="silent quorum"),
+        pytest.param(cluster(n2=alarm("insecure_plaintext")), id="accepted alarm"),
+        pytest.param(cluster(n2=alarm("state_damaged")), id="damaged"),
+        pytest.param(cluster(n2={"recovering": {"until": None, "reason": "wiped"}}), id="recovering"),
+        pytest.param(cluster(n2={"runtime_config": {"enable_elect": False}}), id="drained"),
+        pytest.param(replicating(lag=LIMITS.lag_max), id="behind"),
+        pytest.param(replicating(lag=LIMITS.lag_max + 1), id="far behind"),
+        pytest.param(replicating(state="snapshot"), id="snapshot"),
+        pytest.param(replicating(state="reverted"), id="reverted"),
+        pytest.param(replicating(revert_armed=True), id="may revert"),
+    ],
+)
+def test_its_verdicts_are_those_of_raftctl(browser, stub, reply):
+    stub.cluster = reply
+    browser.open(stub.url)
+    browser.shows("Cluster orders")
+    rows = 'return [...document.querySelectorAll("#checks tbody tr")].map((row) => [...row.cells].map((cell) => cell.textContent))'
+    assert {name: verdict for name, verdict, _ in browser.driver.execute_script(rows)} == verdicts_of_raftctl(reply)
+
+
+@needs_browser
+def test_it_shows_which_nodes_are_drained_damaged_or_excluded(browser, stub):
+    stub.cluster = cluster(5, n2={"runtime_config": {"enable_elect": False}}, n3=alarm("state_damaged"))
+    stub.cluster["members"]["4"]["excluded"] = "superseded"
+    browser.open(stub.url)
+    browser.shows("follower, drained", "follower, damaged", "excluded", "node 4 missing")
 
 
 @needs_browser
@@ -184,8 +253,8 @@ def test_it_shows_how_much_of_a_snapshot_has_arrived(browser, stub):
 
 @needs_browser
 def test_text_of_nodes_stays_text(browser, stub):
-    alarm = {"code": TAG, "detail": TAG, "hint": TAG, "node": None}
-    stub.cluster = cluster(name=TAG, n1={"alarms": [alarm], "version": TAG, "state": TAG}, n2={"fatal": TAG})
+    tagged = {"code": TAG, "detail": TAG, "hint": TAG, "node": None}
+    stub.cluster = cluster(name=TAG, n1={"alarms": [tagged], "version": TAG, "state": TAG}, n2={"fatal": TAG})
     stub.cluster["members"]["2"]["management"] = "javascript:alert(1)"
     browser.open(stub.url)
     browser.shows(f"Cluster {TAG}")

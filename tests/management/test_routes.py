@@ -199,6 +199,7 @@ async def test_status_of_a_leader_has_every_field_of_the_contract(node, client):
         "fatal": None,
         "fatal_code": None,
         "run": None,
+        "excluded": None,
         "free_bytes": 10**9,
         "kv": {"keys": 0, "bytes": 0},
         "tls": None,

@@ -4,18 +4,15 @@
 // Text from nodes enters the page through textContent only.
 
 const POLL_MS = 1000;
-const LAG_MAX = 1000; // as in raftctl health
-const QUORUM_SILENT_MS_MAX = 2000;
 const SAMPLES_MAX = 120;
 const EVENTS_MAX = 200;
 const TOKEN = "raft-token";
-const EXCLUDED = ["older_copy", "copied_directory", "displaced"];
-const OF_A_STEP = ["node_reverted", "not_admitted", "not_added", "removed"]; // as in raftctl doctor
 
 const base = location.pathname.endsWith("/") ? location.pathname : location.pathname + "/";
 const byId = (id) => document.getElementById(id);
 const lags = new Map(); // node id -> its last lags
 const catchUps = new Map(); // node id -> the progress of its catch-up
+let limits = null; // the limits of health in the last reply, which raftctl applies too
 let before = null; // the members' states in the last reply
 let stream = null; // ends the stream of events
 let wake = () => {};
@@ -67,13 +64,15 @@ function stateOf(id, member, leader) {
   if (!status) return [error.code === "older_version" ? "runs an older version" : "does not answer", error.code === "older_version" ? "warn" : "bad"];
   if (status.fatal) return ["failed", "bad"];
   if (status.state === "shutdown") return ["engine stopped", "bad"];
-  if (status.alarms.some((alarm) => EXCLUDED.includes(alarm.code))) return ["excluded", "bad"];
+  if (member.excluded) return ["excluded", "bad"];
   if (status.recovering) return ["recovering", "warn"];
   if (status.birth === "blank") return ["blank", member.voter ? "bad" : "warn"];
   const target = leader?.replication?.[id]?.state;
   if (target === "unreachable") return ["not reached by the leader", "bad"];
   if (target === "reverted") return ["lost data, excluded", "bad"];
   if (target === "snapshot") return ["receives a snapshot", "warn"];
+  if (status.alarms.some((alarm) => alarm.code === "state_damaged")) return [`${status.state}, damaged`, "warn"];
+  if (status.runtime_config?.enable_elect === false) return [`${status.state}, drained`, "warn"];
   return [status.state, status.state === "candidate" ? "warn" : "good"];
 }
 
@@ -83,7 +82,7 @@ function phaseOf(id, status, leader) {
   const bytes = (name, done, total, until) => ({ name, part: done / total, until, text: `${size(done)} of ${size(total)} ${name}` });
   if (status?.restoring?.size_bytes) return bytes("installed", status.restoring.restored_bytes, status.restoring.size_bytes, 0.9);
   if (target?.state === "snapshot" && target.snapshot_size_bytes) return bytes("sent", target.snapshot_sent_bytes, target.snapshot_size_bytes, 0.45);
-  if (target?.state !== "replicate" || !(status?.recovering || (catchUps.has(id) && target.lag > LAG_MAX))) return null;
+  if (target?.state !== "replicate" || !(status?.recovering || (catchUps.has(id) && target.lag > limits.lag_max))) return null;
   const part = (status.applied?.index ?? 0) / (leader.committed?.index ?? 1);
   return { name: "applied", part, until: 1, text: `${indexOf(status.applied ?? { index: 0 })} of ${indexOf(leader.committed)} entries applied` };
 }
@@ -142,30 +141,37 @@ function alarmsOf(cluster) {
   for (const [id, { status }] of Object.entries(cluster.members)) {
     if (!status) continue;
     if (status.fatal) found.push({ from: id, code: status.fatal_code ?? "fatal", detail: status.fatal, hint: "" });
-    const isPlanned = (alarm) => OF_A_STEP.includes(alarm.code) && isWorkedOn(cluster, alarm.node ?? id);
+    const isPlanned = (alarm) => limits.step_alarms.includes(alarm.code) && isWorkedOn(cluster, alarm.node ?? id);
     for (const alarm of status.alarms) if (!isPlanned(alarm)) found.push({ from: id, ...alarm, detail: inWords(alarm.detail) });
   }
   return found;
 }
 
+// The checks of raftctl health, by the same names. A test compares their verdicts with those of raftctl.
 function checksOf(cluster, leader) {
-  const ids = Object.keys(cluster.members);
-  const silentMs = leader?.last_quorum_acked_ms_ago ?? 0;
-  const absent = ids.filter((id) => stateOf(id, cluster.members[id], leader)[1] === "bad");
-  const recovering = ids.filter((id) => cluster.members[id].status?.recovering);
-  const slow = ids.filter((id) => (lagOf(Number(id), cluster.members[id].status, leader) ?? 0) > LAG_MAX);
-  const alarms = alarmsOf(cluster);
-  const others = recovering.filter((id) => !absent.includes(id));
-  const notUp = [absent.length && `${list(absent)} missing`, others.length && `${list(others)} recovering`].filter(Boolean).join(", ");
+  const where = (holds) => Object.keys(cluster.members).filter((id) => holds(cluster.members[id], leader?.replication?.[id], id));
+  const named = (...groups) => groups.filter(([ids]) => ids.length).map(([ids, words]) => `${list(ids)} ${words}`).join(", ");
+  const check = (name, problem, otherwise) => [name, problem ? "degraded" : "ok", problem || otherwise];
+  const absent = where((member, _, id) => stateOf(id, member, leader)[1] === "bad");
+  const recovering = where(({ status }) => status?.recovering);
+  const dissent = where(({ status, voter }) => voter && status && status.state !== "shutdown" && (status.leader !== leader?.node_id || status.term !== leader.term));
+  const notUp = named([absent, "missing"], [recovering.filter((id) => !absent.includes(id)), "recovering"]);
+  const isSilent = (member) => !member.status && member.error.code !== "older_version";
+  const stalled = where((member, target) => target && (isSilent(member) || target.state !== "replicate"));
+  const slow = where((_, target, id) => target?.lag > limits.lag_max && !stalled.includes(id));
+  const blank = where(({ status }) => status && (status.birth ?? "started") !== "started");
+  const armed = where((_, target) => target?.revert_armed);
+  const alarms = alarmsOf(cluster).filter((alarm) => !limits.accepted_alarms.includes(alarm.code));
+  const hasQuorum = cluster.has_quorum && (leader?.last_quorum_acked_ms_ago ?? 0) <= limits.quorum_silent_ms_max;
   const spare = cluster.failure_tolerance;
-  const hasQuorum = cluster.has_quorum && silentMs <= QUORUM_SILENT_MS_MAX;
+  const leads = leader && `node ${leader.node_id} leads term ${leader.term}`;
   return [
-    ["leader", leader ? "ok" : "no quorum", leader ? `node ${leader.node_id} leads term ${leader.term}` : "no node leads"],
+    leader ? check("leader", dissent.length && `${leads}; ${named([dissent, "not following"])}`, leads) : ["leader", "no quorum", "no node leads"],
     ["quorum", hasQuorum ? "ok" : "no quorum", `${cluster.reachable} of ${cluster.voters} voters up, ${cluster.quorum} needed`],
     ["members", notUp ? "degraded" : "ok", `${notUp || "all up"}; ${spare ? `${spare} more may fail` : hasQuorum ? "no more may fail" : "too few for writes"}`],
-    ["replication", slow.length || !leader ? "degraded" : "ok", slow.length ? `${list(slow)} over ${count(LAG_MAX, "entry", "entries")} behind` : leader ? "no node is far behind" : "unknown: no node leads"],
-    ["recovery", recovering.length ? "degraded" : "ok", recovering.length ? `${list(recovering)} recovering` : "no node is recovering"],
-    ["alarms", alarms.length ? "degraded" : "ok", alarms.length ? count(alarms.length, "alarm", "alarms") : "none"],
+    check("replication", leader ? named([stalled, "not receiving entries"], [slow, `over ${count(limits.lag_max, "entry", "entries")} behind`]) : "unknown: no node leads", "no node is far behind"),
+    check("recovery", named([recovering, "recovering"], [blank, "blank"], [armed, "allowed to rejoin with less data"]), "no node is recovering"),
+    check("alarms", alarms.length && count(alarms.length, "alarm", "alarms"), "none"),
   ];
 }
 
@@ -247,6 +253,7 @@ function alarmItem({ title, from, node, code, detail, hint }) {
 }
 
 function show(cluster) {
+  limits = cluster.limits;
   const leader = leaderOf(cluster);
   const checks = checksOf(cluster, leader);
   const worst = checks.some(([, state]) => state === "no quorum") ? "NO QUORUM" : checks.some(([, state]) => state !== "ok") ? "degraded" : "ok";

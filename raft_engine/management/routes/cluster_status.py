@@ -11,6 +11,9 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.alarm_codes import ACCEPTED_ALARMS, STEP_ALARMS, exclusion
+from raft_engine.common.limits import LAG_MAX, QUORUM_SILENT_MS_MAX
+from raft_engine.core.quorum import majority
 from raft_engine.errors import TransportError
 from raft_engine.lifecycle.member import OlderMemberError
 from raft_engine.management import schema
@@ -23,6 +26,7 @@ from raft_engine.types.metrics import ReplicationState, ServerState
 from raft_engine.types.unreadable import UNREADABLE
 
 MEMBER_ANSWERS_WITHIN_S: Final = 1.0
+LIMITS: Final = schema.HealthLimits(LAG_MAX, QUORUM_SILENT_MS_MAX, sorted(ACCEPTED_ALARMS), sorted(STEP_ALARMS))
 
 Answer = dict[str, object] | schema.MemberError
 
@@ -78,6 +82,7 @@ async def poll_members(node: NodeControl) -> schema.Cluster:
         reachable=quorum.reachable,
         failure_tolerance=max(0, quorum.reachable - quorum.needed),
         has_quorum=0 < quorum.needed <= quorum.reachable,
+        limits=LIMITS,
     )
 
 
@@ -97,10 +102,6 @@ class _Alarm(msgspec.Struct, frozen=True):
     code: str = ""
 
 
-_EXCLUDED = frozenset({"older_copy", "copied_directory", "displaced"})
-"""Alarms of an excluded node: see `lifecycle/copied_directory`."""
-
-
 class _Status(msgspec.Struct, frozen=True):
     """The parts of a member's status that are needed for the quorum."""
 
@@ -109,15 +110,19 @@ class _Status(msgspec.Struct, frozen=True):
     term: int = 0
     recovering: object = None
     alarms: tuple[_Alarm, ...] = ()
+    excluded: str | None = None
     replication: dict[NodeId, _Row] | None = None
+
+    @property
+    def exclusion(self) -> str | None:
+        return self.excluded or exclusion(alarm.code for alarm in self.alarms)
 
     @property
     def takes_part(self) -> bool:
         """Whether the node acknowledges writes according to its own status: not while it is
         stopped, excluded or recovering.
         """
-        excluded = any(alarm.code in _EXCLUDED for alarm in self.alarms)
-        return self.state != ServerState.SHUTDOWN.value and self.recovering is None and not excluded
+        return self.state != ServerState.SHUTDOWN.value and self.recovering is None and self.exclusion is None
 
 
 def _parsed_status(answer: Answer) -> _Status | None:
@@ -137,7 +142,7 @@ def worst_quorum(membership: Membership, text: Mapping[NodeId, Answer], older: C
         (node_id, status.incarnation) for node_id, status in statuses.items() if status.takes_part and node_id not in cut_off
     } | {(peer.node_id, peer.incarnation) for peer in older if peer.node_id not in cut_off}
     quorums = [
-        Quorum(len(config), len(config) // 2 + 1, sum(item in running for item in config.items()))
+        Quorum(len(config), majority(len(config)), sum(item in running for item in config.items()))
         for config in membership.configs
     ]
     return min(quorums, key=lambda quorum: quorum.reachable - quorum.needed, default=Quorum())
@@ -160,4 +165,8 @@ def _cut_off(statuses: Iterable[_Status]) -> set[NodeId]:
 
 def _member(address: NodeAddress, voter: bool, answer: Answer) -> schema.Member:
     status, error = (None, answer) if isinstance(answer, schema.MemberError) else (answer, None)
-    return schema.Member(raft=address.raft, management=address.management, voter=voter, status=status, error=error)
+    parsed = _parsed_status(answer)
+    excluded = None if parsed is None else parsed.exclusion
+    return schema.Member(
+        raft=address.raft, management=address.management, voter=voter, status=status, error=error, excluded=excluded
+    )

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from raft_engine.common.limits import LAG_MAX
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown
-from raftctl.checks.limits import LAG_MAX
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.recovery_advice import IF_ALL_CORRUPT, TO_RESTORE_ETCD
 from raftctl.checks.trigger_rules import has_leader

@@ -1,0 +1,12 @@
+"""The limits of a healthy cluster. raftctl applies them, and the status page receives them from its node."""
+
+from __future__ import annotations
+
+from typing import Final
+
+LAG_MAX: Final = 5000
+"""The number of entries that a healthy node may lag behind: `replication_lag_threshold` of openraft."""
+QUORUM_SILENT_MS_MAX: Final = 2000.0
+"""A leader that has not heard from a quorum for this long may have been deposed. The limit is far above any common election
+timeout.
+"""
