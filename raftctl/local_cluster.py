@@ -331,7 +331,7 @@ class Sandbox:
         folder = CertificateFolder(self._certificates)
         folder.make_authority(self.state.cluster)
         folder.issue([wanted_node(number, ["localhost"]) for number in self.state.nodes])
-        folder.admit(folder.issue([wanted_client(CLUSTER)]), "admin")
+        folder.issue([wanted_client(CLUSTER, role="admin")])
 
     def _node_toml(self, number: int) -> str:
         node = self.state.nodes[number]

@@ -24,6 +24,9 @@ from raft_engine.management.request_response import AFTER_REDIRECT
 
 _MISSING_HINT: Final = f"send it as: Authorization: Bearer TOKEN; after a redirect, {AFTER_REDIRECT}"
 _UNKNOWN_HINT: Final = "if the token is new, copy the tokens file to every node"
+_UNLISTED_HINT: Final = (
+    "if the certificate is new, copy the tokens file with its line to every node; if it was revoked, ask for a new one"
+)
 FREE_GUESSES: Final = 10
 SECONDS_PER_GUESS: Final = 2.0
 """After the free ones."""
@@ -148,7 +151,7 @@ def _admit_certificate(security: Security, certificate: Certificate, needed: Rol
         raise ProblemError("unauthorized", detail, hint="use another certificate, or send a token")
     if known is None:
         detail = f"no line of the tokens file names the certificate of {named}"
-        raise ProblemError("unauthorized", detail, hint="add the line: ROLE NAME cert:DNS-NAME; or send a token")
+        raise ProblemError("unauthorized", detail, hint=_UNLISTED_HINT)
     if known.role < needed:
         raise ProblemError("forbidden", f"the role of certificate {named} is {known.role}, this request needs {needed}")
     return Caller(known.name, "certificate")

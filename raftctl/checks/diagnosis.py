@@ -93,6 +93,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a node uses the tokens in `certificate_folder`, as far as that is known."""
     own_clients: Sequence[Client] = ()
     """Those in that file."""
+    revoked_names: frozenset[str] = frozenset()
+    """The owners that lost a credential, according to the audit logs."""
     retired: Mapping[int, RetiredList] = {}
 
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from shlex import quote
 from typing import Final
 
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
-from raftctl.cluster.models import NodeSettings
-from raftctl.credentials.renewal import FOLDER
+from raftctl.cluster.models import Client, NodeSettings
+from raftctl.cluster.observation import Observation
+from raftctl.credentials.renewal import FOLDER, cert_command
 from raftctl.credentials.tokens import TOKENS_FILE
 from raftctl.text import by_count, listed, node_list
 
@@ -40,6 +41,33 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
         if is_for_nodes and (revoked := sorted({one.name for one in everyone - {*facts.own_clients}})):
             evidence += f", and still {by_count(len(others), 'admits', 'admit')} {listed(revoked)}"
         yield Diagnosis(severity=Severity.WARN if is_for_nodes else Severity.INFO, evidence=evidence, fix=fix)
+    yield from _by_name(facts)
+
+
+def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Versions before 0.4.0 admitted a certificate by its owner's name, so a new certificate undid
+    a revocation.
+    """
+    for one in admitted_by_name(facts.now, facts.settings.values()):
+        name = str(one.certificate).partition(".")[0].removeprefix("client-")
+        was_revoked = one.name in facts.revoked_names
+        evidence = f"every certificate named {one.certificate} has the role {one.role}, even a revoked one"
+        evidence += f"; the audit log shows that {one.name} was revoked before" * was_revoked
+        renew = cert_command(f"client {name} --renew --role {one.role}", facts.certificate_folder)
+        fix = f"{renew}; then give {name} the new certificate and key, and {_copy(facts)}"
+        if facts.own_clients and one not in facts.own_clients:
+            fix = _copy(facts)
+        yield Diagnosis(severity=Severity.WARN if was_revoked else Severity.INFO, evidence=evidence, fix=fix)
+
+
+def admitted_by_name(observed: Observation, settings: Iterable[NodeSettings | None]) -> list[Client]:
+    """Return the lines that admit all certificates which `raftctl cert` ever made for one owner."""
+    secure = [status.tls for status in observed.statuses if status.tls is not None]
+    domains = {tls.domain for tls in secure if any(one.names == (tls.domain,) for one in tls.authorities)}
+    clients = dict.fromkeys(client for one in settings if one is not None for client in one.clients)
+    return [
+        one for one in clients if (host := one.certificate or "").startswith("client-") and host.partition(".")[2] in domains
+    ]
 
 
 def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:

@@ -122,6 +122,16 @@ def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
     return list(heapq.merge(sorted(others, key=_time), reversed(ordered), key=_time))
 
 
+def revoked_names(logs: Iterable[Iterable[Mapping[str, object]]]) -> frozenset[str]:
+    """Return the owners whose credential was revoked. A change of role does not count."""
+    return frozenset(
+        name
+        for log in logs
+        for line in _readable(log)
+        for name in {one.split()[-1] for one in line.revoked} - {one.split()[-1] for one in line.granted}
+    )
+
+
 def _time(event: Event) -> str:
     return event.at
 

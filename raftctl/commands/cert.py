@@ -120,17 +120,30 @@ def client(
     if role is not None:
         check_role(role)
     folder = folder_at(session, directory)
+    wanted = [wanted_client(name, days or CLIENT_DAYS, role or "") for name in names]
     with folder.together():
-        made = _issue(folder, [wanted_client(name, days or CLIENT_DAYS) for name in names], renew=renew)
-        if role is not None:
-            folder.admit(made, role)
+        present = [one.stem for one in wanted if folder.certificate(one.stem).exists()]
+        revoked = [stem for stem in present if folder.is_revoked(stem)]
+        before = {stem: [line.host for line in folder.lines_of(stem)] for stem in present}
+        made = _issue(folder, wanted, renew=renew or bool(revoked and revoked == present))
     show_made(session, made)
+    for one, new in zip(wanted, made, strict=True):
+        name, (owner, credential) = one.stem.removeprefix("client-"), new.about.hosts
+        if one.stem in revoked:
+            session.output.note(f"the revoked certificate of {name} stays refused")
+        if role is not None and owner in before.get(one.stem, ()):
+            session.output.note(f"earlier certificates of {name} are refused once the nodes have the new tokens file")
+        elif before.get(one.stem):
+            revoke = folder.command(f"revoke {name}", group="token")
+            session.output.note(
+                f"the earlier certificate of {name} stays valid until it expires; if it was stolen: {revoke}"
+            )
+        elif role is None and (one.stem in revoked or one.stem not in present):
+            line = f"ROLE {name} cert:{credential}"
+            session.output.note(f"to give it a role, add this line to the tokens file of the nodes: {line}")
     if role is not None:
         session.output.note(f"{folder.tokens_file} gives the role {role} to {', '.join(one.about.hosts[0] for one in made)}")
         report_tokens(session, folder)
-    elif not renew:
-        line = f"ROLE {made[0].certificate.stem.removeprefix('client-')} cert:{made[0].about.hosts[0]}"
-        session.output.note(f"to give it a role, add this line to the tokens file of the nodes: {line}")
 
 
 @timeout_means(None)

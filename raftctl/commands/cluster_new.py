@@ -57,7 +57,7 @@ def new(
         raise usage(f"the name {name!r} cannot be a part of a DNS name", "use letters, digits and -, as in orders")
     if renew == bool(hosts):
         raise usage("give either hosts or --renew", f"as in: raftctl cluster new {name} 10.0.0.1 10.0.0.2 10.0.0.3")
-    machines, client = [parse_machine(text) for text in hosts or []], wanted_client(admin, days or CLIENT_DAYS)
+    machines, client = [parse_machine(text) for text in hosts or []], wanted_client(admin, days or CLIENT_DAYS, "admin")
     folder = folder_at(session, directory)
     if folder.certificate("ca").exists() and folder.domain != name.lower():
         message = f"{folder.path} belongs to cluster {folder.domain}; nothing was written"
@@ -85,7 +85,7 @@ def _add_machines(
         if is_first:
             folder.make_authority(name)
         if not has_admin(folder.tokens()) or not (grows or folder.certificate(admin.stem).exists()):
-            folder.admit(folder.issue([admin]), "admin")
+            folder.issue([admin])
         places = [
             folder.add_machine(wanted_node(one.node_id, [one.host.strip("[]")], days), settings_of(name, one))
             for one in machines
@@ -167,7 +167,7 @@ def _copy_and_start(machines: Sequence[Machine], places: Sequence[Path]) -> list
 def _renew(session: Session, folder: CertificateFolder, days: int | None) -> None:
     """Renew all certificates but those of the authority and of revoked clients."""
     with folder.together():
-        admitted = {line.host.partition(".")[0] for line in folder.tokens() if line.host.startswith("client-")}
+        admitted = {file.stem for file in folder.files() if file.stem.startswith("client-") and folder.lines_of(file.stem)}
         wanted = [wanted_node(node_id, (), days or NODE_DAYS) for node_id in folder.node_ids()]
         wanted += [Wanted(file.stem, (), days or CLIENT_DAYS) for file in folder.files() if file.stem in admitted]
         if not wanted:

@@ -21,12 +21,14 @@ from raftctl.actions.node_reports import Reports
 from raftctl.checks.backup_rules import age_check, dated_ahead
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
+from raftctl.checks.doctor_settings_rules import admitted_by_name
 from raftctl.checks.doctor_tls_rules import lasting_authorities
 from raftctl.checks.findings import Finding
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import ending
 from raftctl.cluster.etcd_vitals import Vitals
+from raftctl.cluster.history import revoked_names
 from raftctl.cluster.models import Certificate, Client, NodeSettings
 from raftctl.cluster.observation import Observation
 from raftctl.commands.all_contexts import show_all
@@ -137,7 +139,12 @@ def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
         retired={} if now.is_etcd else Reports(now, "retired data", session.client.retired).found,
         has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None], tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
+        revoked_names=_revoked_names(session, now) if admitted_by_name(now, settings.values()) else frozenset(),
     )
+
+
+def _revoked_names(session: Session, observed: Observation) -> frozenset[str]:
+    return revoked_names(log.items for log in Reports(observed, "history", session.client.audit_lines).found.values())
 
 
 def _living_cluster(session: Session, observed: Observation) -> Finding | None:

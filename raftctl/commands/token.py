@@ -20,7 +20,7 @@ from raftctl.commands.options import CertDirOption
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT
 from raftctl.credentials.secret_files import NewFile
-from raftctl.credentials.tokens import has_admin, new_token
+from raftctl.credentials.tokens import has_admin, has_id, new_token
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.folding import Verbatim
@@ -160,8 +160,12 @@ def revoke(
             session, Plan(name="revoke", what=what, cluster=session.flags.confirm or "", tier=Tier.MILD, findings=rules)
         ):
             return
-        folder.change_tokens(drop=gone)
+        folder.change_tokens(revoke=gone)
     items = [{"name": line.name, "role": line.role} for line in gone]
     view = [f"removed: {printable(line.name)} ({line.role})" for line in gone]
     session.output.show("tokens", {"items": items}, view, items=items, names=names)
+    for host in (line.host for line in gone if line.host and not has_id(line.host)):
+        session.output.note(
+            f"never write cert:{host} into the file again: that line would admit the revoked certificate, too"
+        )
     report_tokens(session, folder)

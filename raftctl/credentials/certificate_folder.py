@@ -27,7 +27,7 @@ from raftctl.credentials.certificates import Pair, UnusableError, first_of, new_
 from raftctl.credentials.machine_folder import SETTINGS_FILE
 from raftctl.credentials.renewal import cert_command, renewing
 from raftctl.credentials.secret_files import PUBLIC, NewFile, check_absent, write
-from raftctl.credentials.tokens import TOKENS_FILE, read_lines
+from raftctl.credentials.tokens import REVOKED, TOKENS_FILE, has_id, owner_of, read_lines, with_new_id
 from raftctl.errors import CtlError, usage
 from raftctl.text import for_shell, listed
 
@@ -46,6 +46,8 @@ class Wanted(NamedTuple):
     """`node-1`, `client-alice`: how its files begin, and its name in the domain."""
     hosts: tuple[str, ...]
     days: int
+    role: str = ""
+    """The role that a client gets in the tokens file; empty: the file stays as it is."""
 
     @property
     def is_node(self) -> bool:
@@ -64,13 +66,13 @@ def wanted_node(node_id: int, hosts: Sequence[str], days: int = NODE_DAYS) -> Wa
     return Wanted(f"node-{node_id}", tuple(hosts), days)
 
 
-def wanted_client(name: str, days: int = CLIENT_DAYS) -> Wanted:
+def wanted_client(name: str, days: int = CLIENT_DAYS, role: str = "") -> Wanted:
     """Raises: CtlError: usage, it can be no part of a DNS name."""
     lowered = name.lower()
     if _CLIENT.fullmatch(lowered) is None or lowered.startswith("node-"):
         why = "is the name of a node" if lowered.startswith("node-") else "cannot be a part of a DNS name"
         raise usage(f"the client name {name!r} {why}", "use letters, digits and -, as in alice or web-1")
-    return Wanted(f"client-{lowered}", (), days)
+    return Wanted(f"client-{lowered}", (), days, role)
 
 
 class CertificateFolder:
@@ -92,9 +94,9 @@ class CertificateFolder:
     def key(self, stem: str) -> Path:
         return self.machines.get(stem, self.path) / f"{stem}.key"
 
-    def command(self, words: str) -> str:
-        """Return a command of `raftctl cert` that works on this folder."""
-        return cert_command(words, self.path)
+    def command(self, words: str, *, group: str = "cert") -> str:
+        """Return a command of `raftctl cert` or `raftctl token` that works on this folder."""
+        return cert_command(words, self.path, group=group)
 
     # -- the authority -----------------------------------------------------------------------------
 
@@ -140,11 +142,12 @@ class CertificateFolder:
     # -- nodes and clients -------------------------------------------------------------------------
 
     def issue(self, wanted: Sequence[Wanted], *, renew: bool = False) -> list[Made]:
-        """Make certificates, all or none."""
+        """Make certificates, all or none, and give clients their roles."""
         authority = self._authority()
         domain = self.domain
         paths = [(self.certificate(one.stem), self.key(one.stem)) for one in wanted]
-        hint = f"{self.renewing(wanted[0].stem)} replaces it"
+        taken = next((one for one, pair in zip(wanted, paths, strict=True) if any(map(Path.exists, pair))), wanted[0])
+        hint = f"to renew it: {self.renewing(taken.stem)}{f' --role {taken.role}' if taken.role else ''}"
         if not renew:
             check_absent([path for pair in paths for path in pair], hint)
         files: list[NewFile] = []
@@ -154,6 +157,7 @@ class CertificateFolder:
             files += [NewFile(key, pair.key), NewFile(certificate, pair.certificate, PUBLIC)]
             made.append(Made(key.with_suffix(".crt"), key, read_certificates(pair.certificate)[0]))
         self.write(files, replaces=renew, hint=hint)
+        self._admit([(one, new.about) for one, new in zip(wanted, made, strict=True) if one.role])
         return made
 
     def add_machine(self, node: Wanted, settings: str) -> Path:
@@ -191,10 +195,26 @@ class CertificateFolder:
         names = [own]
         if wanted.is_node:
             names += [name for name in self._hosts(wanted, domain) if name != own]
+        else:
+            names.append(self._credential(wanted, own))
         try:
             return new_certificate(authority, names, serves=wanted.is_node, days=wanted.days)
         except UnusableError as error:
             raise CtlError("config", f"{self.key(_AUTHORITY)}: {error}", hint=self._hint_of(error)) from error
+
+    def _credential(self, wanted: Wanted, own: str) -> str:
+        """Return the DNS name with a client's id.
+
+        A renewal keeps the id, so that the nodes need no new tokens file. An id is never kept if it
+        was revoked, and never gets a role again once its line is gone.
+        """
+        present = self.certificate(wanted.stem)
+        earlier = next(filter(has_id, certificates_in(present)[0].hosts), "") if present.exists() else ""
+        is_kept = earlier in {line.host for line in self.tokens()} if wanted.role else not self.is_revoked(wanted.stem)
+        name = earlier if is_kept and owner_of(earlier) == own else with_new_id(own)
+        if not is_domain(name):
+            raise usage(f"the DNS name {own} is too long for a client", "choose a shorter name")
+        return name
 
     def _hint_of(self, error: UnusableError) -> str:
         if "encrypted" in str(error):
@@ -215,7 +235,9 @@ class CertificateFolder:
             raise usage(
                 f"node {node_id} has no host", f"write its address, as in: {self.command(f'node {node_id}=10.0.0.1')}"
             )
-        other = next((host for host in hosts if re.fullmatch(rf"(node|client)-[^.]*\.{re.escape(domain)}", host)), None)
+        other = next(
+            (host for host in hosts if re.fullmatch(rf"(node|client)-[^.]*\.{re.escape(domain)}", owner_of(host))), None
+        )
         if other is not None and other != f"{wanted.stem}.{domain}":
             raise usage(f"{other} is the name of another certificate, not of a host", "name the machine by its address")
         return list(dict.fromkeys([*hosts, *_THIS_MACHINE]))
@@ -234,16 +256,36 @@ class CertificateFolder:
         lines = read_lines(self.tokens_file) if must_exist or self.tokens_file.exists() else []
         return [client for _text, client in lines if client is not None]
 
-    def admit(self, clients: Sequence[Made], role: str) -> Path:
-        """Give clients this role and no other in the tokens file; return its path."""
-        new = [TokenLine(role, one.certificate.stem.removeprefix("client-"), host=one.about.hosts[0]) for one in clients]
-        self.change_tokens(add=new, drop=[line for line in self.tokens() if line.host in {one.host for one in new}])
-        return self.tokens_file
+    def lines_of(self, stem: str) -> list[TokenLine]:
+        """Return the lines that admit a certificate of this folder."""
+        hosts = certificates_in(self.certificate(stem))[0].hosts
+        return [line for line in self.tokens() if line.host in hosts]
 
-    def change_tokens(self, *, add: Sequence[TokenLine] = (), drop: Sequence[TokenLine] = ()) -> None:
-        """Rewrite the tokens file, once in a `together` block. Its other lines stay as they are."""
+    def is_revoked(self, stem: str) -> bool:
+        """Return whether a certificate of this folder was revoked, and no line admits it."""
+        if not (self.certificate(stem).exists() and self.tokens_file.exists()) or self.lines_of(stem):
+            return False
+        endings = tuple(f" cert:{host}" for host in certificates_in(self.certificate(stem))[0].hosts)
+        return any(text.startswith(REVOKED) and text.rstrip().endswith(endings) for text, _ in read_lines(self.tokens_file))
+
+    def _admit(self, clients: Sequence[tuple[Wanted, Certificate]]) -> None:
+        """Give each certificate one line, with its id. A line with only its owner's name goes."""
+        if clients:
+            hosts = {host for _wanted, about in clients for host in about.hosts}
+            new = [TokenLine(one.role, one.stem.removeprefix("client-"), host=about.hosts[1]) for one, about in clients]
+            self.change_tokens(add=new, drop=[line for line in self.tokens() if line.host in hosts])
+
+    def change_tokens(
+        self, *, add: Sequence[TokenLine] = (), drop: Sequence[TokenLine] = (), revoke: Sequence[TokenLine] = ()
+    ) -> None:
+        """Rewrite the tokens file, once in a `together` block. Its other lines stay as they are.
+
+        Args:
+            revoke: These lines are dropped, too; that of a certificate stays as a comment.
+        """
         lines = read_lines(self.tokens_file) if self.tokens_file.exists() else []
-        texts = [*(text for text, client in lines if client not in drop), *map(str, add), ""]
+        kept = [text for text, client in lines if client not in drop and client not in revoke]
+        texts = [*kept, *(f"{REVOKED}{line}" for line in revoke if line.host), *map(str, add), ""]
         self.write([NewFile(self.tokens_file, "\n".join(texts).encode())], replaces=True)
 
     # -- writing -----------------------------------------------------------------------------------

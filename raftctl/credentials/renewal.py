@@ -12,9 +12,9 @@ FOLDER: Final = "certs"
 _MADE_HERE: Final = re.compile(r"ca|node-\d+|client-[a-z0-9-]+")
 
 
-def cert_command(words: str, folder: Path) -> str:
-    """Return a command of `raftctl cert` that works on a folder."""
-    return f"raftctl cert {words}{'' if folder == Path(FOLDER) else f' --dir {for_shell(str(folder))}'}"
+def cert_command(words: str, folder: Path, *, group: str = "cert") -> str:
+    """Return a command of `raftctl cert` or `raftctl token` that works on a folder."""
+    return f"raftctl {group} {words}{'' if folder == Path(FOLDER) else f' --dir {for_shell(str(folder))}'}"
 
 
 def renewing(stem: str, folder: Path) -> str:

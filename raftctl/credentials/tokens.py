@@ -1,6 +1,10 @@
 """Generates bearer tokens, and reads the file by which nodes know them.
 
 Nodes keep the hash alone. A token has 256 random bits, so a fast hash is sufficient.
+
+A client certificate has two DNS names: that of its owner, `client-bob.orders`, and one with a random
+id, `5f3a9c1e.client-bob.orders`. The file admits the second, so a line that was removed never comes
+back with the owner's name. Nodes of every version enforce that, as they only compare DNS names.
 Source: docs/security.md (tokens).
 """
 
@@ -18,7 +22,11 @@ from raft_engine.common.token_lines import ROLES, TokenLine, parse_line
 from raftctl.errors import CtlError, usage
 
 TOKENS_FILE: Final = "tokens"
+REVOKED: Final = "# revoked: "
+"""Stands before the line of a revoked certificate. Nodes skip it as a comment."""
 _BYTES: Final = 32
+_ID_DIGITS: Final = 8
+_WITH_ID: Final = re.compile(rf"([0-9a-f]{{{_ID_DIGITS}}})\.(client-.+)")
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 
 
@@ -37,6 +45,22 @@ def check_role(role: str) -> None:
 
 def has_admin(lines: Iterable[TokenLine]) -> bool:
     return any(line.role == "admin" for line in lines)
+
+
+def with_new_id(owner: str) -> str:
+    """Return the DNS name of a new credential of `owner`, such as `client-bob.orders`."""
+    return f"{secrets.token_hex(_ID_DIGITS // 2)}.{owner}"
+
+
+def owner_of(host: str) -> str:
+    """Return a DNS name without the id of a credential."""
+    found = _WITH_ID.fullmatch(host)
+    return host if found is None else found[2]
+
+
+def has_id(host: str) -> bool:
+    """Return whether a DNS name stands for one credential, and not for all those of an owner."""
+    return owner_of(host) != host
 
 
 def read_lines(path: Path) -> list[tuple[str, TokenLine | None]]:

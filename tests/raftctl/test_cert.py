@@ -51,7 +51,7 @@ def test_a_node_proves_its_name_and_its_addresses_to_openssl_at_its_strictest(ra
 def test_a_client_is_no_server(raftctl, folder):
     raftctl("cert client Alice")
     certificate = folder / "client-alice.crt"
-    assert ["client-alice.orders"] == names_of(certificate)
+    assert re.fullmatch(r"client-alice.orders [0-9a-f]{8}\.client-alice.orders", " ".join(names_of(certificate)))
     openssl("verify", "-x509_strict", "-purpose", "sslclient", "-CAfile", folder / "ca.crt", certificate)
     openssl("verify", "-purpose", "sslserver", "-CAfile", folder / "ca.crt", certificate, code=2)
 
@@ -242,8 +242,8 @@ def test_a_client_has_one_role_in_the_tokens_file_and_other_lines_stay(raftctl, 
     lines = [
         "# ours",
         f"read  shop sha256:{'a' * 64}",
-        "admin bob cert:client-bob.orders",
-        "read alice cert:client-alice.orders",
+        f"admin bob cert:{names_of(folder / 'client-bob.crt')[1]}",
+        f"read alice cert:{names_of(folder / 'client-alice.crt')[1]}",
     ]
     assert lines == (folder / "tokens").read_text("ascii").splitlines()
     assert 0o600 == stat.S_IMODE((folder / "tokens").stat().st_mode)

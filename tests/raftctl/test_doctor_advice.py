@@ -431,6 +431,19 @@ def test_an_endpoint_with_another_name_than_the_member_has_is_kept(cluster, raft
     assert [url(1), "http://127.0.0.2:9102", url(3)] == raftctl("context show demo -o json").data["endpoints"]
 
 
+@pytest.mark.parametrize(("granted", "severity"), [([], "warn"), (["read bob"], "info")])
+def test_a_certificate_that_is_admitted_by_its_name_is_reported(cluster, raftctl, granted, severity):
+    secure(cluster)
+    hosts = {"ann": "5f3a9c1e.client-ann.demo", "bob": "client-bob.demo", "web": "web.example.com"}
+    clients = [{"role": "admin", "name": name, "certificate": host} for name, host in hosts.items()]
+    cluster.settings = {node: {"clients": clients} for node in cluster.nodes}
+    line = {"at": "2026-01-01T00:00:00Z", "node": 1, "event": "access", "revoked": ["admin bob"], "granted": granted}
+    cluster.answers("/v1/history", httpx.Response(200, json={"items": [line]}), method="GET", node=1)
+    [one] = [one for one in raftctl("doctor -o json", code=None).data["findings"] if one["rule"] == "tokens"]
+    assert one["severity"] == severity
+    assert "raftctl cert client bob --renew --role admin" in one["fix"]
+
+
 def test_a_node_that_was_drained_on_purpose_is_no_fault(cluster, raftctl):
     cluster.nodes[3]["runtime_config"]["enable_elect"] = False
     [finding] = raftctl("doctor -o json").data["findings"]
