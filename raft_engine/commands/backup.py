@@ -13,7 +13,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from raft_engine.commands.exit_codes import DONE
+from raft_engine.commands.exit_codes import DAMAGED, DONE
 from raft_engine.commands.inspect import check_data_directory, check_new_file
 from raft_engine.commands.messages import say
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
@@ -60,9 +60,13 @@ def run(options: argparse.Namespace) -> int:
         saved = save_offline(directory, Path(options.file))
     except OSError as error:
         raise storage_failed(error, "saving a backup", Path(error.filename or options.file)) from error
+    for problem in saved.problems:
+        say(f"warning: damage in {problem['path']}: {problem['message']}")
     keys = f"{saved.keys:,} key{'s' * (saved.keys != 1)}"
     doubt = f"entries from {saved.committed.index + 1} on may never have been committed"
     say(f"saved {keys}, up to entry {saved.last}; {'all are committed' if saved.committed == saved.last else doubt}")
+    if saved.may_lack_entries:
+        say(f"warning: the backup is incomplete: because of the damage, any entries after {saved.last} are left out")
     file = quote(options.file)
     say(f"next: raftctl backup list {file}, raftctl backup restore-keys {file} …")
-    return DONE
+    return DAMAGED if saved.may_lack_entries else DONE

@@ -10,6 +10,7 @@ from raft_engine.common.quantities import human_bytes
 from raft_engine.common.text import LOG_ID_PATTERN, printable
 
 Report = dict[str, Any]
+_NAMES_MAX: Final = 5
 _KINDS: Final = {
     "lost_vote": "LOST VOTE",
     "lost_entries": "LOST ENTRIES",
@@ -31,7 +32,7 @@ def report_lines(report: Report) -> list[str]:
         *_log(report["log"]),
         *_contact(report["contact"]),
         *_snapshots(report["snapshots"]),
-        *_state_machine(report["state_machine"]),
+        *_state_machine(report["state_machine"], report["unverified"]),
         *_retired(report["retired"]),
         *(_row("note", note) for note in report["notes"]),
     ]
@@ -139,14 +140,17 @@ def _snapshot(snapshot: Report) -> str:
     return text if snapshot["is_whole"] else text + ", damaged"
 
 
-def _state_machine(state_machine: Report | None) -> list[str]:
+def _state_machine(state_machine: Report | None, unverified: list[str]) -> list[str]:
+    if unverified:
+        return [_row("state machine", f"an application's files, not verified: {', '.join(unverified[:_NAMES_MAX])}")]
     if state_machine is None:
         return [_row("state machine", "nothing on disk")]
     size = human_bytes(state_machine["size_bytes"])
     if "applied" not in state_machine:
         return [_row("state machine", f"{state_machine['file']}, {size}, unreadable")]
     applied = log_id_text(state_machine["applied"])
-    return [_row("state machine", f"applied {applied}, {state_machine['keys']} keys, {size}")]
+    keys = f"{state_machine['keys']} keys" if "keys" in state_machine else "damaged"
+    return [_row("state machine", f"applied {applied}, {keys}, {size}")]
 
 
 def _retired(retired: list[Report]) -> list[str]:
@@ -161,18 +165,26 @@ def _retired(retired: list[Report]) -> list[str]:
 
 def _verdict(report: Report) -> list[str]:
     problems = report["problems"]
+    if not problems and report["unverified"]:
+        return ["the engine's files are sound; the application's files were not verified, as only it can read them"]
     if not problems:
         return ["sound: every checksum was verified"]
     lines = [f"{len(problems)} {'problem' if len(problems) == 1 else 'problems'}:"]
     for problem in problems:
         lines += [
-            f"- {_KINDS[problem['kind']]}: {problem['message']}",
+            f"- {_label(problem)}: {problem['message']}",
             f"  where: {_place(problem)}",
             f"  means: {problem['means']}",
         ]
     if report["running_process"] is not None:
         lines.append("the node is running: stop it and inspect again before you act on this report")
     return [*lines, "what to do:", *(f"  {step}" for step in report["next"])]
+
+
+def _label(problem: Report) -> str:
+    return (
+        "LOST DATA" if (problem["part"], problem["kind"]) == ("state_machine", "lost_entries") else _KINDS[problem["kind"]]
+    )
 
 
 def _place(problem: Report) -> str:

@@ -21,7 +21,7 @@ from raft_engine.errors import StorageError, StorageFailed
 from raft_engine.kv.commands import ABSENT, CHECK, DELETE, PUT, BadCommand, WireOperation, decode_command
 from raft_engine.kv.database import Pinned, raise_translated
 from raft_engine.kv.disk_store import newest_file
-from raft_engine.types.log_id import BEFORE_LOG
+from raft_engine.storage.inspect.report import log_id_report
 
 Report = dict[str, Any]
 _WAL_HEADER_BYTES: Final = 32
@@ -44,6 +44,7 @@ def describe_state_machine(
     report: Report = {"file": path.name, "size_bytes": path.stat().st_size}
     try:
         with opened_view(path) as view:
+            report["applied"] = log_id_report(view.meta.applied)  # it holds even if a row is damaged
             report |= _verified(view, progress or (lambda *_: None))
     except StorageError as error:
         return report, [{"path": error.path, "offset": error.offset, "message": error.message}]
@@ -100,11 +101,7 @@ def _verified(view: Pinned, progress: Callable[[int, int], None]) -> Report:
     remembered = sum(1 for _ in view.remembered())
     view.check_structure()
     progress(meta.key_count, meta.key_count)
-    applied = meta.applied
     return {
-        "applied": None
-        if applied == BEFORE_LOG
-        else {"term": applied.term, "node_id": applied.node_id, "index": applied.index},
         "keys": meta.key_count,
         "data_bytes": meta.data_bytes,
         "idempotency_keys": remembered,

@@ -19,8 +19,9 @@ import msgspec
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, Survivor, UnreadablePlanError, decode_plan
 from raft_engine.common.start_position import CLUSTER_ID_BYTES, first_numbers
 from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
+from raft_engine.lifecycle.replay import replay
 from raft_engine.storage.backup_format import BackupDescription, BackupReader
-from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster, join_cluster, replay
+from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster, join_cluster
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.directory.replacement import REPLACEMENT_NAME, finish_replacement, last_replaced, remove_tree
 from raft_engine.storage.directory.wipe import finish_interrupted
@@ -257,7 +258,7 @@ def follow_plan(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Ident
         return join_cluster(site.directory, new, _FILES)
     finish_interrupted(site.directory, _FILES)
     base = LogId(Term(plan.base.term), site.node_id, LogIndex(plan.base.index))
-    source = replay(site.directory, last, kind.open, _FILES)
+    source = replay(site.directory, last, kind, _FILES)
     return begin_cluster(
         site.directory, new, site.address, base, lambda scratch: kind.as_of(base, source(scratch)), _FILES, kind.build
     )

@@ -1,7 +1,6 @@
 """Saves the key-value state in a data directory as a backup, without a running node.
 
-The log is replayed into a temporary store beside the new file, which begins with the snapshot or
-with a copy of the database.
+The state is rebuilt in a temporary store beside the new file.
 """
 
 from __future__ import annotations
@@ -16,16 +15,15 @@ from typing import Final, NamedTuple
 from raft_engine import __version__
 from raft_engine.errors import StorageError
 from raft_engine.kv.disk_store import DiskStore
-from raft_engine.kv.inspection import describe_state_machine
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
-from raft_engine.kv.stream import STATE_MACHINE
+from raft_engine.kv.stream import STATE_MACHINE, encode_state
+from raft_engine.lifecycle.replay import replayed
 from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, BackupDescription, encode_backup
-from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
-from raft_engine.storage.directory.new_cluster import replayed
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.storage.identity import Identity, load_identity
+from raft_engine.storage.inspect.report import Report
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
-from raft_engine.storage.log_reading import newest_snapshot
+from raft_engine.storage.log_reading import readable_snapshots
 from raft_engine.storage.snapshot_format import encode_snapshot
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
@@ -35,13 +33,21 @@ _TERMS_MAX: Final = 1000
 
 
 class SavedOffline(NamedTuple):
-    """`last`: the last entry whose effect is in the backup. `committed`: the last one that is known
-    to be committed.
+    """A backup of a data directory.
+
+    Attributes:
+        keys: The number of keys in the backup.
+        last: The last entry whose effect is in the backup.
+        committed: The last of these entries that is known to be committed.
+        may_lack_entries: Whether damage has kept later entries out of the backup, or may have.
+        problems: The damage in the directory, as `inspect` reports it.
     """
 
     keys: int
     last: LogId
     committed: LogId
+    may_lack_entries: bool
+    problems: list[Report]
 
 
 def save_offline(directory: Path, target: Path) -> SavedOffline:
@@ -52,11 +58,12 @@ def save_offline(directory: Path, target: Path) -> SavedOffline:
     files = Files()
     identity = _identity_of(directory, files)
     with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
-        with replayed(directory, KEY_VALUE_STATE.open, Path(scratch) / "state", files) as (store, term_ends):
+        with replayed(directory, KEY_VALUE_STATE, Path(scratch) / "state", files) as state:
+            store, last, committed = state.machine, state.last, min(state.committed, state.last)
             assert isinstance(store, DiskStore)
-            last = term_ends[-1]
-            committed = min(_committed(directory, files), last)
-            if not store.key_count:
+            view = store.present_view()
+            keys = view.key_count
+            if not keys:
                 hint = "the data of an embedding program can only be read by that program"
                 raise StorageError("there are no keys in it; nothing was saved", path=str(directory), hint=hint)
             membership = _membership(directory, identity, files)
@@ -72,33 +79,19 @@ def save_offline(directory: Path, target: Path) -> SavedOffline:
                 state_machine=STATE_MACHINE,
                 program=f"raft_engine {__version__}",
                 committed=committed,
-                term_ends=tuple(term_ends[-_TERMS_MAX:]),
+                term_ends=tuple(state.term_ends[-_TERMS_MAX:]),
             )
             meta = SnapshotMeta(last, membership, OFFLINE_SNAPSHOT + secrets.token_hex(4))
             complete = Path(scratch) / "backup"
             descriptor = os.open(complete, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
             with os.fdopen(descriptor, "wb") as stream:
-                for piece in encode_backup(description, encode_snapshot(meta, store.snapshot())):
+                for piece in encode_backup(description, encode_snapshot(meta, encode_state(view))):
                     stream.write(piece)
                 stream.flush()
                 os.fsync(stream.fileno())
-            keys = store.key_count
         complete.rename(target)
         files.fsync_dir(target.parent)
-    return SavedOffline(keys, last, committed)
-
-
-def _committed(directory: Path, files: Files) -> LogId:
-    """Return the last entry that is known to be committed: only such entries are applied, or get
-    into a snapshot.
-    """
-    report, _problems = describe_state_machine(directory / STATE_MACHINE_DIRECTORY)
-    applied = (report or {}).get("applied")
-    snapshot = newest_snapshot(directory, files)
-    return max(
-        BEFORE_LOG if snapshot is None else snapshot[0].last_log_id,
-        BEFORE_LOG if applied is None else LogId(applied["term"], applied["node_id"], applied["index"]),
-    )
+    return SavedOffline(keys, last, committed, state.may_lack_entries, state.problems)
 
 
 def _identity_of(directory: Path, files: Files) -> Identity:
@@ -113,8 +106,8 @@ def _identity_of(directory: Path, files: Files) -> Identity:
 
 
 def _membership(directory: Path, identity: Identity, files: Files) -> StoredMembership:
-    found = newest_snapshot(directory, files)
-    return found[0].membership if found is not None else StoredMembership(BEFORE_LOG, identity.membership)
+    found = [meta.membership for meta, _chunks in readable_snapshots(directory, files)]
+    return max(found, key=lambda stored: stored.log_id, default=StoredMembership(BEFORE_LOG, identity.membership))
 
 
 def _last_written(directory: Path, files: Files) -> str:

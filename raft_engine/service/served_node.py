@@ -9,20 +9,18 @@ import pkgutil
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from raft_engine.errors import ConfigError, WrongDirectory
 from raft_engine.server.node import Node
 from raft_engine.service.application_node import ApplicationNode
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.state_machine import MachineSource, ServiceMachine
-from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
+from raft_engine.storage.directory.data_dir import CLASS_FILE, STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.files import Files
 
 SHARED: Final = "raft_engine.recipes:Shared"
-CLASS_FILE: Final = "served-class"
-"""In the state machine's directory: the value of --state-machine."""
 _METHODS: Final = ("applied", "apply", "snapshot", "restore")
 
 
@@ -48,9 +46,9 @@ def load_class(name: str) -> MachineSource:
 
 def state_kind_named(name: str) -> StateKind:
     """Describe the class `name` for a new cluster. Raises: ConfigError."""
-    create: Any = load_class(name)
+    state_machine = load_class(name)
     try:
-        return state_kind_of(create())
+        return state_kind_of(state_machine)
     except TypeError as error:
         raise ConfigError(f"--state-machine {name} cannot be used: {error}") from error
 

@@ -21,6 +21,7 @@ from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred, StorageErro
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.operator_keys import MARK, OperatorKeys, is_marked
 from raft_engine.service.local_results import LocalResults
+from raft_engine.storage.directory.data_dir import KEYS_FILE
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import DurableStateMachine, NeedsThread, StateMachine
 from raft_engine.types.entry import Entry, EntryKind, make_entry
@@ -28,7 +29,6 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.reply import Reply
 
 MachineSource = StateMachine | Callable[[], StateMachine] | Callable[[Path], StateMachine]
-KEYS_FILE = "raftctl-keys"
 _BLANK = int(EntryKind.BLANK)
 SLOW_S = 0.02
 """Less than a heartbeat interval."""

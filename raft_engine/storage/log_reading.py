@@ -13,7 +13,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
-from raft_engine.errors import Damaged
+from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.files import Files
 from raft_engine.storage.log.checks import MARKS_MAGIC, MARKS_NAME, Marks, decode_marks, load_segment, segment_paths
 from raft_engine.storage.log.format import Scan, SegmentHeader, decode_segment_header, scan_segment
@@ -117,19 +117,29 @@ def newest_snapshot(path: Path, files: Files | None = None) -> tuple[SnapshotMet
     May raise Damaged, NewerFormat or OSError. also while the chunks are read.
     """
     files = files or Files()
-    newest: tuple[SnapshotMeta, Path] | None = None
-    for name in files.names(path / SNAPSHOT_DIRECTORY):
-        if not name.endswith(SNAPSHOT_SUFFIX):
-            continue
-        file = path / SNAPSHOT_DIRECTORY / name
-        descriptor = files.open(file, write=False)
-        try:
-            meta = read_meta(lambda at, count, it=descriptor: files.pread(it, count, at), files.size(descriptor), str(file))  # type: ignore[misc]
-        finally:
-            files.close(descriptor)
-        if newest is None or meta.last_log_id > newest[0].last_log_id:
-            newest = meta, file
-    return None if newest is None else (newest[0], _chunks(newest[1], files))
+    found = [_snapshot_in(file, files) for file in _snapshot_files(path, files)]
+    return max(found, key=lambda snapshot: snapshot[0].last_log_id, default=None)
+
+
+def readable_snapshots(path: Path, files: Files) -> Iterator[tuple[SnapshotMeta, Iterator[bytes]]]:
+    """Yield each snapshot of a data directory whose header can be read, as `newest_snapshot` returns it."""
+    for file in _snapshot_files(path, files):
+        with suppress(StorageError, OSError):
+            yield _snapshot_in(file, files)
+
+
+def _snapshot_files(path: Path, files: Files) -> list[Path]:
+    directory = path / SNAPSHOT_DIRECTORY
+    return [directory / name for name in files.names(directory) if name.endswith(SNAPSHOT_SUFFIX)]
+
+
+def _snapshot_in(file: Path, files: Files) -> tuple[SnapshotMeta, Iterator[bytes]]:
+    descriptor = files.open(file, write=False)
+    try:
+        meta = read_meta(lambda at, count: files.pread(descriptor, count, at), files.size(descriptor), str(file))
+    finally:
+        files.close(descriptor)
+    return meta, _chunks(file, files)
 
 
 def _chunks(file: Path, files: Files) -> Iterator[bytes]:

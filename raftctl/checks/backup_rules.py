@@ -55,9 +55,14 @@ def why_not(observed: Observation, status: NodeStatus) -> str:
     if status.takes_no_part or observed.is_new_incarnation(status):
         return "is excluded from the cluster"
     needed = (status.data_bytes or 0) + _FREE_BYTES_MIN
-    if status.free_bytes is not None and status.free_bytes < needed:
+    if _writes_snapshot(status) and status.free_bytes is not None and status.free_bytes < needed:
         return f"has {human_bytes(status.free_bytes)} free and needs {human_bytes(needed)}"
     return ""
+
+
+def _writes_snapshot(status: NodeStatus) -> bool:
+    """Return whether a backup needs space on the node. The key-value store streams it, since 0.3.0."""
+    return status.kv is None or status.version.startswith(("0.1.", "0.2."))
 
 
 def age_s(record: BackupRecord, now: dt.datetime) -> float:

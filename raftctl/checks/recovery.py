@@ -91,6 +91,7 @@ class _Machine(msgspec.Struct, frozen=True):
 
 class _Problem(msgspec.Struct, frozen=True):
     kind: str
+    part: str = ""
 
 
 class Contact(msgspec.Struct, frozen=True):
@@ -120,47 +121,57 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         return self.identity.node_id
 
     @property
-    def snapshot(self) -> _Snapshot | None:
-        """The newest one that is whole."""
-        whole = [snapshot for snapshot in self.snapshots or () if snapshot.is_whole]
-        return max(whole, key=lambda snapshot: snapshot.last_log_id, default=None)
+    def _applied(self) -> LogId:
+        return (self.state_machine.applied if self.state_machine is not None else None) or BEFORE_LOG
+
+    @property
+    def _states(self) -> list[LogId]:
+        """The last entry of each intact state that the log can continue."""
+        states = [BEFORE_LOG, *(snapshot.last_log_id for snapshot in self.snapshots or () if snapshot.is_whole)]
+        if all(problem.part != "state_machine" for problem in self.problems):
+            states.append(self._applied)
+        purged = (self.log.purged if self.log is not None else None) or BEFORE_LOG
+        return [state for state in states if state >= purged]
 
     @property
     def has_state(self) -> bool:
         """Whether the effect of its purged entries can be read."""
-        return self.snapshot is not None or self.log is None or self.log.purged is None
+        return bool(self._states)
 
     @property
-    def keeps_promises(self) -> bool:
-        """Whether it holds everything that it acknowledged."""
-        has_lost = any(problem.kind in {"lost_vote", "lost_entries"} for problem in self.problems)
-        is_whole = not has_lost and (self.log is None or self.log.is_complete)
+    def has_whole_log(self) -> bool:
+        """Whether its log ends with the last entry that it acknowledged."""
+        losses = [problem for problem in self.problems if problem.kind in {"lost_vote", "lost_entries"}]
+        is_whole = all(problem.part == "state_machine" for problem in losses) and (self.log is None or self.log.is_complete)
         is_recovering = self.hard_state is None or self.hard_state.recovery is not None
         return is_whole and not is_recovering and not self.identity.excluded
 
     @property
+    def keeps_promises(self) -> bool:
+        """Whether it holds everything that it acknowledged."""
+        return self.has_whole_log and all(problem.kind != "lost_entries" for problem in self.problems)
+
+    @property
     def last(self) -> LogId:
-        """The last entry whose effect can be had from this directory."""
-        snapshot = self.snapshot
-        covered = BEFORE_LOG if snapshot is None else self.committed if snapshot.is_point else snapshot.last_log_id
-        return max((self.log.last if self.log is not None else None) or BEFORE_LOG, covered)
+        """The last entry of its log, or of an intact state that is beyond the log."""
+        return max([(self.log.last if self.log is not None else None) or BEFORE_LOG, *self._states])
 
     @property
     def committed(self) -> LogId:
-        """Up to where everything is surely committed: nothing else is in a snapshot, or applied."""
-        applied = self.state_machine.applied if self.state_machine is not None else None
-        return max(self.snapshot.last_log_id if self.snapshot is not None else BEFORE_LOG, applied or BEFORE_LOG)
+        """Up to where everything is surely committed: nothing else is in a snapshot, or applied. A
+        readable header proves that, even if the data behind it is damaged.
+        """
+        return max([self._applied, *(snapshot.last_log_id for snapshot in self.snapshots or ())])
 
     @property
     def configurations(self) -> list[Configuration]:
-        """Every configuration that the directory knows, oldest first; the first members' has no
-        entry.
+        """Every configuration that the directory knows, also from the header of a damaged snapshot; the
+        first members' has no entry.
 
         That of a snapshot ranks as the snapshot's last entry, at which it was in force: it also
         supersedes a change that a deposed leader appended and never committed.
         """
-        snapshot = self.snapshot
-        covered = [] if snapshot is None else [msgspec.structs.replace(snapshot.membership, log_id=snapshot.last_log_id)]
+        covered = [msgspec.structs.replace(one.membership, log_id=one.last_log_id) for one in self.snapshots or ()]
         return [self.identity.membership, *covered, *(self.log.memberships if self.log is not None else ())]
 
 
@@ -220,7 +231,8 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     holding = [report for report in usable if report.last >= committed and report.last.index >= committed.index]
     chosen = max(holding or usable, key=lambda report: (report.last.term, report.last.index, -report.node_id))
     contacts = [report.contact.at for report in reports if report.contact is not None and report.contact.last <= chosen.last]
-    sound = _sound(reports)
+    covered = [report for report in reports if report.has_whole_log and report.last <= chosen.last and chosen.has_state]
+    whole = {report.node_id: report.identity.incarnation for report in covered}
     return Choice(
         cluster=chosen.identity.cluster,
         cluster_id=chosen.identity.cluster_id,
@@ -230,7 +242,7 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
         lost=dict(lost),
         committed=committed,
         level_until=max(contacts, default=None),
-        loses_nothing=all(_holds_one_of_each_quorum(config, sound) for config in configuration.configs),
+        loses_nothing=all(_holds_one_of_each_quorum(config, whole) for config in configuration.configs),
         forks={
             report.node_id: fork
             for report in reports
@@ -351,13 +363,25 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
             hint="stop it, and make its report again",
         ),
         _not_recovered(choice, signs),
-        *([] if choice.chosen.has_state else [_no_state()]),
+        *_state_rules(choice),
     ]
 
 
-def _no_state() -> Finding:
-    measured = "the snapshot or the database of each survivor is damaged, and their logs are purged"
-    return finding("has-state", False, measured, "a survivor with readable data", hint="raftctl backup restore FILE")
+def _state_rules(choice: Choice) -> list[Finding]:
+    """Return the rules that damaged data breaks."""
+    chosen, restore = choice.chosen, "raftctl backup restore FILE"
+    if not chosen.has_state:
+        measured = "the snapshot or the database of each survivor is damaged, and their logs are purged"
+        return [finding("has-state", False, measured, "a survivor with readable data", hint=restore)]
+    if chosen.last >= choice.committed:
+        return []
+    ahead = [report.node_id for report in choice.survivors if report.committed > chosen.last]
+    measured = (
+        f"{node_list(ahead, 'has', 'have')} committed entries up to {choice.committed.index} in damaged data; "
+        f"the newest intact data ends with entry {chosen.last.index}"
+    )
+    hint = "to give these entries up: --override keeps-committed"
+    return [finding("keeps-committed", False, measured, "no committed entry is given up", hint=hint, overridable=True)]
 
 
 def _lost_silent(answering: Sequence[int], signs: SignsOfLife) -> Finding:

@@ -25,14 +25,12 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
     lines: list[Table | str] = [
         f"Cluster {choice.cluster} ({choice.cluster_id[:8]}): {count}",
         "",
-        Table(columns, [_row(choice, report) for report in choice.survivors]),
-        "",
-        *_kept(choice),
-        *_missing(choice),
+        Table(columns, [_row(choice, report, is_refused=is_refused) for report in choice.survivors]),
         "",
     ]
     if is_refused:
         return lines
+    lines += [*_kept(choice), *_missing(choice), ""]
     if written is None:
         return [*lines, "Nothing was written. Add --to plan.json to write the plan."]
     others = [report.node_id for report in choice.survivors if report is not choice.chosen]
@@ -58,18 +56,20 @@ def _to_add(choice: Choice) -> str:
     )
 
 
-def _row(choice: Choice, report: Report) -> list[Cell | str]:
+def _row(choice: Choice, report: Report, *, is_refused: bool) -> list[Cell | str]:
+    is_chosen = report is choice.chosen and not is_refused
     fork = choice.forks.get(report.node_id)
     notes = [
-        "continue with this log" if report is choice.chosen else "",
+        "continue with this log" if is_chosen else "",
         "learner" if report.node_id in choice.configuration.learners else "",
         f"differs from entry {fork} on" if fork is not None else "",
         "damaged behind its end" if report.log is not None and not report.log.is_complete else "",
-        "lacks what it had promised" if not report.keeps_promises else "",
+        "lacks what it had promised" if not report.has_whole_log else "",
+        "its data is damaged" if report.has_whole_log and not report.keeps_promises else "",
     ]
     last_contact = report.contact.at if report.contact is not None else "not known"
     committed = f"entry {report.committed.index}" if report.committed.index else "-"
-    tone = Tone.GOOD if report is choice.chosen else Tone.PLAIN
+    tone = Tone.GOOD if is_chosen else Tone.PLAIN
     return [
         str(report.node_id),
         Cell(f"entry {report.last.index}, term {report.last.term}", tone),
@@ -93,6 +93,10 @@ def _kept(choice: Choice) -> list[str]:
 def _missing(choice: Choice) -> list[str]:
     if choice.loses_nothing:
         return ["Missing   nothing that was acknowledged: each quorum had one of these nodes"]
+    if choice.chosen.last < choice.committed:
+        return [
+            f"Lacks     the committed entries {choice.chosen.last.index + 1} to {choice.committed.index}, and any later write"
+        ]
     gone = [node for node in choice.configuration.voters if node not in choice.sound_voters]
     since = (
         f"after {choice.level_until}"

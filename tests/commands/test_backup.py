@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import shutil
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from raft_engine.__main__ import main
+from raft_engine.kv.commands import Put, encode_operations
 from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.testing.storage_cases.given import write
 from raft_engine.types.ids import NodeId
 from raftctl.actions.backup_file import BackupFile, Row
-from tests.commands.directories import LAST, contents, damage, first_segment
+from tests.commands.directories import LAST, contents, damage, entry, first_segment
 from tests.storage.test_data_dir import started
 
 KEYS = {b"key3": b"new", b"key5": b"value 5", b"key6": b"value 6", b"\xff": b""}
@@ -43,10 +46,55 @@ def test_retired_data_and_a_damaged_log_are_saved_as_far_as_they_are_readable(tm
     assert main(["wipe", str(directory), "--recover-until", "T5-N1.60", "--confirm", "demo"]) == 0
     (retired,) = directory.glob("retired-*")
     damage(first_segment(retired), first_segment(retired).read_bytes().index(b"value 6"))
-    assert main(["backup", str(retired), str(tmp_path / "retired.raftbackup")]) == 0
+    shutil.rmtree(retired / "sm")
+    assert main(["backup", str(retired), str(tmp_path / "retired.raftbackup")]) == 14
     rows, backup = read(tmp_path / "retired.raftbackup")
     assert (backup.about.cluster_id, backup.about.last_log_id.index) == ("c1", 5)
     assert b"key6" not in rows
+
+
+def cut_log(directory: Path) -> None:
+    segment = first_segment(directory)
+    segment.write_bytes(segment.read_bytes().partition(b"value 6")[0])
+
+
+def damage_database(directory: Path) -> None:
+    database = directory / "sm" / "state-1.db"
+    damage(database, database.read_bytes().index(b"value 6"))
+
+
+def damage_snapshot(directory: Path, offset: int) -> None:
+    (snapshot,) = (directory / "snapshots").iterdir()
+    damage(snapshot, offset % snapshot.stat().st_size)
+
+
+@pytest.mark.parametrize(
+    ("spoil", "code"),
+    [
+        (lambda path: damage(first_segment(path), first_segment(path).read_bytes().index(b"value 6")), 14),
+        (cut_log, 14),
+        (lambda path: shutil.rmtree(path / "log"), 14),
+        (lambda path: first_segment(path).unlink(), 14),
+        (damage_database, 0),
+        (lambda path: damage_snapshot(path, 20), 0),
+        (lambda path: damage_snapshot(path, -60), 0),
+    ],
+)
+def test_damage_is_named_and_the_newest_intact_state_is_saved(tmp_path, directory, capsys, spoil, code):
+    spoil(directory)
+    assert main(["backup", str(directory), str(tmp_path / "x")]) == code
+    assert {key: row.value for key, row in read(tmp_path / "x")[0].items()} == KEYS
+    said = capsys.readouterr().err
+    assert "warning: damage in" in said
+    assert ("the backup is incomplete" in said) == bool(code)
+
+
+def test_keys_are_counted_in_what_is_saved(tmp_path, capsys):
+    with closing(started(tmp_path / "n1")) as node:
+        node.ensure_first_entry()
+        write(node.log, [entry(2, encode_operations([Put(b"%d" % number, b"") for number in range(1500)], None))])
+    assert main(["backup", str(tmp_path / "n1"), str(tmp_path / "x")]) == 0
+    assert "saved 1,500 keys" in capsys.readouterr().err
 
 
 def test_what_cannot_be_saved_is_refused_and_leaves_no_file(tmp_path, directory, capsys):

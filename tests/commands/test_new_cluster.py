@@ -7,6 +7,7 @@ from __future__ import annotations
 import errno
 import io
 import secrets
+import shutil
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -192,7 +193,10 @@ def test_another_survivor_becomes_an_empty_node_that_only_this_cluster_takes_in(
     assert store.last_applied.index == 0
 
 
-def test_a_damaged_log_is_taken_up_to_the_damage(tmp_path, config, directory):
+@pytest.mark.parametrize("has_database", [False, True])
+def test_a_damaged_log_is_taken_up_to_the_damage_unless_the_database_is_beyond_it(tmp_path, config, directory, has_database):
+    if not has_database:
+        shutil.rmtree(directory / "sm")
     damage(first_segment(directory), first_segment(directory).read_bytes().index(b"value 6"))
     plan = plan_for(directory)
     assert plan.survivors[0].last.index == 5
@@ -200,7 +204,7 @@ def test_a_damaged_log_is_taken_up_to_the_damage(tmp_path, config, directory):
     store, data_dir = found_store(directory)
     data_dir.close()
     assert store.get(b"key5") is not None
-    assert store.get(b"key6") is None
+    assert (store.get(b"key6") is not None) == has_database
 
 
 @pytest.mark.parametrize(
@@ -409,6 +413,22 @@ def test_the_old_data_comes_back_until_something_was_written(tmp_path, config, d
     data_dir.close()
     message = refused(tmp_path, capsys, ["restore", "--config", str(config), "--retired", retired], 5)
     assert "entry T901-N1.7002 was written since" in message
+
+
+@pytest.mark.parametrize(("is_purged", "code"), [(False, 0), (True, 5)])
+def test_a_snapshot_is_no_write_if_the_log_shows_what_is_in_it(tmp_path, config, directory, capsys, is_purged, code):
+    assert main([*write_plan(tmp_path, plan_for(directory)), *NAMED]) == 0
+    retired = Path(capsys.readouterr().out.strip()).name
+    store, data_dir = found_store(directory)
+    own = make_entry(Term(901), NodeId(1), LogIndex(7001), EntryKind.BLANK, b"")
+    write(data_dir.log, [own])
+    store.apply([own])
+    data_dir.snapshots.build(own.log_id, stored(1, 1, 1), store.snapshot())
+    if is_purged:
+        data_dir.log.purge(own.log_id)
+        data_dir.log.sync()
+    data_dir.close()
+    assert main(["restore", "--config", str(config), "--retired", retired]) == code
 
 
 def test_only_the_last_replacement_is_taken_back(tmp_path, config, directory, capsys):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 import shutil
 import sqlite3
 from contextlib import closing
@@ -17,8 +19,8 @@ from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import decode_state
 from raft_engine.lifecycle.new_cluster import Site, begin_with_backup
 from raft_engine.lifecycle.offline_backup import save_offline
+from raft_engine.lifecycle.replay import replay
 from raft_engine.runtime.startup_recovery import restore_node
-from raft_engine.storage.directory.new_cluster import replay
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_cases.given import log_id
 from raft_engine.types.membership import NodeAddress
@@ -76,8 +78,8 @@ def test_export_backup_and_recovery_read_the_database(copy_of, tmp_path, name, a
     before = {file: file.read_bytes() for file in path.rglob("*") if file.is_file()}
     assert main(["inspect", str(path), "--export", str(tmp_path / "export")]) == 0
     assert json.loads((tmp_path / "export").read_text().splitlines()[-1])["counts"]["item"] == applied
-    assert save_offline(path, tmp_path / "backup") == (last, log_id(1, last), log_id(1, applied))
-    source = replay(path, log_id(1, last), KEY_VALUE_STATE.open, Files())
+    assert save_offline(path, tmp_path / "backup")[:4] == (last, log_id(1, last), log_id(1, applied), False)
+    source = replay(path, log_id(1, last), KEY_VALUE_STATE, Files())
     assert len(decode_state(source(tmp_path / "scratch"), log_id(1, last)).keys) == last
     assert before == {file: file.read_bytes() for file in path.rglob("*") if file.is_file()}
 
@@ -110,6 +112,47 @@ def test_a_recovery_does_not_choose_a_survivor_without_its_database(copy_of, ins
     reports = [inspected(spoiled, 14), inspected(copy_of("saved"), 0)]
     reports[1]["identity"]["node_id"] = 2
     assert choose([read_report(json.dumps(report).encode(), "") for report in reports], {}).chosen.node_id == 2
+
+
+def test_a_damaged_row_hides_neither_members_nor_the_committed_entry(copy_of, inspected):
+    spoiled = copy_of("saved", "spoiled")
+    alter(spoiled)
+    damaged, whole = (
+        read_report(json.dumps(report).encode(), "") for report in (inspected(spoiled, 14), inspected(copy_of("saved"), 0))
+    )
+    assert (damaged.committed, damaged.configurations) == (whole.committed, whole.configurations)
+    assert (damaged.has_state, damaged.has_whole_log) == (False, True)
+
+
+def test_a_damaged_database_is_not_called_a_loss_of_entries(copy_of, capsys):
+    path = copy_of("saved")
+    alter(path)
+    assert main(["inspect", str(path)]) == 14
+    text = capsys.readouterr().out
+    assert "- LOST DATA: " in text
+    assert "elect" not in text
+
+
+def test_the_files_of_an_application_are_not_called_sound(copy_of, inspected, capsys):
+    path = copy_of("saved")
+    (path / "sm" / "state-1.db").rename(path / "sm" / "tally.json")
+    (path / "sm" / "served-class").write_text("tally:Tally")
+    (path / "sm" / "raftctl-keys").touch()
+    assert inspected(path, 0)["unverified"] == ["sm/tally.json"]
+    assert main(["inspect", str(path)]) == 0
+    assert "the application's files were not verified" in capsys.readouterr().out
+    (path / "sm" / "tally.json").unlink()
+    assert [problem["part"] for problem in inspected(path, 14)["problems"]] == ["state_machine"]
+
+
+def test_a_full_disk_is_named_when_the_database_is_copied(copy_of, tmp_path, monkeypatch, capsys):
+    def full(_source, target):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(target))
+
+    path = copy_of("saved")
+    monkeypatch.setattr(shutil, "copyfile", full)
+    assert main(["backup", str(path), str(tmp_path / "backup")]) == 4
+    assert "failed with ENOSPC" in capsys.readouterr().err
 
 
 def test_a_wipe_is_not_undone_without_the_database(copy_of):

@@ -29,7 +29,7 @@ from raftctl.actions.backup_retention import Retention, Stored
 from raftctl.actions.backup_target import FREED_BYTES, PartFile, Target
 from raftctl.checks.backup_rules import age_check, sources
 from raftctl.checks.health import Condition
-from raftctl.cluster.models import LogId, Membership, NodeStatus, Replication
+from raftctl.cluster.models import KeyValueCounts, LogId, Membership, NodeStatus, Replication
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor
 from raftctl.errors import CtlError
@@ -349,6 +349,9 @@ def test_the_follower_that_lags_least_is_asked_first_and_then_the_leader():
     assert order(observed(), failed={3: "busy"}) == [2, 1]
     assert order(observed(n3={"node_id": 9})) == [2, 1, 9]  # no member
     assert order(observed(n3={"free_bytes": 1000})) == [2, 1]
+    store = {"free_bytes": 1000, "kv": KeyValueCounts(keys=1, bytes=10**9)}
+    assert order(observed(n3=store | {"version": "0.3.0"})) == [3, 2, 1]  # it streams
+    assert order(observed(n3=store | {"version": "0.2.0"})) == [2, 1]
     assert order(observed(n3={"state": "shutdown"}, n2={"bootstrap_state": "blank"})) == [1]
     assert order(observed(n2={"applied": LogId(2, 1, 101)}), stale=True)[0] == 2
     with pytest.raises(

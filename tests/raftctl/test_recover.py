@@ -116,7 +116,37 @@ def test_a_snapshot_counts_as_well_as_a_log():
     snapshot = {"last_log_id": entry(5, 80), "is_whole": True, "membership": configuration(1, 2, 3)}
     wiped = report(1, entry(1, 1), snapshots=[snapshot, snapshot | {"last_log_id": entry(5, 99), "is_whole": False}])
     choice = choose(read(wiped, report(2, entry(5, 40))), {3: "x"})
-    assert (choice.chosen.node_id, choice.chosen.last.index, choice.committed.index) == (1, 80, 80)
+    assert (choice.chosen.node_id, choice.chosen.last.index, choice.committed.index) == (1, 80, 99)
+
+
+def damaged(node: int, last: dict, voters=(1, 2, 3)) -> dict:
+    """The report of a node whose database, the only copy of its data, has a damaged row."""
+    point = {"last_log_id": last, "is_whole": False, "is_point": True, "membership": configuration(*voters)}
+    found = report(
+        node, last, committed=last, snapshots=[point], problems=[{"kind": "lost_entries", "part": "state_machine"}]
+    )
+    found["log"]["purged"] = last
+    return found
+
+
+def test_a_damaged_survivor_still_names_the_newest_members_and_the_committed_entry():
+    choice = choose(read(damaged(1, entry(5, 40), (1, 2, 3, 4, 5)), report(2, entry(5, 4))), {3: "x"})
+    assert (choice.configuration.voters, choice.chosen.node_id) == ((1, 2, 3, 4, 5), 2)
+    assert failed(choice) == ["all-accounted", "keeps-committed"]
+
+
+def test_the_log_of_a_survivor_with_damaged_data_shows_whether_writes_are_lost():
+    assert choose(read(damaged(1, entry(5, 40)), report(2, entry(5, 40))), {3: "x"}).loses_nothing
+    assert not choose(read(damaged(1, entry(5, 41)), report(2, entry(5, 40))), {3: "x"}).loses_nothing
+
+
+def test_a_refused_plan_promises_nothing(raftctl, reported):
+    (reported / "n1.json").write_text(json.dumps(damaged(1, entry(5, 40))))
+    got = raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt", code=5)
+    assert "has-state" in got.err
+    assert "its data is damaged" in got.out
+    assert "continue with" not in got.out
+    assert "Kept" not in got.out
 
 
 # -- what is lost ----------------------------------------------------------------------------------

@@ -10,7 +10,8 @@ from raft_engine import ConfigError
 from raft_engine.errors import WrongDirectory
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.recipes import Shared
-from raft_engine.service.served_node import check_same_kind, load_class
+from raft_engine.service.served_node import check_same_kind, load_class, state_kind_named
+from raft_engine.types.log_id import BEFORE_LOG
 
 
 @pytest.fixture(autouse=True)
@@ -42,3 +43,18 @@ def test_the_directory_of_a_store_is_not_given_to_a_class(tmp_path):
     check_same_kind(tmp_path, None)
     with pytest.raises(WrongDirectory, match="leave out --state-machine"):
         check_same_kind(tmp_path, "Shared")
+
+
+class InDirectory:
+    def __init__(self, directory):
+        self.directory = directory
+
+    def applied(self):
+        return BEFORE_LOG
+
+    apply = snapshot = restore = None
+
+
+def test_a_new_cluster_gives_the_class_its_directory_as_serve_does(tmp_path):
+    with state_kind_named(f"{__name__}:InDirectory").open(tmp_path) as machine:
+        assert machine.inner.directory == tmp_path

@@ -18,9 +18,9 @@ from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.inspection import describe_state_machine
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.runtime.startup_recovery import restore_node
-from raft_engine.service.state_machine import KEYS_FILE, ServiceMachine
+from raft_engine.service.state_machine import ServiceMachine
 from raft_engine.storage.directory.address_file import read_moved
-from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.data_dir import KEYS_FILE, DataDir
 from raft_engine.storage.files import Files
 from raft_engine.storage.inspect.report import describe
 from raft_engine.storage.log.format import decode_segment_header

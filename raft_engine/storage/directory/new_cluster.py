@@ -10,38 +10,29 @@ Described in docs/disaster.md.
 
 from __future__ import annotations
 
-import shutil
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
-from itertools import islice
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 
-from raft_engine.errors import Damaged, ExpectationFailed
-from raft_engine.storage.consistency_check import older_than_point
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.replacement import begin_incoming, remove_tree, replace_data
 from raft_engine.storage.files import Files
 from raft_engine.storage.generations import new_generation, write_generation
 from raft_engine.storage.hard_state import Generations, HardStateFile
 from raft_engine.storage.identity import Identity, save_identity
-from raft_engine.storage.interface import SendsFile, StateMachine
-from raft_engine.storage.log.checks import MARKS_NAME
-from raft_engine.storage.log.segment_log import LOG_DIRECTORY, SegmentLog
-from raft_engine.storage.log_reading import entries_in, last_readable, newest_snapshot, read_marks
-from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, SnapshotFiles, received_path
+from raft_engine.storage.interface import StateMachine
+from raft_engine.storage.log.segment_log import SegmentLog
+from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.types.bootstrap import BootstrapState
-from raft_engine.types.entry import Entry
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import NodeAddress, StoredMembership, uniform
-from raft_engine.types.snapshot import NO_SNAPSHOT
 from raft_engine.types.vote import Vote
 
-_APPLIED_AT_ONCE: Final = 1000
 _SCRATCH_NAME: Final = "replay"
 
 Source = Callable[[Path], Iterable[bytes]]
@@ -149,88 +140,3 @@ def _build_snapshot(
     finally:
         snapshots.close()
     remove_tree(scratch, files)
-
-
-# --- the state of a surviving node ----------------------------------------------------------------
-
-
-def replay(path: Path, last: LogId, open_state_machine: OpenMachine, files: Files) -> Source:
-    """Return a source with the state after the last readable entry in a data directory, whether
-    that was committed or not.
-
-    Args:
-        last: the expected last entry.
-
-    The source raises: ExpectationFailed: the log ends with another entry; Damaged: neither snapshot
-    nor log contain the beginning.
-    """
-
-    def chunks(scratch: Path) -> Iterator[bytes]:
-        with replayed(path, open_state_machine, scratch, files) as (machine, term_ends):
-            reached = term_ends[-1]
-            # a state machine on disk may be beyond a damaged entry, at which the log counts as ended
-            if reached < last or (reached > last and reached == last_readable(path, files)):
-                raise ExpectationFailed(f"the log ends with {reached}, not with {last}; nothing was changed", path=str(path))
-            yield from machine.snapshot()
-
-    return chunks
-
-
-@contextmanager
-def replayed(
-    path: Path, open_state_machine: OpenMachine, scratch: Path, files: Files
-) -> Iterator[tuple[StateMachine, list[LogId]]]:
-    """Yield a state machine in `scratch` with everything readable in a data directory, and the last
-    entry of each term that it has applied. It begins with the newest snapshot or, if that is a
-    point, with a copy of the state machine's files.
-
-    Raises:
-        Damaged: Neither these nor the log contain the beginning.
-    """
-    meta, chunks = newest_snapshot(path, files) or (NO_SNAPSHOT, iter(()))
-    received = received_path(path / SNAPSHOT_DIRECTORY, meta)
-    is_waiting = meta.is_point and files.exists(received)
-    if meta.is_point and not is_waiting and files.exists(path / STATE_MACHINE_DIRECTORY):
-        shutil.copytree(path / STATE_MACHINE_DIRECTORY, scratch, copy_function=shutil.copyfile, dirs_exist_ok=True)
-    with open_state_machine(scratch) as machine:
-        reached = meta.last_log_id
-        if is_waiting and isinstance(machine, SendsFile):
-            machine.restore_file(Path(shutil.copyfile(received, scratch / received.name)), reached)
-        elif meta.is_point:
-            reached = machine.applied()
-            if reached < meta.last_log_id and read_marks(path, files).purged > reached:
-                raise older_than_point(reached, meta.last_log_id, path)
-        elif meta is not NO_SNAPSHOT:
-            machine.restore(chunks, reached)
-        yield machine, _apply_log(machine, path, reached, files)
-
-
-def _apply_log(machine: StateMachine, path: Path, reached: LogId, files: Files) -> list[LogId]:
-    entries = _entries_behind(path, reached, files)
-    term_ends = {reached.term: reached}
-    while batch := list(islice(entries, _APPLIED_AT_ONCE)):
-        machine.apply(batch)
-        term_ends |= {entry.log_id.term: entry.log_id for entry in batch}
-    return list(term_ends.values())
-
-
-def _entries_behind(path: Path, end: LogId, files: Files) -> Iterator[Entry]:
-    """Yield the entries after a snapshot, up to the first damaged one.
-
-    Raises:
-        Damaged: Entries in between are missing.
-    """
-    if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
-        return
-    purged = read_marks(path, files).purged
-    if purged.index > end.index:
-        raise Damaged(f"the log begins after {purged}, and the newest snapshot ends with {end}", path=str(path))
-    if purged.index == end.index and purged != end:
-        return  # a start would reset the log to the snapshot
-    with suppress(Damaged):
-        entries = entries_in(path, end.index, files=files)
-        if purged.index < end.index:
-            own = next(entries, None)
-            if own is None or own.log_id != end:
-                return
-        yield from entries

@@ -262,12 +262,19 @@ def _read_replaced(directory: Path, files: Files) -> Replaced:
 
 
 def _written_since(path: Path, begins: LogId, files: Files) -> str:
-    """Return a description of what clients have written after the entry `begins`; "": nothing."""
-    for meta in read_snapshot_metas(path / SNAPSHOT_DIRECTORY, files):
-        if meta.last_log_id.index > begins.index:
-            return f"a snapshot up to {meta.last_log_id}"
+    """Return a description of what clients may have written after the entry `begins`; "": nothing.
+
+    A snapshot counts only if the log no longer shows what is in it, as a node also takes snapshots
+    of its own entries.
+    """
+    shown = begins.index
     if files.exists(path / LOG_DIRECTORY / MARKS_NAME):
         for entry in entries_in(path, LogIndex(begins.index + 1), files=files):
             if entry.kind == EntryKind.NORMAL:
                 return f"entry {entry.log_id}"
+            if entry.index == shown + 1:
+                shown = entry.index
+    for meta in read_snapshot_metas(path / SNAPSHOT_DIRECTORY, files):
+        if meta.last_log_id.index > shown:
+            return f"a snapshot up to {meta.last_log_id}"
     return ""

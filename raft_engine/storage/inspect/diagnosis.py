@@ -47,6 +47,9 @@ MEANS: Final = {
     Kind.NEWER_FORMAT: "a later version of the program wrote this; nothing is wrong with it",
     Kind.UNREADABLE: "the operating system cannot read it: its state is unknown",
 }
+_LOST_DATA: Final = (
+    "vote and log are not affected, but this node has no other copy of the data: it must come from another node"
+)
 
 _BY_PART: Final = {
     Part.IDENTITY: Kind.LOST_VOTE,
@@ -78,7 +81,7 @@ def _problem(message: str, part: Part, kind: Kind, path: str, offset: int | None
         "offset": offset,
         "record": record,
         "message": message,
-        "means": MEANS[kind],
+        "means": _LOST_DATA if (part, kind) == (Part.STATE_MACHINE, Kind.LOST_ENTRIES) else MEANS[kind],
     }
 
 

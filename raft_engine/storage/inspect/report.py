@@ -22,7 +22,7 @@ from zlib import crc32
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.consistency_check import check_agreement, continues, older_than_point
 from raft_engine.storage.directory.audit_file import is_audit_file
-from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
+from raft_engine.storage.directory.data_dir import ENGINE_FILES, STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.last_contact import FILE_NAME as CONTACT_NAME
 from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.directory.replacement import (
@@ -130,6 +130,10 @@ def describe(
     if not inspection.state_machine(report["state_machine"], problems):
         for snapshot in report["snapshots"] or ():
             snapshot["is_whole"] &= not snapshot["is_point"]
+    is_store = report["state_machine"] is not None
+    report["unverified"] = (
+        [] if is_store else [f"{STATE_MACHINE_DIRECTORY}/{name}" for name in inspection.application_files()]
+    )
     report["retired"] = inspection.retired()
     report["contact"] = inspection.contact()
     identity = inspection.found_identity
@@ -256,7 +260,7 @@ class _Inspection:
         vote, recovery = hard_state.vote, hard_state.recovery
         return {
             "vote": {"term": vote.term, "node_id": vote.node_id, "committed": vote.committed},
-            "recovery": None if recovery is None else {"until": _log_id(recovery.until), "reason": recovery.reason},
+            "recovery": None if recovery is None else {"until": log_id_report(recovery.until), "reason": recovery.reason},
         }
 
     def log(self) -> Report | None:
@@ -299,13 +303,13 @@ class _Inspection:
         if self._knows_vote:
             self._inspect(Part.LOG, directory, partial(check_generation, self._path, self._files))
         return {
-            "purged": _log_id(marks.purged),
+            "purged": log_id_report(marks.purged),
             "first_index": marks.purged.index + 1 if last.index > marks.purged.index else None,
-            "last": _log_id(last),
+            "last": log_id_report(last),
             "is_complete": self._log is not None,
             "runs": [{"first_index": run.first_index, "term": run.term, "node_id": run.node_id} for run in outline.runs],
             "memberships": [
-                {"log_id": _log_id(stored.log_id), **_membership(stored.membership)} for stored in outline.memberships
+                {"log_id": log_id_report(stored.log_id), **_membership(stored.membership)} for stored in outline.memberships
             ],
             "segments": segments,
         }
@@ -330,20 +334,24 @@ class _Inspection:
         """Add the report on the state machine, and check that it matches log and snapshots. Return
         False if it lacks the data of a point, which exist nowhere else.
         """
-        own = (report or {}).get("applied") or {"term": 0, "node_id": 0, "index": 0}
-        applied = LogId(own["term"], own["node_id"], own["index"])
+        applied = log_id_in((report or {}).get("applied"))
         point = self._point()
         for problem in problems:
             error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
             self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
         has_data = point is None or not problems
         # the files of an application cannot be read, and a running node may be beyond the report
-        is_known = report is not None or not self._files.names(self._path / STATE_MACHINE_DIRECTORY)
+        is_known = report is not None or not self.application_files()
         if point is not None and has_data and is_known and applied < point and holder_of(self._path) is None:
             self._problem(older_than_point(applied, point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
             has_data = False
         self._check_continued(applied)
         return has_data
+
+    def application_files(self) -> list[str]:
+        """Return the names in the state machine's directory that the engine did not put there."""
+        names = self._files.names(self._path / STATE_MACHINE_DIRECTORY)
+        return [name for name in names if name not in ENGINE_FILES and not _is_passing(name)]
 
     def _point(self) -> LogId | None:
         """Return the entry that the state machine must have, if the newest snapshot is a point."""
@@ -386,7 +394,12 @@ class _Inspection:
         with suppress(OSError):
             contact = load_contact(self._path, self._files)
             if contact is not None:
-                return {"at": contact.at, "leader": contact.leader, "term": contact.term, "last": _log_id(contact.last)}
+                return {
+                    "at": contact.at,
+                    "leader": contact.leader,
+                    "term": contact.term,
+                    "last": log_id_report(contact.last),
+                }
         return None
 
     def _noted_damage(self, directory: Path, paths: list[Path]) -> None:
@@ -433,7 +446,7 @@ class _Inspection:
             self._files.close(descriptor)
         return {
             "snapshot_id": meta.snapshot_id,
-            "last_log_id": _log_id(meta.last_log_id),
+            "last_log_id": log_id_report(meta.last_log_id),
             "size_bytes": meta.size_bytes,
             "is_whole": whole,
             "is_point": meta.is_point,
@@ -491,10 +504,16 @@ def _is_passing(name: str) -> bool:
     return name.endswith(".tmp")
 
 
-def _log_id(log_id: LogId) -> Report | None:
+def log_id_report(log_id: LogId) -> Report | None:
+    """Return a log id as a report holds it."""
     if log_id == BEFORE_LOG:
         return None
     return {"term": log_id.term, "node_id": log_id.node_id, "index": log_id.index}
+
+
+def log_id_in(value: Report | None) -> LogId:
+    """Return the log id that `log_id_report` has turned into `value`."""
+    return BEFORE_LOG if value is None else LogId(**value)
 
 
 def _membership(membership: Membership) -> Report:

@@ -13,8 +13,9 @@ from pathlib import Path
 
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.operator_keys import MARK
-from raft_engine.service.state_machine import KEYS_FILE, ServiceMachine
+from raft_engine.service.state_machine import ServiceMachine
 from raft_engine.storage.directory.address_file import write_moved
+from raft_engine.storage.directory.data_dir import KEYS_FILE
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_suite import log_id
 from raft_engine.types.entry import EntryKind, make_entry

@@ -1,0 +1,207 @@
+"""Rebuilds the newest state that can be read in a stopped node's data directory, for a backup or a
+recovery.
+
+A state can begin with a full snapshot, the state machine's own files, a leader's file that waited
+for its installation, or nothing at all. The log continues it. The directory is inspected first, and
+the intact beginning that leads furthest is taken. Nothing in the directory is changed.
+"""
+
+from __future__ import annotations
+
+import enum
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import islice
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raft_engine.errors import Damaged, ExpectationFailed, NewerFormat
+from raft_engine.kv.inspection import describe_state_machine
+from raft_engine.kv.stream import STATE_MACHINE
+from raft_engine.storage.consistency_check import older_than_point
+from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
+from raft_engine.storage.directory.new_cluster import Source, StateKind
+from raft_engine.storage.files import Files
+from raft_engine.storage.inspect.diagnosis import Kind, Part
+from raft_engine.storage.inspect.report import Report, describe, log_id_in
+from raft_engine.storage.interface import SendsFile, StateMachine
+from raft_engine.storage.log_reading import entries_in, readable_snapshots
+from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
+from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, received_path
+from raft_engine.types.entry import Entry
+from raft_engine.types.log_id import BEFORE_LOG, LogId
+from raft_engine.types.snapshot import NO_SNAPSHOT, SnapshotMeta
+
+_APPLIED_AT_ONCE: Final = 1000
+
+
+class _Origin(enum.IntEnum):
+    """What a state begins with. Of two that lead equally far, the higher one is taken."""
+
+    FILES = 1
+    """The state machine's files. They are copied only if a snapshot and the log have less."""
+    SNAPSHOT = 2
+    POINT = 3
+    """The same files, where they stand for the snapshot."""
+    RECEIVED = 4
+
+
+class _Start(NamedTuple):
+    """A possible beginning. `entry`: the last entry whose effect it has."""
+
+    origin: _Origin
+    entry: LogId
+    snapshot: SnapshotMeta = NO_SNAPSHOT
+
+
+class Replayed(NamedTuple):
+    """The state of a data directory.
+
+    Attributes:
+        machine: A state machine with that state.
+        term_ends: The last entry of each term that the state machine has applied.
+        committed: The last entry that any readable header proves to be committed.
+        log_end: The last entry before the first damaged place in the log.
+        problems: The damage in the directory, as `inspect` reports it.
+    """
+
+    machine: StateMachine
+    term_ends: list[LogId]
+    committed: LogId
+    log_end: LogId
+    problems: list[Report]
+
+    @property
+    def last(self) -> LogId:
+        return self.term_ends[-1]
+
+    @property
+    def may_lack_entries(self) -> bool:
+        """Whether the node had entries after `last`, or its damaged log may have had some."""
+        return self.last < self.committed or any(problem["part"] == Part.LOG.value for problem in self.problems)
+
+
+def replay(path: Path, last: LogId, kind: StateKind, files: Files) -> Source:
+    """Return a source with the state after the last readable entry in a data directory, whether
+    that was committed or not.
+
+    The source raises what `replayed` raises, and `ExpectationFailed` if the log does not end with `last`.
+    """
+
+    def chunks(scratch: Path) -> Iterator[bytes]:
+        with replayed(path, kind, scratch, files) as state:
+            # a state machine on disk may be beyond a damaged entry, at which the log counts as ended
+            if state.last < last or last < state.last == state.log_end:
+                message = f"the log ends with {state.last}, not with {last}; nothing was changed"
+                raise ExpectationFailed(message, path=str(path))
+            yield from state.machine.snapshot()
+
+    return chunks
+
+
+@contextmanager
+def replayed(path: Path, kind: StateKind, scratch: Path, files: Files) -> Iterator[Replayed]:
+    """Yield the newest readable state of a data directory, in a state machine with its files in `scratch`.
+
+    Raises:
+        Damaged: No intact beginning is left.
+        NewerFormat: A later version wrote a part of the directory.
+        OSError: `scratch` cannot be written.
+    """
+    is_store = kind.name == STATE_MACHINE
+    report = describe(path, state_machine=describe_state_machine(path / STATE_MACHINE_DIRECTORY) if is_store else (None, []))
+    found = list(readable_snapshots(path, files))
+    snapshots = [meta for meta, _ in found]
+    log = report["log"] or {}
+    purged, log_end = log_id_in(log.get("purged")), log_id_in(log.get("last"))
+    starts = [start for start in _starts(path, report, snapshots, is_store=is_store) if start.entry >= purged]
+    start = max(starts, key=lambda start: (max(start.entry, log_end), start.origin, start.entry), default=None)
+    _check_readable(report, None if start is None else max(start.entry, log_end))
+    assert start is not None
+    if start.origin in {_Origin.FILES, _Origin.POINT}:
+        _copy_tree(path / STATE_MACHINE_DIRECTORY, scratch)
+    with kind.open(scratch) as machine:
+        reached = start.entry
+        if start.origin is _Origin.RECEIVED and isinstance(machine, SendsFile):
+            received = received_path(path / SNAPSHOT_DIRECTORY, start.snapshot)
+            machine.restore_file(Path(shutil.copyfile(received, scratch / received.name)), reached)
+        elif start.origin is not _Origin.SNAPSHOT:
+            reached = machine.applied()
+            if reached < purged:
+                raise older_than_point(reached, start.entry, path)
+        elif start.snapshot is not NO_SNAPSHOT:
+            machine.restore(found[snapshots.index(start.snapshot)][1], reached)
+        term_ends = _apply(machine, reached, _entries_after(path, reached, purged, files))
+        applied = log_id_in((report["state_machine"] or {}).get("applied"))
+        committed = max([applied, *(meta.last_log_id for meta in snapshots)])
+        yield Replayed(machine, term_ends, committed, log_end, report["problems"])
+
+
+def _starts(path: Path, report: Report, snapshots: list[SnapshotMeta], *, is_store: bool) -> Iterator[_Start]:
+    """Yield the beginnings that are intact."""
+    yield _Start(_Origin.SNAPSHOT, BEFORE_LOG)
+    whole = {snapshot["snapshot_id"] for snapshot in report["snapshots"] or () if snapshot["is_whole"]}
+    for meta in snapshots:
+        if meta.snapshot_id in whole and not meta.is_point:
+            yield _Start(_Origin.SNAPSHOT, meta.last_log_id, meta)
+    newest = max(snapshots, key=lambda meta: meta.last_log_id, default=NO_SNAPSHOT)
+    store = report["state_machine"]
+    if newest.is_point and received_path(path / SNAPSHOT_DIRECTORY, newest).exists():
+        yield _Start(_Origin.RECEIVED, newest.last_log_id, newest)
+    elif newest.is_point and not is_store:
+        yield _Start(_Origin.POINT, newest.last_log_id)
+    elif store is not None and "keys" in store:
+        yield _Start(_Origin.POINT if newest.is_point else _Origin.FILES, log_id_in(store["applied"]))
+
+
+def _check_readable(report: Report, reach: LogId | None) -> None:
+    """Raise the directory's problem if it leaves no state to read.
+
+    Args:
+        reach: The last entry of the best beginning and the log. None if there is no beginning.
+    """
+    problems = report["problems"]
+    for problem in problems:
+        if problem["kind"] == Kind.NEWER_FORMAT.value:
+            raise NewerFormat(problem["message"], path=problem["path"], offset=problem["offset"])
+    losses = [problem for problem in problems if problem["kind"] != Kind.LOST_VOTE.value]
+    if losses and reach in {None, BEFORE_LOG}:
+        raise Damaged(losses[-1]["message"], path=losses[-1]["path"], offset=losses[-1]["offset"], hint=REBUILD_NODE_HINT)
+    if reach is None:
+        message = "its log is purged, and neither a snapshot nor the state machine has the purged entries"
+        raise Damaged(message, path=report["path"], hint=REBUILD_NODE_HINT)
+
+
+def _copy_tree(source: Path, target: Path) -> None:
+    """Copy a directory if it exists. Unlike `shutil.copytree`, stop at the first `OSError` and raise it as it is."""
+    target.mkdir(exist_ok=True)
+    for path in source.iterdir() if source.is_dir() else ():
+        (_copy_tree if path.is_dir() else shutil.copyfile)(path, target / path.name)
+
+
+def _apply(machine: StateMachine, reached: LogId, entries: Iterator[Entry]) -> list[LogId]:
+    """Apply the entries, and return the last entry of each term."""
+    term_ends = {reached.term: reached}
+    while batch := list(islice(entries, _APPLIED_AT_ONCE)):
+        machine.apply(batch)
+        term_ends |= {entry.log_id.term: entry.log_id for entry in batch}
+    return list(term_ends.values())
+
+
+def _entries_after(path: Path, end: LogId, purged: LogId, files: Files) -> Iterator[Entry]:
+    """Yield the entries that continue a state, up to the first one that cannot be read. The
+    inspection has reported that one.
+    """
+    if purged.index == end.index and purged != end:
+        return  # a start would reset the log to the snapshot
+    with suppress(Damaged, OSError):
+        entries = entries_in(path, end.index, files=files)
+        if purged.index < end.index:
+            own = next(entries, None)
+            if own is None or own.log_id != end:
+                return
+        for index, entry in enumerate(entries, end.index + 1):
+            if entry.index != index:
+                return  # a segment is missing
+            yield entry
