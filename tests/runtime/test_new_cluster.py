@@ -13,7 +13,8 @@ import pytest
 from raft_engine import new_cluster
 from raft_engine.errors import ConfigError, RaftError, WouldLose
 from raft_engine.lifecycle.joining import members_of
-from raft_engine.storage.directory.new_cluster import begin_cluster, replay
+from raft_engine.lifecycle.replay import replay
+from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Identity, load_identity, new_incarnation
 from raft_engine.storage.log_reading import last_readable
@@ -47,7 +48,7 @@ def make_anew(trio: Trio, node_id: int) -> None:
         ),
         NodeAddress(trio.members[node_id], ""),
         base,
-        replay(path, last_readable(path), lambda _scratch: nullcontext(Words()), files),
+        replay(path, last_readable(path), StateKind("words", lambda _scratch: nullcontext(Words())), files),
         files,
     )
 

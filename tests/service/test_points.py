@@ -6,9 +6,9 @@ import asyncio
 import json
 
 from raft_engine import LogId
+from raft_engine.lifecycle.replay import replay
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.storage.backup_format import BackupReader
-from raft_engine.storage.directory.new_cluster import replay
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import DurableStateMachine
 from raft_engine.storage.log_reading import last_readable
@@ -80,5 +80,5 @@ async def test_points_serve_for_restarts_lagging_nodes_backups_and_recoveries(tm
     finally:
         await services.stop()
     path = tmp_path / str(survivor.metrics().me.node_id)
-    source = replay(path, last_readable(path), state_kind_of(SavedCounter).open, Files())
+    source = replay(path, last_readable(path), state_kind_of(SavedCounter), Files())
     assert list(source(tmp_path / "scratch")) == [b"15"]

@@ -7,6 +7,8 @@ from __future__ import annotations
 import random
 from contextlib import nullcontext
 from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import msgspec
 import pytest
@@ -16,8 +18,10 @@ from raft_engine.config import Config
 from raft_engine.errors import RaftError
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.stream import as_of
+from raft_engine.lifecycle.replay import replay
 from raft_engine.runtime.startup_recovery import restore_node
-from raft_engine.storage.directory.new_cluster import begin_cluster, replay
+from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster
+from raft_engine.storage.files import Files
 from raft_engine.storage.identity import new_incarnation
 from raft_engine.testing.fault_profile import profile_of, quiet
 from raft_engine.testing.sim.node import DATA, SimNode
@@ -116,6 +120,17 @@ def log_id(value: LogId) -> dict | None:
     return None if value == BEFORE_LOG else {"term": value.term, "node_id": value.node_id, "index": value.index}
 
 
+def copied_out(files: Files, path: Path, target: Path) -> Path:
+    """Copy a simulated directory to the real disk, where `inspect` can read it."""
+    if not files.is_directory(path):
+        target.write_bytes(files.read_whole(path))
+        return target
+    target.mkdir(0o700)
+    for name in files.names(path):
+        copied_out(files, path / name, target / name)
+    return target
+
+
 def made_anew(simulation: Simulation, choice: Choice) -> tuple[LogId, MemoryStore]:
     """Carry the plan out on the chosen node's disk; return where the new log begins, and what its
     state machine starts with.
@@ -127,10 +142,13 @@ def made_anew(simulation: Simulation, choice: Choice) -> tuple[LogId, MemoryStor
     data_dir = node.open(stores=False, starts=False)
     old, files = data_dir.identity, node.files
     data_dir.close()
-    source = replay(DATA, LogId(last.term, last.node_id, last.index), lambda _scratch: nullcontext(MemoryStore()), files)
+    kind = StateKind("in memory", lambda _scratch: nullcontext(MemoryStore()))
+    with TemporaryDirectory() as real:
+        copy = copied_out(files, DATA, Path(real) / "data")
+        chunks = list(replay(copy, LogId(last.term, last.node_id, last.index), kind, Files())(Path(real) / "scratch"))
     new = msgspec.structs.replace(old, incarnation=new_incarnation(files), cluster_id=NEW_ID, boots=(), boot_count=0)
     address = simulation.addresses[node.node_id]
-    begin_cluster(DATA, new, address, base, lambda scratch: as_of(base, source(scratch)), files)
+    begin_cluster(DATA, new, address, base, lambda _scratch: as_of(base, chunks), files)
     data_dir = node.open(stores=True)
     machine = MemoryStore()
     restored = restore_node(data_dir.log, data_dir.snapshots, machine)
