@@ -32,11 +32,11 @@ from raft_engine.management.access import (
     Token,
     allowed_hosts,
     host_name,
-    is_loopback,
     load_tokens,
     why_tokens_exposed,
 )
 from raft_engine.management.proxies import Network
+from raft_engine.node_exposure import Exposure, exposure_of
 from raft_engine.node_settings import keys_of
 from raft_engine.storage.directory.misplaced_data import holds_data
 from raft_engine.transport.tls_settings import TlsSettings
@@ -58,6 +58,10 @@ NODE_ID_MAX = 2**63 - 1
 integers."""
 
 
+class TokensSettingError(ConfigError):
+    """The setting that names the tokens file cannot be used. The message quotes its value, which may be a token by mistake."""
+
+
 class NodeConfig(msgspec.Struct, frozen=True):
     """The checked settings of one node."""
 
@@ -65,6 +69,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     node_id: NodeId
     data_dir: Path
     listen_management: str
+    """Empty if the node has no management endpoint of its own, which only `open_raft` allows."""
     listen_raft: str
     advertise: NodeAddress
     bootstrap: dict[NodeId, NodeAddress] | None
@@ -77,6 +82,11 @@ class NodeConfig(msgspec.Struct, frozen=True):
     tls: TlsSettings | None = None
     tokens_file: Path | None = None
     scrub_interval_s: int = SCRUB_INTERVAL_S
+
+    @property
+    def exposure(self) -> Exposure:
+        """What processes outside the cluster can do with this node."""
+        return exposure_of(self.listen_management, self.listen_raft, self.tls, has_tokens=bool(self.security.tokens))
 
 
 def load_node_config(path: Path) -> NodeConfig:
@@ -100,7 +110,7 @@ def load_node_config(path: Path) -> NodeConfig:
     try:
         config = parse_node_config(document, _place(path), path.resolve().parent)
     except ConfigError as error:
-        raise ConfigError(f"{path}: {error}") from error
+        raise type(error)(f"{path}: {error}") from error
     if is_exposed:
         alarm = Alarm("settings_exposed", f"other users can write {path}", f"chmod o-w {quote(str(path))}")
         config = msgspec.structs.replace(config, alarms=(*config.alarms, alarm))
@@ -120,15 +130,17 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
     node_id = _node_id(_need(document, "node_id", int), "node_id")
     data_dir, moved = _data_dir(_directory_name(_need(document, "data_dir", str)), base, target or base, cluster, node_id)
     listen = _table(document, "listen")
-    listen_management = _host_port(_need(listen, "listen.management", str), "listen.management")
-    listen_raft = _host_port(_need(listen, "listen.raft", str), "listen.raft")
-    tls = _tls(document, base, cluster)
+    listen_management = check_host_port(_need(listen, "listen.management", str), "listen.management")
+    listen_raft = check_host_port(_need(listen, "listen.raft", str), "listen.raft")
+    tls = read_tls(document, base, cluster)
     advertise = _advertise(document, listen_management, listen_raft, tls)
-    written = _optional(_table(document, "security"), "security.tokens", str)
-    tokens_file = None if written is None else _token_path(written, base, target or base)
-    security, alarms = _security(document, tokens_file, advertise, tls)
-    alarms += _check_exposure(document, listen_management, listen_raft, tls, has_tokens=bool(security.tokens))
-    return NodeConfig(
+    table = _table(document, "security")
+    tokens_file = _token_path(table, base, target or base)
+    hosts, proxies = (_optional(table, f"security.{key}", list) or [] for key in ("allowed_hosts", "trusted_proxies"))
+    security, alarms = read_security(
+        listen_management, advertise.management, hosts, proxies, tokens_file, tls, section="security."
+    )
+    config = NodeConfig(
         cluster=cluster,
         node_id=node_id,
         data_dir=data_dir,
@@ -145,6 +157,7 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         tls=tls,
         tokens_file=tokens_file,
     )
+    return msgspec.structs.replace(config, alarms=(*config.alarms, *_accepted_risks(config, table)))
 
 
 def settings_by_name(config: NodeConfig) -> dict[str, object]:
@@ -189,14 +202,25 @@ def check_address(address: NodeAddress, where: str) -> NodeAddress:
     """Return `address` if other nodes can connect to it. May raise ConfigError, which names
     `where`.
     """
-    _host_port(address.raft, f"{where}.raft")
-    _url(address.management, f"{where}.management")
-    for key, host in (("raft", host_name(address.raft)), ("management", host_name(urlsplit(address.management).netloc))):
-        if host in {"0.0.0.0", "::"}:  # noqa: S104 (that is what is refused)
-            raise ConfigError(
-                f"{where}.{key} is {host}, to which other nodes cannot connect; use an address of this machine"
-            )
+    check_host_port(address.raft, f"{where}.raft")
+    check_management_url(address.management, f"{where}.management")
+    _check_connectable(host_name(address.raft), f"{where}.raft")
     return address
+
+
+def check_management_url(url: str, where: str) -> None:
+    """Check that clients can connect to `url`.
+
+    Raises:
+        ConfigError: They cannot; the message names the setting `where`.
+    """
+    _url(url, where)
+    _check_connectable(host_name(urlsplit(url).netloc), where)
+
+
+def _check_connectable(host: str, where: str) -> None:
+    if host in {"0.0.0.0", "::"}:  # noqa: S104 (that is what is refused)
+        raise ConfigError(f"{where} is {host}, to which other nodes cannot connect; use an address of this machine")
 
 
 # -- sections --------------------------------------------------------------------------------------
@@ -270,11 +294,12 @@ def _snapshots_to_keep(document: Mapping[str, object]) -> int:
     return keep
 
 
-def _tls(document: Mapping[str, object], base: Path, cluster: str) -> TlsSettings | None:
+def read_tls(document: Mapping[str, object], base: Path, cluster: str) -> TlsSettings | None:
+    """Return the section [tls] of a document; None if there is no such section."""
     if "tls" not in document:
         return None
     table = _table(document, "tls")
-    cert, key, ca = (_path(_need(table, f"tls.{name}", str), f"tls.{name}", base) for name in ("cert", "key", "ca"))
+    cert, key, ca = (setting_path(_need(table, f"tls.{name}", str), f"tls.{name}", base) for name in ("cert", "key", "ca"))
     mode = _optional(table, "tls.mode", str) or "require"
     if mode not in {"require", "allow"}:
         raise ConfigError(f"tls.mode must be 'require' or 'allow', not {mode!r}")
@@ -308,74 +333,77 @@ def _fingerprint(written: object) -> str:
     return f"sha256:{digits}"
 
 
-def _security(
-    document: Mapping[str, object], tokens_file: Path | None, advertise: NodeAddress, tls: TlsSettings | None
-) -> tuple[Security, tuple[Alarm, ...]]:
-    table = _table(document, "security")
-    hosts = _optional(table, "security.allowed_hosts", list) or []
-    if not all(isinstance(host, str) for host in hosts):
-        raise ConfigError("security.allowed_hosts must be a list of strings")
-    listen = str(_table(document, "listen")["management"])
-    try:
-        allowed = allowed_hosts(listen, advertise.management, [host_named(host) for host in hosts])
-    except ValueError as error:
-        raise ConfigError(f"security.allowed_hosts: {error}") from error
-    tokens, alarms = ((), ()) if tokens_file is None else read_tokens(tokens_file)
-    proxies = tuple(map(_proxy_network, _optional(table, "security.trusted_proxies", list) or []))
-    return Security(allowed, tokens, tls, proxies), alarms
-
-
-def _proxy_network(written: object) -> Network:
-    with suppress(ValueError):
-        return ip_network(str(written).strip(), strict=False)
-    raise ConfigError(f'security.trusted_proxies: {written!r} is not an IP address or a network, such as "10.0.0.0/24"')
-
-
-def _check_exposure(
-    document: Mapping[str, object],
-    listen_management: str,
-    listen_raft: str,
+def read_security(
+    listen: str,
+    url: str,
+    hosts: list[object],
+    proxies: list[object],
+    tokens_file: Path | None,
     tls: TlsSettings | None,
     *,
-    has_tokens: bool,
-) -> tuple[Alarm, ...]:
-    """Return alarms for what any process on the network could do, if the file accepts that.
+    section: str,
+) -> tuple[Security, tuple[Alarm, ...]]:
+    """Return who may use the endpoint that listens on `listen` and is advertised as `url`, and the alarms about the tokens file.
+
+    Args:
+        section: What errors put before the name of a setting.
 
     Raises:
-        ConfigError: It does not.
+        ConfigError: A host, a proxy or the tokens file is invalid.
     """
-    table = _table(document, "security")
+    if not all(isinstance(host, str) for host in hosts):
+        raise ConfigError(f"{section}allowed_hosts must be a list of strings")
+    try:
+        allowed = allowed_hosts(listen, url, [host_named(str(host)) for host in hosts])
+    except ValueError as error:
+        raise ConfigError(f"{section}allowed_hosts: {error}") from error
+    try:
+        tokens, alarms = ((), ()) if tokens_file is None else read_tokens(tokens_file)
+    except ConfigError as error:
+        raise TokensSettingError(f"{section}tokens: {error}") from error
+    return Security(allowed, tokens, tls, tuple(_proxy_network(proxy, section) for proxy in proxies)), alarms
+
+
+def _proxy_network(written: object, section: str) -> Network:
+    with suppress(ValueError):
+        return ip_network(str(written).strip(), strict=False)
+    raise ConfigError(f'{section}trusted_proxies: {written!r} is not an IP address or a network, such as "10.0.0.0/24"')
+
+
+def _accepted_risks(config: NodeConfig, table: Mapping[str, object]) -> list[Alarm]:
+    """Return an alarm for each thing that other machines can do without credentials.
+
+    Raises:
+        ConfigError: The section [security] does not accept that risk.
+    """
     accepts_plaintext = _optional(table, "security.insecure_allow_plaintext", bool)
     accepts_anyone = _optional(table, "security.insecure_allow_anyone", bool)
-    exposed = [
-        f"listen.{key} ({address})"
-        for key, address in (("management", listen_management), ("raft", listen_raft))
-        if not is_loopback(host_name(address))
-    ]
+    exposure, management = config.exposure, f"listen.management ({config.listen_management})"
+    ports = {management: exposure.plaintext_management, f"listen.raft ({config.listen_raft})": exposure.plaintext_raft}
     alarms: list[Alarm] = []
-    if exposed and (tls is None or tls.mode != "require"):
+    if exposed := [port for port, is_plaintext in ports.items() if is_plaintext]:
         reached = f"{' and '.join(exposed)} can be reached from other machines, without encryption"
         if not accepts_plaintext:
-            remedy = "set [tls]" if tls is None else 'set tls.mode = "require"'
+            remedy = "set [tls]" if config.tls is None else 'set tls.mode = "require"'
             raise ConfigError(
                 f"{reached}; {remedy} (docs/security.md), listen on 127.0.0.1, "
                 "or accept that others can read and change the traffic: security.insecure_allow_plaintext = true"
             )
-        if not has_tokens:
+        if not exposure.has_tokens:
             reached += " and without tokens: every client that reaches it has all permissions"
-        elif not is_loopback(host_name(listen_raft)):
+        elif exposure.raft:
             reached += "; a process that reaches listen.raft can change all data, whatever the tokens are"
-        remedy = "set [tls]" if tls is None else 'set tls.mode = "require" on every node'
+        remedy = "set [tls]" if config.tls is None else 'set tls.mode = "require" on every node'
         alarms.append(Alarm("insecure_plaintext", reached, f"{remedy}, or listen on a network that only members reach"))
-    if tls is not None and not has_tokens and not is_loopback(host_name(listen_management)):
-        detail = f"every client that reaches listen.management ({listen_management}) has all permissions"
+    if exposure.admits_anyone:
+        detail = f"every client that reaches {management} has all permissions"
         if not accepts_anyone:
             raise ConfigError(
                 f"{detail}; name a file with tokens or certificates: security.tokens (raftctl token create admin NAME writes a line), "
                 "or accept that: security.insecure_allow_anyone = true"
             )
         alarms.append(Alarm("insecure_anyone", detail, "set security.tokens"))
-    return tuple(alarms)
+    return alarms
 
 
 def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
@@ -387,7 +415,7 @@ def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
     try:
         exposed = why_tokens_exposed(path)
     except OSError as error:  # it was removed in between
-        raise ConfigError(f"security.tokens: {path} cannot be read: {error}") from error
+        raise ConfigError(f"{path} cannot be read: {error}") from error
     hint = f"make it belong to the user of this node, and: chmod 600 {quote(str(path))}"
     return tokens, (Alarm(TOKENS_EXPOSED, exposed, hint),) if exposed else ()
 
@@ -464,7 +492,7 @@ def _data_dir(written: str, base: Path, target: Path, cluster: str, node_id: Nod
     """Return the data directory. Version 0.1.0 resolved it relative to the target of a linked file,
     so the data may be there.
     """
-    path, other = _path(written, "data_dir", base), _path(written, "data_dir", target)
+    path, other = setting_path(written, "data_dir", base), setting_path(written, "data_dir", target)
     if os.path.realpath(path) == os.path.realpath(other) or not holds_data(other, cluster, node_id):
         return path, ()
     if holds_data(path, cluster, node_id):
@@ -475,12 +503,19 @@ def _data_dir(written: str, base: Path, target: Path, cluster: str, node_id: Nod
     return other, (Alarm("data_dir_of_link", detail, f'set data_dir = "{other}"', node_id),)
 
 
-def _token_path(written: str, base: Path, target: Path) -> Path:
-    path, other = _path(written, "security.tokens", base), _path(written, "security.tokens", target)
+def _token_path(table: Mapping[str, object], base: Path, target: Path) -> Path | None:
+    try:
+        written = _optional(table, "security.tokens", str)
+        if written is None:
+            return None
+        path, other = setting_path(written, "security.tokens", base), setting_path(written, "security.tokens", target)
+    except ConfigError as error:
+        raise TokensSettingError(str(error)) from error
     return other if other.exists() and not path.exists() else path
 
 
-def _path(written: str, where: str, base: Path) -> Path:
+def setting_path(written: str, where: str, base: Path) -> Path:
+    """Return the path in the setting `where`, relative to `base`."""
     try:
         return expand(written, base)
     except ValueError as error:
@@ -508,7 +543,8 @@ def _node_id(value: int, where: str) -> NodeId:
     return NodeId(value)
 
 
-def _host_port(value: str, where: str) -> str:
+def check_host_port(value: str, where: str) -> str:
+    """Return `value` if it is host:port. `where` names the setting in the error."""
     host, _, port = value.rpartition(":")
     if not host or not port.isdecimal() or not 0 <= int(port) <= 65535 or "/" in host or (":" in host and host[0] != "["):
         raise ConfigError(f"{where} must be host:port (an IPv6 host in brackets), not {value!r}")

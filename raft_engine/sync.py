@@ -10,7 +10,6 @@ end of the program, the engine is shut down. Processes that are not members use 
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
@@ -19,6 +18,7 @@ from raft_engine.config import Config
 from raft_engine.recipes.remote import Machine, connected
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.opening import open_here
+from raft_engine.service.settings import Arguments
 from raft_engine.service.state_machine import MachineSource
 from raft_engine.service.sync_handle import SyncRaft
 from raft_engine.types.membership import NodeAddress
@@ -60,7 +60,9 @@ def open_raft(
         tokens: The file with the tokens for the management endpoint.
         allowed_hosts: Further host names by which clients call the management endpoint.
         trusted_proxies: Addresses or networks of proxies whose X-Forwarded-For names the client.
-        insecure_allow_plaintext: Let other machines use the management endpoint without encryption.
+        insecure_allow_plaintext: Let other machines use the management endpoint without encryption,
+            and without a token if there is no `tokens` file, even with `tls`. The node then raises
+            the alarm `insecure_plaintext` or `insecure_anyone`.
         wait_s: How long the first start waits for the other members; None: until all of them run.
 
     Returns:
@@ -73,12 +75,10 @@ def open_raft(
         TransportError: The node cannot listen on an address.
         Fatal: The engine failed while it started.
     """
-    start = functools.partial(
-        open_here,
-        directory,
+    given = Arguments(
+        directory=directory,
         node_id=node_id,
         members=members,
-        state_machine=state_machine,
         cluster=cluster,
         config=config,
         management=management,
@@ -87,11 +87,10 @@ def open_raft(
         allowed_hosts=allowed_hosts,
         trusted_proxies=trusted_proxies,
         insecure_allow_plaintext=insecure_allow_plaintext,
-        wait_s=wait_s,
     )
     thread = EngineThread()
     try:
-        return SyncRaft(thread, thread.call(start))
+        return SyncRaft(thread, thread.call(lambda: open_here(given, state_machine, wait_s)))
     except BaseException:
         thread.stop()
         raise

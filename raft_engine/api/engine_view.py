@@ -17,9 +17,9 @@ from raft_engine.types.metrics import RaftMetrics, RuntimeFlags, ServerState
 class EngineView:
     """Reads the state of an engine. Nothing here changes it."""
 
-    def __init__(self, loop: EngineLoop) -> None:
+    def __init__(self, loop: EngineLoop, watch: Watch) -> None:
         self._loop = loop
-        self._watch: Watch = loop.watch
+        self._watch = watch
 
     def metrics(self) -> RaftMetrics:
         """Return the current metrics of the engine; after its end, the last ones."""

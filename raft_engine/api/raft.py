@@ -10,17 +10,17 @@ Source: openraft `raft/mod.rs`.
 from __future__ import annotations
 
 import asyncio
-import logging
 import random as chance
 import secrets
 from collections.abc import Callable, Collection, Iterator, Mapping
 
 import msgspec
 
-from raft_engine.api.backup import SNAPSHOT_WAIT_S, Backup, BackupMaker, ClusterNames
+from raft_engine.api.backup import SNAPSHOT_WAIT_S, Backup, ClusterNames
 from raft_engine.api.backup_stream import BackupStream
 from raft_engine.api.engine_view import EngineView
 from raft_engine.api.leader_watch import Progresses
+from raft_engine.api.running_engine import RunningEngine
 from raft_engine.api.trigger import WAIT_S, Trigger
 from raft_engine.api.writes import Writes
 from raft_engine.config import Config
@@ -30,6 +30,7 @@ from raft_engine.core.state import Restored
 from raft_engine.errors import RaftError, Refused, RolledBack, change_refused, read_refused, refused
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.runtime.loop import EngineLike, EngineLoop
+from raft_engine.runtime.metrics_watch import Watch
 from raft_engine.runtime.startup_recovery import membership_at, restore_node
 from raft_engine.runtime.tickets import Done
 from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine
@@ -51,8 +52,6 @@ from raft_engine.types.outcomes import (
 )
 from raft_engine.types.snapshot import SnapshotMeta
 
-logger = logging.getLogger("raft_engine.runtime.raft")
-
 CONFIRMED_WITHIN_S = 10.0
 """How long a backup waits for the answer of a quorum."""
 
@@ -71,28 +70,18 @@ class Raft(Writes, EngineView):
         progress: The `Progresses` of the log, to read, await or iterate over.
     """
 
-    def __init__(
-        self,
-        loop: EngineLoop,
-        transport: Transport,
-        state_machine: StateMachine,
-        snapshots: SnapshotStorage,
-        over: asyncio.Event,
-        names: Callable[[], ClusterNames] = ClusterNames,
-    ) -> None:
-        Writes.__init__(self, loop, state_machine)
-        EngineView.__init__(self, loop)
-        self._snapshots = snapshots
-        self._transport = transport
-        self._over = over
-        self._owned: list[Callable[[], None]] = []
-        self._flags = loop.watch.latest.runtime_flags
-        """The last requested flags, so that two changes in a row do not undo each other."""
-        self._closing = asyncio.create_task(self._close_when_over(), name="raft-close")
-        self._backups = BackupMaker(loop.watch.latest.me, snapshots, state_machine, names, loop.apply_worker.hold_snapshot)
-        self.state_machine = state_machine
+    def __init__(self, running: RunningEngine, watch: Watch | None = None) -> None:
+        """Create the interface of an engine. `watch` replaces the engine's own, for a handle that outlasts the engine."""
+        self._use(running)
+        EngineView.__init__(self, running.loop, watch or running.loop.watch)
+        self.state_machine = running.state_machine
         self.trigger = Trigger(self._ask)
         self.progress = Progresses(self._watch)
+
+    def _use(self, running: RunningEngine) -> None:
+        """Send all further calls to this engine."""
+        Writes.__init__(self, running.loop, running.state_machine)
+        self._running = running
 
     @classmethod
     async def start(
@@ -148,7 +137,7 @@ class Raft(Writes, EngineView):
             membership=membership_at(restored),
             ended=over.set,
         )
-        raft = cls(loop, transport, state_machine, snapshots, over, names)
+        raft = cls(RunningEngine(loop, transport, state_machine, snapshots, over, names))
         try:
             await transport.start(loop)
         except BaseException:
@@ -353,11 +342,11 @@ class Raft(Writes, EngineView):
         If the newest snapshot is a point of a `DurableStateMachine`, the result is a snapshot of the
         present state, which covers the point. Its `size_bytes` is an estimate.
         """
-        meta = self._snapshots.newest()
+        meta = self._running.snapshots.newest()
         if meta is not None and meta.is_point:
             applied, membership, chunks = self._loop.apply_worker.view()
             return SnapshotMeta(applied, membership, new_snapshot_id(applied, secrets.randbits(32)), meta.size_bytes), chunks
-        return None if meta is None else (meta, self._snapshots.open(meta))
+        return None if meta is None else (meta, self._running.snapshots.open(meta))
 
     async def backup(self, *, stale: bool = False, timeout_s: float | None = None, backup_id: str = "") -> Backup:
         """Create a verified backup with every write that was acknowledged before the call.
@@ -388,7 +377,7 @@ class Raft(Writes, EngineView):
 
         try:
             async with asyncio.timeout(timeout_s):
-                return await self._backups.make(
+                return await self._running.backups.make(
                     backup_id=backup_id,
                     confirm=None if stale else confirm,
                     cover=lambda: self.trigger.snapshot(wait_s=SNAPSHOT_WAIT_S),
@@ -404,7 +393,9 @@ class Raft(Writes, EngineView):
             return (await self.wait(SNAPSHOT_WAIT_S).applied_index_at_least(log_id.index)).committed_membership
 
         confirm = None if stale else lambda: self.read_index(timeout_s=CONFIRMED_WITHIN_S)
-        return await self._backups.stream(store, backup_id=backup_id, confirm=confirm, membership_after=membership_after)
+        return await self._running.backups.stream(
+            store, backup_id=backup_id, confirm=confirm, membership_after=membership_after
+        )
 
     def set_runtime_flags(self, flags: RuntimeFlags) -> None:
         """Replace all timer switches with `flags`, until the engine restarts.
@@ -413,7 +404,7 @@ class Raft(Writes, EngineView):
             Fatal: The engine has stopped.
         """
         self._check_running()
-        self._flags = flags
+        self._running.flags = flags
         if self._home.is_here:
             self._loop.post(RuntimeFlagsChanged(flags))
         else:
@@ -440,7 +431,7 @@ class Raft(Writes, EngineView):
         """
         wanted = {"enable_tick": tick, "enable_heartbeat": heartbeat, "enable_elect": elect, "enable_pre_vote": pre_vote}
         change = {name: value for name, value in wanted.items() if value is not None}
-        self.set_runtime_flags(msgspec.structs.replace(self._flags, **change))
+        self.set_runtime_flags(msgspec.structs.replace(self._running.flags, **change))
 
     @property
     def is_rolled_back(self) -> bool:
@@ -457,7 +448,7 @@ class Raft(Writes, EngineView):
         if not self._home.is_current:
             await self._home.run(self.wait_over)
             return
-        await self._over.wait()
+        await self._running.over.wait()
 
     async def wait_closed(self) -> None:
         """Wait until the engine is shut down.
@@ -481,7 +472,7 @@ class Raft(Writes, EngineView):
             await self._home.run(lambda: self.shutdown(reason))
             return
         self._loop.stop(reason)
-        await asyncio.shield(self._closing)
+        await asyncio.shield(self._running.closing)
 
     def fail(self, error: RaftError) -> None:
         """Stop the engine because of a storage `error`. It acknowledges nothing more."""
@@ -489,27 +480,13 @@ class Raft(Writes, EngineView):
 
     def owns(self, close: Callable[[], None]) -> None:
         """Register `close` to be called in a thread when the engine has stopped."""
-        self._owned.append(close)
+        self._running.owned.append(close)
 
     def record_with(self, record: Callable[[str, dict[str, object]], None]) -> None:
         """Call `record` on the engine's loop with the name and the facts of each election and each
         change of members. It must not block.
         """
         self._loop.record_with(record)
-
-    async def _close_when_over(self) -> None:
-        await self._over.wait()
-        try:
-            await self._transport.close()
-        except (RaftError, OSError) as error:
-            logger.warning("closing the transport: %s", error)
-        await asyncio.to_thread(self._backups.close)
-        await asyncio.to_thread(self._loop.close)
-        for close in self._owned:
-            try:
-                await asyncio.to_thread(close)
-            except (RaftError, OSError) as error:
-                logger.warning("closing what the engine used: %s", error)
 
 
 def _ids(node_ids: Collection[int]) -> frozenset[NodeId]:

@@ -42,7 +42,7 @@ from raft_engine.lifecycle.new_cluster import (
     opened,
 )
 from raft_engine.server.certificate_watch import load_or_refuse
-from raft_engine.service.served_node import check_same_kind, state_kind_named
+from raft_engine.service.served_class import check_same_kind, state_kind_named
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.transport.credentials import NodeTls

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import functools
 import gc
 import os
 import signal
@@ -102,7 +101,6 @@ def run_check(options: argparse.Namespace) -> int:
     """
     from raft_engine.commands.addresses import check_apart, why_not
     from raft_engine.commands.directory import check_usable, why_not_new
-    from raft_engine.commands.exposure import exposure
     from raft_engine.node_config import why_not_reached
     from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
     from raft_engine.server.certificate_watch import load_or_refuse
@@ -121,7 +119,7 @@ def run_check(options: argparse.Namespace) -> int:
     for unreached in (why_not_reached(config), why_misnamed(loaded_tls, config.advertise.management)):
         if unreached:
             print(f"warning: {unreached}", file=sys.stderr)
-    for sentence in exposure(config):
+    for sentence in _about_ports(config):
         print(sentence)
     for alarm in (*config.alarms, *alarms_of(loaded_tls, config.node_id)):
         print(f"warning: {alarm.code}: {alarm.detail}; {alarm.hint}", file=sys.stderr)
@@ -135,6 +133,27 @@ def run_check(options: argparse.Namespace) -> int:
     return DONE
 
 
+def _about_ports(config: NodeConfig) -> list[str]:
+    """Return one sentence about each port: what a process outside the cluster can do there."""
+    exposure = config.exposure
+    raft, management = f"listen.raft ({config.listen_raft})", f"listen.management ({config.listen_management})"
+
+    def stranger(is_reached: bool, port: str) -> str:
+        return f"without credentials: {'every machine' if is_reached else 'a process of this machine'} that reaches {port}"
+
+    if exposure.is_encrypted:
+        peers = f"ok: {raft} admits only nodes with a certificate"
+    else:
+        peers = f"{stranger(exposure.raft, raft)} can read and change all data, whatever the tokens are"
+    if not exposure.has_tokens:
+        clients = f"{stranger(exposure.management, management)} can read and change all data, and stop or wipe this node"
+    elif exposure.is_encrypted:
+        clients = f"ok: {management} admits only the clients in the tokens file"
+    else:
+        clients = f"{stranger(exposure.management, management)} needs a token; one on the way can read tokens and data"
+    return [peers, clients]
+
+
 def load(path: Path) -> NodeConfig:
     """Return the settings in node.toml. Raises: ConfigError."""
     from raft_engine.node_config import load_node_config
@@ -144,23 +163,25 @@ def load(path: Path) -> NodeConfig:
 
 async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
     """Run the node until it ends. Return whether it ended because its engine failed."""
+    from raft_engine.server.key_value_host import KeyValueHost
     from raft_engine.server.node import Node
     from raft_engine.server.settings_file import SettingsFile
-    from raft_engine.service.served_node import ServedNode, check_same_kind
+    from raft_engine.service.served_class import ServedHost, check_same_kind
 
     name: str | None = options.state_machine
     check_same_kind(config.data_dir, name)
-    open_node = Node.open if name is None else functools.partial(ServedNode.open, prepare=ServedNode.serving(name))
+    host = KeyValueHost() if name is None else ServedHost(name)
     ending = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, ending.set)
     defer_hangup()
-    node = await open_node(
+    node = await Node.open(
         config,
+        host,
         ending,
         starts_engine=not options.stopped,
-        file=SettingsFile(options.config),
+        settings_file=SettingsFile(options.config),
         ends_on_failure=options.exit_on_failure,
     )
     loop.add_signal_handler(signal.SIGHUP, node.read_security)

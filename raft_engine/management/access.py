@@ -185,18 +185,18 @@ def load_tokens(path: Path) -> tuple[Token, ...]:
     """
     try:
         if path.stat().st_mode & _WRITABLE_BY_OTHERS:
-            raise ConfigError(f"security.tokens: other users can write {path}; fix it with: chmod go-w {quote(str(path))}")
+            raise ConfigError(f"other users can write {path}; fix it with: chmod go-w {quote(str(path))}")
         lines = read_text(path).splitlines()
     except (OSError, UnreadableTextError) as error:
-        raise ConfigError(f"security.tokens: {path} cannot be read: {error}") from error
+        raise ConfigError(f"{path} cannot be read: {error}") from error
     tokens: list[Token] = []
     for number, text in enumerate(lines, start=1):
         try:
             line = parse_line(text)
         except ValueError as error:
-            raise ConfigError(f"security.tokens: {path} line {number}: {error}") from None
+            raise ConfigError(f"{path} line {number}: {error}") from None
         if line is not None:
             tokens.append(Token(Role[line.role.upper()], line.name, line.digest, line.host))
     if not tokens:
-        raise ConfigError(f"security.tokens: {path} has no token; a line is `role name sha256:HEX`")
+        raise ConfigError(f"{path} has no token; a line is `role name sha256:HEX`")
     return tuple(tokens)

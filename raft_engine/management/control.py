@@ -1,7 +1,7 @@
 """The interface between the endpoint and its node: engine, store, identity, and operations on the
 node.
 
-The node belongs to a higher layer, so the endpoint defines this interface, which
+The node starts the endpoint and belongs to a higher layer, so the endpoint defines this interface, which
 `raft_engine.server.node.Node` implements.
 """
 

@@ -1,157 +1,245 @@
-"""A node as configured in node.toml: data directory, engine, key-value store, peer transport and
-management endpoint.
+"""A node: a data directory, the engine that runs on it, and the management endpoint.
 
-The endpoint keeps running while the engine is stopped, wiped or failed, so that an operator can
-find and fix the cause.
+`raft-engine serve` and `open_raft` both build a `NodeConfig` and call `Node.open`. They differ only
+in the `Host`, which provides the state machine. The endpoint keeps running while the engine is
+stopped, wiped or failed, so that an operator can find and fix the cause.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
+import importlib
 import logging
-from collections.abc import Callable
-from contextlib import closing
-from typing import Self
+import os
+import signal
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from raft_engine import is_compiled
+from raft_engine import __version__, is_compiled
 from raft_engine.api.raft import Raft
-from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
-from raft_engine.management.http.server import ManagementServer
-from raft_engine.node_config import NodeConfig, why_not_reached
-from raft_engine.runtime.startup_recovery import restore_node
+from raft_engine.kv.store import KeyValueStore
+from raft_engine.lifecycle.member import Member
+from raft_engine.lifecycle.uploaded_backup import Part, Received, UploadedBackup
+from raft_engine.management.audit import AuditLog
+from raft_engine.management.control import Application
+from raft_engine.node_config import NodeConfig, settings_by_name, why_not_reached
 from raft_engine.server.certificate_alarms import why_misnamed
-from raft_engine.server.certificate_watch import load_in_thread
+from raft_engine.server.certificate_watch import CertificateWatch, load_in_thread
 from raft_engine.server.file_watch import keep_checking
-from raft_engine.server.operated_node import OperatedNode
-from raft_engine.server.scrub import damage_alarms, keep_scrubbing
 from raft_engine.server.settings_file import SettingsFile
+from raft_engine.server.token_file import TokenFile
+from raft_engine.storage.directory.audit_file import AuditFile
 from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.new_cluster import StateKind
+from raft_engine.storage.directory.retired import Retired, list_retired, remove_retired
+from raft_engine.storage.files import Files
 from raft_engine.storage.interface import StateMachine
-from raft_engine.transport.credentials import LoadedTls
-from raft_engine.types.metrics import Alarm
+from raft_engine.transport.credentials import LoadedTls, NodeTls
+from raft_engine.transport.forwarding import Submit
+from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.ids import Incarnation, NodeId, PeerId
+from raft_engine.types.log_id import LogId
+from raft_engine.types.membership import NodeAddress
+from raft_engine.types.metrics import Alarm, RaftMetrics
+
+if TYPE_CHECKING:
+    from raft_engine.management.http.server import ManagementServer
 
 logger = logging.getLogger("raft_engine.node")
 
 
-class Node(OperatedNode):
-    """The node of `raft-engine serve`: `await Node.open(config, ending)`, then `await node.run()`."""
+class Host(ABC):
+    """Provides the state machine of one node: the key-value store, or the class of an application.
+
+    Attributes:
+        node: The node, which sets this attribute before it calls any method.
+        has_store: Whether clients may use the node's `store`. Otherwise the store has only raftctl's own keys.
+        forwarded: Carries out the writes that other nodes forward. With None, they are refused.
+    """
+
+    node: Node
+    has_store: bool
+    forwarded: Submit | None = None
+
+    @property
+    @abstractmethod
+    def state_kind(self) -> StateKind:
+        """The kind of backups with which the node can begin a cluster."""
+
+    @property
+    def application(self) -> Application | None:
+        """The replicated class for processes that are not members; None if the state machine is no such class."""
+        return None
+
+    @abstractmethod
+    def open_state_machine(self) -> StateMachine:
+        """Return the state machine for an engine that is about to start, and set the node's `store`."""
+
+    @abstractmethod
+    def engine_started(self, raft: Raft) -> None:
+        """Begin the work that accompanies an engine."""
+
+    @abstractmethod
+    def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
+        """Return the alarms of the node together with those of the state machine."""
+
+    def begin_closing(self) -> None:  # noqa: B027 (optional)
+        """End the host's own work, before the node stops its engine for the last time."""
+
+    async def close(self) -> None:  # noqa: B027 (optional)
+        """Release what the host still holds, after the engine has stopped."""
+
+
+class Node:
+    """One running node. `await Node.open(config, host)` starts it, and `close` or `run` ends it.
+
+    The management endpoint uses it as a `NodeControl`, which documents the properties and actions.
+
+    Attributes:
+        config: The settings in use. They change when node.toml or the tokens are read again.
+        store: The keys of the present state machine. It is empty until the engine first starts.
+        member: Starts, stops and wipes the engine.
+        has_failed: Whether the node ends because its engine failed.
+    """
 
     def __init__(
         self,
         config: NodeConfig,
-        data_dir: DataDir,
-        ending: asyncio.Event,
-        file: SettingsFile | None,
+        host: Host,
+        ending: asyncio.Event | None,
+        settings_file: SettingsFile | None,
         loaded_tls: LoadedTls | None,
         *,
         ends_on_failure: bool,
     ) -> None:
-        on_failure = self._end_as_failed if ends_on_failure else lambda: None
-        super().__init__(config, data_dir, ending, on_failure=on_failure, loaded_tls=loaded_tls)
-        self._file = file
-        self._server = ManagementServer(self)
-        self._reading: asyncio.Future[None] | None = None
-        self._scrubbing: set[asyncio.Task[None]] = set()
+        self.data_dir = DataDir(
+            config.data_dir, config.cluster, config.node_id, open_stores=False, snapshots_to_keep=config.snapshots_to_keep
+        )
+        self.config = config
+        self.security = config.security
+        self.tls = NodeTls(loaded_tls)
+        self.tls.has_endpoint = bool(config.listen_management)
+        self.audit = AuditLog(AuditFile(config.data_dir), config.node_id)
+        self.store: KeyValueStore = MemoryStore()
         self.has_failed = False
-        """Whether the node ends because its engine failed."""
+        self._host = host
+        host.node = self
+        self._ending = ending
+        self._file = settings_file
+        self._server: ManagementServer | None = None
+        self._certificates = CertificateWatch(self.tls, config.node_id, config.advertise.management)
+        self._tokens = TokenFile(lambda: self.config, self._use_config)
+        self._watches: list[asyncio.Task[None]] = []
+        self._reading: asyncio.Future[None] | None = None
+        self.member = Member(
+            self.data_dir,
+            config.raft,
+            listen_raft=config.listen_raft,
+            address=config.advertise,
+            make_state_machine=host.open_state_machine,
+            release_state_machine=lambda: self.store.close(),  # noqa: PLW0108 (each engine has its own store)
+            started=self._engine_started,
+            on_failure=self._end_as_failed if ends_on_failure else lambda: None,
+            forwarded=host.forwarded,
+            status=self._status,
+            tls=self.tls,
+        )
+        self._upload = UploadedBackup(self.member, lambda: self.advertised, lambda: host.state_kind)
 
     @classmethod
     async def open(
         cls,
         config: NodeConfig,
-        ending: asyncio.Event,
+        host: Host,
+        ending: asyncio.Event | None = None,
         *,
+        settings_file: SettingsFile | None = None,
         starts_engine: bool = True,
-        file: SettingsFile | None = None,
         ends_on_failure: bool = False,
-        prepare: Callable[[Self], None] = lambda _node: None,
-    ) -> Self:
-        """Lock the data directory, start the engine and listen.
+    ) -> Node:
+        """Lock the data directory, start the engine, listen, and begin to form the cluster.
 
         Args:
-            ending: set it to end the node.
-            starts_engine: False starts only the endpoint, for wiping a node whose log cannot be
-                opened.
-            file: read again whenever the engine is restarted.
-            ends_on_failure: end the node when its engine has failed, instead of keeping the
-                endpoint.
-            prepare: called with the node before its engine starts.
+            config: The checked settings.
+            host: Provides the state machine.
+            ending: The event that ends `run`. Without it, the node belongs to an application, which
+                calls `close`; an operator's request to shut down then sends SIGTERM to the process.
+            settings_file: The node.toml, which is read again whenever the engine is restarted.
+            starts_engine: False starts only the endpoint, so that a node whose log cannot be opened
+                can be wiped.
+            ends_on_failure: End the node when its engine has failed, instead of keeping the endpoint.
 
-        Raises: ConfigError: the certificate files cannot be used. StorageError: the directory
-        cannot be used. TransportError: it is not possible to listen on an address.
+        Raises:
+            ConfigError: The certificate files or the state machine cannot be used.
+            StorageError: The directory cannot be used.
+            TransportError: The node cannot listen on an address.
         """
+        for alarm in config.alarms:  # before a start can fail; without an endpoint, only the log shows them
+            _log_alarm(alarm)
         loaded_tls = await load_in_thread(config.tls, config.node_id)
-        data_dir = DataDir(
-            config.data_dir,
-            config.cluster,
-            config.node_id,
-            open_stores=False,
-            snapshots_to_keep=config.snapshots_to_keep,
-        )
-        node = cls(config, data_dir, ending, file, loaded_tls, ends_on_failure=ends_on_failure)
+        node = cls(config, host, ending, settings_file, loaded_tls, ends_on_failure=ends_on_failure)
         try:
-            prepare(node)
-            if starts_engine:
-                await node._member.start_raft()
-            else:
-                await node._member.stay_stopped()
-            host, _, port = config.listen_management.rpartition(":")
-            await node._server.start(host.strip("[]"), int(port))
+            await (node.member.start_raft() if starts_engine else node.member.stay_stopped())
+            await node._listen()
         except BaseException:
-            await node._member.close()
+            await node.close()
             raise
+        node._watch_files()
         node._log_start()
         if not starts_engine:
             logger.warning(
                 "the engine is stopped, as requested: raftctl rejoin-node %d, or POST /v1/node/start-raft", node.node_id
             )
         elif config.bootstrap is not None:
-            node._member.begin_bootstrap(config.bootstrap)
+            node.member.begin_bootstrap(config.bootstrap)
         return node
 
-    def read_security(self) -> None:
-        """Begin to read tokens, allowed hosts and certificates again."""
-        self._reading = asyncio.ensure_future(self._read_security())
-
-    async def _read_security(self) -> None:
-        if self._file is not None:
-            await self._use_security(await self._file.read_security(self._config))
-
-    async def _use_security(self, config: NodeConfig) -> None:
-        """Use these settings. If the certificate files cannot be used, the present ones stay."""
-        if not await self._certificates.use(config.tls, config.advertise.management):
-            present = self._config.tls
-            config = msgspec.structs.replace(
-                config, tls=present, security=msgspec.structs.replace(config.security, tls=present)
-            )
-        self._use_config(config)
-
     async def run(self, on_end: Callable[[], None] = lambda: None) -> None:
-        """Return when the node has ended, after `ending` was set. `on_end` is called when it begins
-        to end.
-        """
-        watches = [asyncio.ensure_future(keep_checking(self._certificates.check)), self._watch_tokens()]
-        if self._file is not None:
-            watches.append(asyncio.ensure_future(keep_checking(self._file.check)))
+        """Wait until `ending` is set, call `on_end`, and close the node."""
+        assert self._ending is not None, "an application closes its node itself"
         await self._ending.wait()
-        for watch in watches:
-            watch.cancel()
         on_end()
         logger.info("node %d shuts down", self.node_id)
-        # answers every waiting caller, so the endpoint has no request left to wait for
-        await self._member.stop_raft()
-        await self._server.stop()
-        await self._member.close()
+        await self.close()
 
-    def _end_as_failed(self) -> None:
-        logger.error("the engine failed, so the process ends, as --exit-on-failure requires")
-        self.has_failed = True
-        self._ending.set()
+    async def close(self) -> None:
+        """End the engine and everything around it. Every waiting call is answered."""
+        for watch in self._watches:
+            watch.cancel()
+        self._host.begin_closing()
+        # This answers every waiting caller, so the endpoint has no request left to wait for.
+        await self.member.stop_raft()
+        if self._server is not None:
+            await self._server.stop()
+        await self._host.close()
+        await self.audit.close()
+        await self.member.close()
+
+    async def _listen(self) -> None:
+        if self.config.listen_management:
+            from raft_engine.management.http.server import ManagementServer  # an application may have no endpoint
+
+            host, _, port = self.config.listen_management.rpartition(":")
+            self._server = ManagementServer(self)
+            await self._server.start(host.strip("[]"), int(port))
+
+    def _watch_files(self) -> None:
+        """Follow changes of the files that the settings name. A node.toml may name further ones later."""
+        file, config = self._file, self.config
+        checks = [file.check] if file is not None else []
+        if file is not None or config.tokens_file is not None:
+            checks.append(self._tokens.check)
+        if file is not None or config.tls is not None:
+            checks.append(self._certificates.check)
+        self._watches = [asyncio.create_task(keep_checking(check), name="raft-files") for check in checks]
 
     def _log_start(self) -> None:
+        config = self.config
         logger.info(
             "node %d of cluster %r (incarnation %s, boot %d, %s): management %s, peers %s, data %s%s",
             self.node_id,
@@ -159,58 +247,213 @@ class Node(OperatedNode):
             self.incarnation[:8],
             self.boot_count,
             self.bootstrap_state,
-            f"{'http' if self.tls.loaded is None else 'https'}://{self._config.listen_management}",
-            self._config.listen_raft,
-            self._config.data_dir,
+            f"{'http' if self.tls.loaded is None else 'https'}://{config.listen_management}" if self._server else "none",
+            config.listen_raft,
+            config.data_dir,
             ", compiled build" if is_compiled() else "",
         )
-        for problem in (
-            why_not_reached(self._config),
-            why_misnamed(self.tls.loaded, self._config.advertise.management),
-        ):
-            if problem:
-                logger.warning("%s", problem)
-        for alarm in (*self._config.alarms, *self._certificates.alarms):
-            logger.warning("%s: %s (hint: %s)", alarm.code, alarm.detail, alarm.hint)
-
-    def _open_state_machine(self) -> StateMachine:
-        data_dir = self._data_dir
-        if self._config.state_machine != "memory":
-            self.store = DiskStore(data_dir.state_machine_path)
-            return self.store
-        newest = data_dir.snapshots.newest()
-        if newest is not None and newest.is_point:  # the store was on disk until now
-            with closing(DiskStore(data_dir.state_machine_path)) as on_disk:
-                restore_node(data_dir.log, data_dir.snapshots, on_disk, full=True)
-        self.store = MemoryStore()
-        return self.store
+        if self._file is not None:  # the warnings name settings of node.toml
+            for problem in (why_not_reached(config), why_misnamed(self.tls.loaded, config.advertise.management)):
+                if problem:
+                    logger.warning("%s", problem)
+        for alarm in self._certificates.alarms:
+            _log_alarm(alarm)
 
     def _engine_started(self, raft: Raft) -> None:
-        if isinstance(self.store, DiskStore) and self._config.scrub_interval_s:
-            task = asyncio.create_task(self._scrub_beside(raft, self.store), name="raft-scrub")
-            self._scrubbing.add(task)
-            task.add_done_callback(self._scrubbing.discard)
+        known = raft.metrics().membership.log_id.index
 
-    async def _scrub_beside(self, raft: Raft, store: DiskStore) -> None:
-        scrubbing = keep_scrubbing(store, self._data_dir.state_machine_path, self._config.scrub_interval_s)
-        task = asyncio.create_task(scrubbing)
-        try:
-            await raft.wait_over()
-        finally:
-            task.cancel()
+        def record(event: str, facts: dict[str, object]) -> None:
+            # The changes of members in the log are committed again after every start.
+            if not (isinstance(index := facts.get("index"), int) and index <= known):
+                self.audit.note(event, cluster_id=self.cluster_id or None, **facts)
+
+        raft.record_with(record)
+        if self.engine_starts == 1:
+            self.audit.note("started", version=self.version)
+        self._host.engine_started(raft)
+
+    def _end_as_failed(self) -> None:
+        logger.error("the engine failed, so the process ends, as --exit-on-failure requires")
+        self.has_failed = True
+        self.request_shutdown()
+
+    async def _status(self) -> bytes:
+        """Return the status for another member."""
+        # The module is loaded when it is needed, because an application may have no endpoint.
+        module = await asyncio.to_thread(importlib.import_module, "raft_engine.management.routes.cluster_status")
+        status: bytes = await module.encoded_status(self)
+        return status
+
+    # -- settings that change while the node runs --------------------------------------------------
+
+    def read_security(self) -> None:
+        """Begin to read tokens, allowed hosts and certificates again."""
+        self._reading = asyncio.ensure_future(self._read_security())
+
+    async def _read_security(self) -> None:
+        if self._file is not None:
+            await self._use_security(await self._file.read_security(self.config))
+
+    async def _use_security(self, config: NodeConfig) -> None:
+        """Use these settings. If their certificate files cannot be used, the present certificates stay."""
+        if not await self._certificates.use(config.tls, config.advertise.management):
+            present = self.config.tls
+            config = msgspec.structs.replace(
+                config, tls=present, security=msgspec.structs.replace(config.security, tls=present)
+            )
+        self._use_config(config)
+
+    def _use_config(self, config: NodeConfig) -> None:
+        """Replace the settings, which include who has access."""
+        self.audit.change_access(self.security, config.security)
+        if self.security.has_admin and not config.security.has_admin:
+            logger.warning("no admin is left in %s, so nobody can change members or rebuild this node", config.tokens_file)
+        self.config, self.security = config, config.security
+
+    # -- what the endpoint sees --------------------------------------------------------------------
+
+    @property
+    def has_store(self) -> bool:
+        return self._host.has_store
+
+    @property
+    def application(self) -> Application | None:
+        return self._host.application
+
+    @property
+    def cluster(self) -> str:
+        return self.config.cluster
+
+    @property
+    def cluster_id(self) -> str:
+        return self.data_dir.identity.cluster_id
+
+    @property
+    def node_id(self) -> NodeId:
+        return self.config.node_id
+
+    @property
+    def incarnation(self) -> Incarnation:
+        return self.data_dir.identity.incarnation
+
+    @property
+    def continues(self) -> dict[str, LogId]:
+        return {old.cluster_id: old.last for old in self.data_dir.identity.replaces if old.last is not None}
+
+    @property
+    def boot_count(self) -> int:
+        return self.data_dir.identity.boot_count
+
+    @property
+    def engine_starts(self) -> int:
+        return self.member.engine_starts
+
+    @property
+    def version(self) -> str:
+        return __version__
+
+    @property
+    def bootstrap_state(self) -> BootstrapState:
+        return self.member.bootstrap_state
+
+    @property
+    def advertised(self) -> NodeAddress:
+        return self.tls.secured(self.config.advertise)
+
+    @property
+    def election_timeout_max_ms(self) -> float:
+        return self.config.raft.election_timeout_max_ms
+
+    @property
+    def settings(self) -> Mapping[str, object]:
+        return settings_by_name(self.config)
+
+    @property
+    def raft(self) -> Raft | None:
+        return self.member.raft
+
+    @property
+    def last_metrics(self) -> RaftMetrics | None:
+        return self.member.last_metrics
+
+    @property
+    def fatal(self) -> str | None:
+        raft = self.member.raft
+        return raft.fatal if raft is not None else self.member.failure
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        damage = (
-            damage_alarms(self.store, self.node_id) if isinstance(self.store, DiskStore) and self.raft is not None else ()
+        own = (
+            *self.config.alarms,
+            *self._certificates.alarms,
+            *self._tokens.alarms,
+            *self.member.alarms,
+            *self.audit.alarms,
+            *(self._file.alarms if self._file is not None else ()),
         )
-        return (*super().alarms, *damage, *(self._file.alarms if self._file is not None else ()))
+        return self._host.alarms(own)
+
+    # -- what the endpoint does --------------------------------------------------------------------
+
+    async def stop_raft(self) -> None:
+        await self.member.stop_raft()
+        _collect_cycles()
 
     async def start_raft(self) -> None:
-        """Reload node.toml and start the engine."""
-        if self._file is not None and self._member.raft is None:
-            await self._use_security(await self._file.take_up(self._config))
-            config = self._config
-            self._data_dir.snapshots_to_keep = config.snapshots_to_keep
-            self._member.use(config.raft, config.listen_raft, config.advertise)
-        await super().start_raft()
+        if self._file is not None and self.member.raft is None:
+            await self._use_security(await self._file.take_up(self.config))
+            config = self.config
+            self.data_dir.snapshots_to_keep = config.snapshots_to_keep
+            self.member.use(config.raft, config.listen_raft, config.advertise)
+        await self.member.start_raft()
+
+    async def wipe(self, recover_until: LogId, reason: str) -> str:
+        return await self.member.wipe(recover_until, reason)
+
+    async def restore(self, retired: str) -> str:
+        return await self.member.restore(retired)
+
+    async def retired(self) -> list[Retired]:
+        return await asyncio.to_thread(list_retired, self.data_dir.path, self.continues, Files())
+
+    async def remove_retired(self, name: str) -> None:
+        await asyncio.to_thread(remove_retired, self.data_dir.path, name, Files())
+
+    async def init(self, members: Mapping[NodeId, NodeAddress]) -> None:
+        await self.member.init(members)
+
+    async def take_backup(self, part: Part) -> Received:
+        return await self._upload.take(part)
+
+    async def abort_init(self) -> None:
+        await self.member.abort_init()
+
+    async def identify(self, node_id: NodeId, raft_address: str) -> PeerId:
+        return await self.member.identify(node_id, raft_address)
+
+    async def ask_status(self, node_id: NodeId, address: NodeAddress) -> bytes:
+        return await self.member.ask_status(node_id, address)
+
+    def request_shutdown(self) -> None:
+        if self._ending is not None:
+            self._ending.set()
+        else:  # as a supervisor does; the application closes the node when it ends
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    def free_bytes(self) -> int:
+        return self.data_dir.free_bytes()
+
+
+def _log_alarm(alarm: Alarm) -> None:
+    logger.warning("%s: %s (hint: %s)", alarm.code, alarm.detail, alarm.hint)
+
+
+def _collect_cycles() -> None:
+    """Free objects that refer to each other, such as a stopped engine with its caches. `serve`
+    makes automatic collections very rare.
+    """
+    was_frozen = gc.get_freeze_count() > 0
+    gc.unfreeze()
+    gc.collect()
+    if was_frozen:
+        gc.freeze()

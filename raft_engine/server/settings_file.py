@@ -17,7 +17,7 @@ import msgspec
 import tomli
 
 from raft_engine.errors import ConfigError
-from raft_engine.node_config import NodeConfig, load_node_config
+from raft_engine.node_config import NodeConfig, TokensSettingError, load_node_config
 from raft_engine.server.file_watch import FileWatch
 from raft_engine.types.metrics import Alarm
 
@@ -108,7 +108,7 @@ class SettingsFile:
 def _load_without_secrets(path: Path) -> NodeConfig:
     try:
         return load_node_config(path)
-    except ConfigError as error:
+    except TokensSettingError as error:
         raise ConfigError(_without_token(path, str(error))) from None
 
 
@@ -116,13 +116,9 @@ def _without_token(path: Path, error: str) -> str:
     """Return an error without the value of `security.tokens`, unless that is a file: a token may be
     written in place of the path, and every reader of the status sees alarms.
     """
-    if "security.tokens" not in error:
-        return error
     try:
         written = tomli.loads(path.read_text("utf-8"))["security"]["tokens"]
         is_file = any((folder / Path(written).expanduser()).is_file() for folder in (path.parent, path.resolve().parent))
-    except KeyError:
-        return error
-    except (OSError, ValueError, TypeError, RuntimeError):
+    except (KeyError, OSError, ValueError, TypeError, RuntimeError):
         is_file = False
     return error if is_file else "security.tokens names no file"

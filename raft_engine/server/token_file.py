@@ -46,7 +46,7 @@ class TokenFile:
         try:
             tokens, exposed = await self._watch.read([path], lambda: read_tokens(path))
         except ConfigError as error:
-            self._warn(str(error).removeprefix("security.tokens: "), config)
+            self._warn(str(error), config)
             return
         self.alarms = ()
         if self._config() is not config:

@@ -10,11 +10,9 @@ from collections.abc import Awaitable, Callable, Coroutine
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from raft_engine.api.leader_watch import Progresses
 from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
 from raft_engine.api.session import Session
-from raft_engine.api.trigger import Trigger
 from raft_engine.errors import Fatal, ForwardToLeader, NotAdmitted, RaftError, Stopped, refused
 from raft_engine.runtime.cross_thread import check_process
 from raft_engine.service.engine_thread import EngineThread
@@ -49,21 +47,23 @@ class ServiceRaft(Raft):
 
     def __init__(
         self,
+        first: Raft,
         close: Callable[[], Awaitable[None]],
         management_app: Callable[[], Any],
         failure: Callable[[], str | None],
         exclusion: Callable[[], Alarm | None],
     ) -> None:
-        """Create the handle before the first engine starts.
+        """Create the handle. Call `follow` with each engine, the first one included.
 
         Args:
+            first: The node's first engine.
             close: Ends the engine and everything around it.
             management_app: Returns the endpoint as an ASGI application.
             failure: Returns why the node has no engine, if it was not stopped on purpose.
             exclusion: Returns why the cluster runs without this node, if it does.
         """
-        # `Raft.__init__` is not called: there is no engine yet.
-        self._watch = self._engines = EnginesWatch(failure)
+        self._engines = EnginesWatch(failure)
+        super().__init__(first._running, self._engines)  # noqa: SLF001 (of the base class)
         self._close = close
         self._make_app = management_app
         self._exclusion = exclusion
@@ -78,11 +78,7 @@ class ServiceRaft(Raft):
 
     def follow(self, raft: Raft, state_machine: StateMachine) -> None:
         """Use this engine from now on."""
-        own = {"_watch", "trigger", "progress", "state_machine"}
-        vars(self).update({name: value for name, value in vars(raft).items() if name not in own})
-        if not hasattr(self, "trigger"):
-            self.trigger = Trigger(self._ask)
-            self.progress = Progresses(self._watch)
+        self._use(raft._running)  # noqa: SLF001 (of the base class)
         self.state_machine = state_machine
         self.use_for_state_machine(self._client)
         self._engines.switch(self._loop.watch)

@@ -9,26 +9,23 @@ import functools
 import logging
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Any
 
-import msgspec
-
-from raft_engine.common.tls import default_domain
 from raft_engine.config import Config
-from raft_engine.errors import ConfigError
-from raft_engine.management.access import host_name, is_loopback
-from raft_engine.node_config import NodeConfig, check_address, parse_node_config
-from raft_engine.server.certificate_watch import load_in_thread
+from raft_engine.errors import WrongDirectory
+from raft_engine.server.node import Node
 from raft_engine.service.addresses import add_management_addresses, log_differing_addresses
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.handle import ServiceRaft
-from raft_engine.service.node import ServiceNode
+from raft_engine.service.host import ApplicationHost
+from raft_engine.service.settings import Arguments, node_config_of
 from raft_engine.service.state_machine import MachineSource, is_object
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
-from raft_engine.types.metrics import Alarm
 
 logger = logging.getLogger("raft_engine.node")
+
+SILENT_S = 3.0
+"""Members of a cluster that start together find each other within this time."""
 
 
 async def open_raft(
@@ -71,7 +68,9 @@ async def open_raft(
             changes.
         allowed_hosts: Further host names by which clients call the management endpoint.
         trusted_proxies: Addresses or networks of proxies whose X-Forwarded-For names the client.
-        insecure_allow_plaintext: Let other machines use the management endpoint without encryption.
+        insecure_allow_plaintext: Let other machines use the management endpoint without encryption,
+            and without a token if there is no `tokens` file, even with `tls`. The node then raises
+            the alarm `insecure_plaintext` or `insecure_anyone`.
         wait_s: How long the first start waits for the other members; None waits until all of them
             run. The cluster forms in any case as soon as they do.
 
@@ -86,25 +85,24 @@ async def open_raft(
         TransportError: The node cannot listen on its address.
         Fatal: The engine failed while it started.
     """
-    options: dict[str, Any] = {
-        "node_id": node_id,
-        "members": members,
-        "state_machine": state_machine,
-        "cluster": cluster,
-        "config": config,
-        "management": management,
-        "tls": tls,
-        "tokens": tokens,
-        "allowed_hosts": allowed_hosts,
-        "trusted_proxies": trusted_proxies,
-        "insecure_allow_plaintext": insecure_allow_plaintext,
-        "wait_s": wait_s,
-    }
+    given = Arguments(
+        directory=directory,
+        node_id=node_id,
+        members=members,
+        cluster=cluster,
+        config=config,
+        management=management,
+        tls=tls,
+        tokens=tokens,
+        allowed_hosts=allowed_hosts,
+        trusted_proxies=trusted_proxies,
+        insecure_allow_plaintext=insecure_allow_plaintext,
+    )
     if is_object(state_machine):
-        return await open_here(directory, **options)
+        return await open_here(given, state_machine, wait_s)
     thread = EngineThread()
     try:
-        raft = await thread.run(lambda: open_here(directory, **options))
+        raft = await thread.run(lambda: open_here(given, state_machine, wait_s))
     except BaseException:
         await asyncio.to_thread(thread.stop)
         raise
@@ -112,126 +110,37 @@ async def open_raft(
     return raft
 
 
-async def open_here(
-    directory: str | Path,
-    *,
-    node_id: int,
-    members: Mapping[int, str | NodeAddress],
-    state_machine: MachineSource,
-    cluster: str = "raft",
-    config: Config | None = None,
-    management: str | None = None,
-    tls: Mapping[str, object] | None = None,
-    tokens: str | Path | None = None,
-    allowed_hosts: Collection[str] = (),
-    trusted_proxies: Collection[str] = (),
-    insecure_allow_plaintext: bool = False,
-    wait_s: float | None = None,
-) -> ServiceRaft:
-    """As `open_raft`, with the engine on the current event loop."""
-    if node_id not in members:
-        raise ValueError(f"node {node_id} is not among the members {sorted(members)}")
-    addresses = {
-        NodeId(member): address if isinstance(address, NodeAddress) else NodeAddress(address)
-        for member, address in members.items()
-    }
-    own = addresses[NodeId(node_id)]
-    if management is not None and not own.management and host_name(management) not in {"0.0.0.0", "::"}:  # noqa: S104 (left out)
-        scheme = "http" if tls is None or tls.get("mode", "require") != "require" else "https"
-        own = addresses[NodeId(node_id)] = NodeAddress(own.raft, f"{scheme}://{management}")
-    found = _endpoint_settings(
-        own, cluster, management, tls, tokens, allowed_hosts, trusted_proxies, insecure_allow_plaintext
-    )
-    settings = msgspec.structs.replace(
-        found,
-        cluster=cluster,
-        node_id=NodeId(node_id),
-        data_dir=Path(directory),
-        listen_raft=own.raft,
-        advertise=own,
-        bootstrap=addresses,
-        raft=config or Config(),
-        alarms=_alarms_of_raft_port(own.raft, found),
-    )
-    for alarm in settings.alarms:  # without an endpoint, only the log shows them
-        logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
-    loaded_tls = await load_in_thread(settings.tls, settings.node_id)
-    node = ServiceNode(settings, state_machine, is_open=insecure_allow_plaintext, loaded_tls=loaded_tls)
-    raft = node.raft_handle
+async def open_here(given: Arguments, state_machine: MachineSource, wait_s: float | None) -> ServiceRaft:
+    """Do what `open_raft` does, with the engine on the current event loop."""
+    config = node_config_of(given)
+    members = config.bootstrap or {}
+    host = ApplicationHost(state_machine, is_open=given.insecure_allow_plaintext)
+    node = await Node.open(config, host)
     try:
-        await node.start(management)
-        await node.form_cluster(wait_s)
+        await _wait_for_cluster(node, members, wait_s)
+        why = host.exclusion()
+        if why is not None and why.code == "data_elsewhere":
+            raise WrongDirectory(why.detail, path=str(config.data_dir), hint=why.hint)  # noqa: TRY301 (the node is closed)
     except BaseException:
         await node.close()
         raise
-    log_differing_addresses(raft.metrics(), addresses)
-    if any(address.management for address in addresses.values()):
-        secured = {member: node.tls.secured(address) for member, address in addresses.items()}
-        raft.on_leader_change(functools.partial(add_management_addresses, raft, secured), _nothing)
+    raft = host.handle
+    log_differing_addresses(raft.metrics(), members)
+    if any(address.management for address in members.values()):
+        secured = {member: node.tls.secured(address) for member, address in members.items()}
+        raft.on_leader_change(functools.partial(add_management_addresses, raft, secured), lambda _term: None)
     return raft
 
 
-def _nothing(_term: int) -> None:
-    """Do nothing at the end of the term."""
-
-
-def _alarms_of_raft_port(address: str, settings: NodeConfig) -> tuple[Alarm, ...]:
-    """Return the alarm for a program whose raft address other machines reach without TLS."""
-    if is_loopback(host_name(address)) or (settings.tls is not None and settings.tls.mode == "require"):
-        return ()
-    detail = f"every process that reaches {address} can read and change all data: there is no TLS between the members"
-    return (Alarm("insecure_plaintext", detail, "open the engine with tls=…, or use a network that only members reach"),)
-
-
-def _endpoint_settings(
-    own: NodeAddress,
-    cluster: str,
-    management: str | None,
-    tls: Mapping[str, object] | None,
-    tokens: str | Path | None,
-    allowed_hosts: Collection[str],
-    trusted_proxies: Collection[str],
-    insecure_allow_plaintext: bool,
-) -> NodeConfig:
-    """Return settings for the management endpoint, checked like those of node.toml. All other
-    values are placeholders.
-
-    Raises: ConfigError.
-    """
-    listen = management or "127.0.0.1:0"
-    security: dict[str, object] = {
-        "allowed_hosts": list(allowed_hosts),
-        "trusted_proxies": list(trusted_proxies),
-        "insecure_allow_plaintext": insecure_allow_plaintext,
-        "insecure_allow_anyone": insecure_allow_plaintext,
-    }
-    if tokens is not None:
-        security["tokens"] = str(tokens)
-    advertised = {"management": own.management or "http://127.0.0.1:1", "raft": "127.0.0.1:1"}
-    if own.management:
-        check_address(NodeAddress("127.0.0.1:1", own.management), "members")
-    document: dict[str, object] = {
-        "cluster": "service",
-        "node_id": 1,
-        "data_dir": "data",
-        "listen": {"management": listen, "raft": "127.0.0.1:1"},
-        "advertise": advertised,
-        "security": security,
-    }
-    if tls is not None:
-        written = {name: str(value) if isinstance(value, Path) else value for name, value in tls.items()}
-        document["tls"] = {"domain": default_domain(cluster)} | written
+async def _wait_for_cluster(node: Node, members: Mapping[NodeId, NodeAddress], wait_s: float | None) -> None:
+    """Return when the cluster is formed, or when the time is up."""
+    settled = asyncio.ensure_future(node.member.settled())
     try:
-        return parse_node_config(document, Path.cwd())
-    except ConfigError as error:
-        detail = str(error)
-        if "insecure_allow_plaintext" in detail:
-            detail = (
-                f"management={listen!r} can be reached from other machines, without encryption; "
-                "pass tls=…, listen on 127.0.0.1, or accept that with insecure_allow_plaintext=True"
+        if wait_s != 0 and not (await asyncio.wait([settled], timeout=min(SILENT_S, wait_s or SILENT_S)))[0]:
+            logger.warning(
+                "open_raft waits until all first members run: %s (hint: with wait_s=0 it returns at once)",
+                ", ".join(f"{node_id} at {address.raft}" for node_id, address in members.items()),
             )
-        elif "insecure_allow_anyone" in detail:
-            detail = f"every client that reaches management={listen!r} has all permissions; pass tokens=FILE"
-        for setting in ("listen.management", "security.tokens", "security.allowed_hosts", "security.trusted_proxies"):
-            detail = detail.replace(setting, setting.partition(".")[2])
-        raise ConfigError(detail) from error
+            await asyncio.wait([settled], timeout=None if wait_s is None else max(0.0, wait_s - SILENT_S))
+    finally:
+        settled.cancel()

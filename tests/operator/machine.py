@@ -10,10 +10,10 @@ from raft_engine.errors import RaftError
 from raft_engine.kv.commands import encode_put
 from raft_engine.management.kept_backups import RESUMED_WITHIN_S
 from raft_engine.node_config import load_node_config
+from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
-from raft_engine.server.operated_node import OperatedNode
 from raft_engine.server.settings_file import SettingsFile
-from raft_engine.service.served_node import ServedNode
+from raft_engine.service.served_class import ServedHost
 from raft_engine.storage.directory.data_dir import DataDir
 from tests.operator.kernel import Loop, Process, kernel, wait_for, wake_all
 from tests.operator.network import network
@@ -104,8 +104,8 @@ class Machine:
 
     async def _serve(self, process):
         self._ending = asyncio.Event()
-        kind, more = (ServedNode, {"prepare": ServedNode.serving(APPLICATION)}) if self.application else (Node, {})
-        node = await kind.open(load_node_config(self.config), self._ending, file=SettingsFile(self.config), **more)
+        host = ServedHost(APPLICATION) if self.application else KeyValueHost()
+        node = await Node.open(load_node_config(self.config), host, self._ending, settings_file=SettingsFile(self.config))
         node.machine = self
         if process.is_unplugged:
             self._ending.set()
@@ -121,7 +121,7 @@ class Machine:
         self.process.resume()
         if self.node is not None:
             if kill:
-                self.node._member.data_dir.end_in_order = lambda: None
+                self.node.member.data_dir.end_in_order = lambda: None
             self._loop.call_soon_threadsafe(self._ending.set)
         if kill or self.node is None:
             self.process.is_unplugged, self.node = True, None
@@ -202,6 +202,6 @@ class Machine:
 
 def install():
     DataDir.__init__.__kwdefaults__["segment_bytes"] = 16 * 1024
-    version = OperatedNode.version.fget
-    OperatedNode.version = property(lambda node: "0.2.0" if kernel.current.process.machine.is_old else version(node))
-    OperatedNode.free_bytes = lambda _node: 10**11
+    version = Node.version.fget
+    Node.version = property(lambda node: "0.2.0" if kernel.current.process.machine.is_old else version(node))
+    Node.free_bytes = lambda _node: 10**11

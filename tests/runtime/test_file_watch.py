@@ -58,7 +58,7 @@ async def test_an_unusable_tokens_file_is_an_alarm_until_it_is_corrected(files, 
 
 async def test_a_slow_reload_does_not_bring_a_revoked_token_back(files, tmp_path):
     async with running(files, 1) as (node,):
-        read_by_sighup = await node._file.read_security(node._config)
+        read_by_sighup = await node._file.read_security(node.config)
         mount(tmp_path, "..2", "ann")
         await checked(node)
         await node._use_security(read_by_sighup)

@@ -23,6 +23,7 @@ from raft_engine.api.raft import Raft
 from raft_engine.errors import InitializeError, StorageFailed
 from raft_engine.management.access import hash_token
 from raft_engine.node_config import load_node_config
+from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.types.bootstrap import BootstrapState
@@ -77,7 +78,7 @@ async def running(files: Files, *node_ids: int):
         for node_id in node_ids:
             ending = asyncio.Event()
             file = SettingsFile(files.path(node_id))
-            node = await Node.open(load_node_config(files.path(node_id)), ending, file=file)
+            node = await Node.open(load_node_config(files.path(node_id)), KeyValueHost(), ending, settings_file=file)
             nodes.append(node)
             endings.append(ending)
             ends.append(asyncio.ensure_future(node.run()))
@@ -119,7 +120,7 @@ def after(log_id: LogId) -> LogId:
 async def until_started(*nodes: Node) -> None:
     async with asyncio.timeout(120):
         for node in nodes:
-            await node._member.settled()
+            await node.member.settled()
             await node.raft.wait().leader()
 
 
@@ -159,7 +160,7 @@ async def test_a_release_whose_link_was_turned_begins_no_new_cluster(tmp_path):
     (tmp_path / "current").unlink()
     (tmp_path / "current").symlink_to("2")
     async with running(files, 1) as (node,):
-        await node._member.settled()
+        await node.member.settled()
         assert node.bootstrap_state is BootstrapState.BLANK
         (alarm,) = node.alarms
         assert alarm.code == "data_elsewhere"
@@ -273,7 +274,7 @@ async def test_a_node_that_is_served_stopped_shows_its_vote_and_can_be_wiped(fil
     [segment] = (files.directory(1) / "log").glob("*.seg")
     segment.write_bytes(b"no segment")
     ending = asyncio.Event()
-    node = await Node.open(load_node_config(files.path(1)), ending, starts_engine=False)
+    node = await Node.open(load_node_config(files.path(1)), KeyValueHost(), ending, starts_engine=False)
     end = asyncio.ensure_future(node.run())
     status = (await client.get("/v1/status")).json()
     assert (status["state"], status["term"], status["fatal"]) == ("shutdown", vote.term, None)
@@ -351,7 +352,7 @@ async def test_an_engine_that_is_started_again_takes_up_the_settings_in_its_file
         text = path.read_text().replace("max_ms = 800", "max_ms = 2500")
         path.write_text(text + '[security]\ntokens = "tokens"\n[storage]\nsnapshots_to_keep = 3\n')
         await restart(node)
-        assert (node.election_timeout_max_ms, len(node.security.tokens), node._data_dir.snapshots_to_keep) == (2500, 1, 3)
+        assert (node.election_timeout_max_ms, len(node.security.tokens), node.data_dir.snapshots_to_keep) == (2500, 1, 3)
         assert [] == [alarm for alarm in node.alarms if "settings" in alarm.code]
 
 

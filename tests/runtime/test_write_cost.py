@@ -20,6 +20,7 @@ from pathlib import Path
 from types import CodeType
 
 from raft_engine.node_config import parse_node_config
+from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.types.metrics import ServerState
 from tests.ports import free_ports
@@ -71,6 +72,7 @@ async def _start(tmp_path, ending) -> list[Node]:
                 },
                 tmp_path,
             ),
+            KeyValueHost(),
             ending,
         )
         for n in range(3)

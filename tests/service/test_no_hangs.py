@@ -176,8 +176,8 @@ def test_work_without_asyncio_ends_with_its_term(tmp_path):
 
     async def elect_again(engine) -> None:
         term = engine.metrics().term
-        await engine._close.__self__.stop_raft()
-        await engine._close.__self__.start_raft()
+        await engine._close.__self__.node.stop_raft()
+        await engine._close.__self__.node.start_raft()
         await engine.wait(60).metrics(lambda now: now.applied.term > term, "a new term")
 
     with alone(tmp_path / "1") as raft:

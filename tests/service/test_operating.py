@@ -1,4 +1,4 @@
-"""An application's nodes behind the management endpoint: raft_engine/service/node.py,
+"""An application's nodes behind the management endpoint: raft_engine/service/host.py,
 state_machine.py, management/mounted.py.
 """
 
@@ -12,9 +12,9 @@ import pytest
 
 from raft_engine import Member
 from raft_engine.lifecycle.copied_directory import SUPERSEDED_HINT
+from raft_engine.lifecycle.member import Member as LifecycleMember
 from raft_engine.recipes import Shared
 from raft_engine.recipes.state import State
-from raft_engine.server.operated_node import OperatedNode
 from raft_engine.types.metrics import Alarm
 from tests.service.services import Counter, Services
 
@@ -171,7 +171,7 @@ async def test_a_cluster_that_was_formed_without_endpoints_learns_where_they_are
 async def test_no_alarm_of_a_service_speaks_of_a_node_toml(alone, http, monkeypatch):
     usual = Alarm("superseded", "another cluster took its place", SUPERSEDED_HINT.format("f" * 32))
     assert "node.toml" in usual.hint
-    monkeypatch.setattr(OperatedNode, "alarms", property(lambda _: (usual,)))
+    monkeypatch.setattr(LifecycleMember, "alarms", property(lambda _: (usual,)))
     (alarm,) = (await http.get(alone.url(1, "/v1/status"))).json()["alarms"]
     assert "raftctl member add" in alarm["hint"]
     assert "node.toml" not in alarm["hint"]

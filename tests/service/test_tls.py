@@ -12,7 +12,8 @@ import pytest
 from raft_engine import Member, open_raft, sync
 from raft_engine.common.tls import client_context, read_credentials
 from raft_engine.errors import ConfigError, TransportError
-from raft_engine.service.opening import _alarms_of_raft_port, _endpoint_settings
+from raft_engine.node_config import parse_node_config
+from raft_engine.service.settings import Arguments, node_config_of
 from tests.certificates import Authority
 from tests.ports import free_ports
 from tests.service.services import CONFIG, Counter, Services
@@ -72,12 +73,44 @@ async def test_a_reachable_endpoint_needs_tls_and_tokens(tmp_path, how, message)
     assert not (tmp_path / "data").exists()
 
 
-def test_a_program_whose_members_reach_each_other_in_plaintext_has_an_alarm():
-    own = Member("192.0.2.1:7101", "")
-    settings = _endpoint_settings(own, "shop", None, None, None, (), (), insecure_allow_plaintext=False)
-    (alarm,) = _alarms_of_raft_port(own.raft, settings)
-    assert alarm.code == "insecure_plaintext"
-    assert _alarms_of_raft_port("127.0.0.1:7101", settings) == ()
+TLS = {"cert": "x", "key": "x", "ca": "x"}
+
+
+@pytest.mark.parametrize(
+    ("raft", "management", "tls", "alarms"),
+    [
+        ("127.0.0.1:7101", None, None, []),
+        ("127.0.0.1:7101", "127.0.0.1:9101", TLS, []),
+        ("192.0.2.1:7101", None, TLS, []),
+        ("192.0.2.1:7101", None, None, ["insecure_plaintext"]),
+        ("127.0.0.1:7101", "192.0.2.1:9101", None, ["insecure_plaintext"]),
+        ("192.0.2.1:7101", "192.0.2.1:9101", TLS, ["insecure_anyone"]),
+        ("192.0.2.1:7101", "192.0.2.1:9101", TLS | {"mode": "allow"}, ["insecure_plaintext", "insecure_anyone"]),
+    ],
+)
+def test_an_accepted_risk_raises_the_same_alarms_as_in_a_node_toml(tmp_path, raft, management, tls, alarms):
+    given = Arguments(
+        directory=tmp_path,
+        node_id=1,
+        members={1: raft},
+        cluster="shop",
+        config=None,
+        management=management,
+        tls=tls,
+        tokens=None,
+        allowed_hosts=(),
+        trusted_proxies=(),
+        insecure_allow_plaintext=True,
+    )
+    document = {
+        "cluster": "shop",
+        "node_id": 1,
+        "data_dir": "data",
+        "listen": {"raft": raft, "management": management or "127.0.0.1:9101"},
+        "security": {"insecure_allow_plaintext": True, "insecure_allow_anyone": True},
+    } | ({"tls": tls} if tls else {})
+    for config in (node_config_of(given), parse_node_config(document, tmp_path)):
+        assert [alarm.code for alarm in config.alarms] == alarms
 
 
 async def test_such_a_program_without_an_endpoint_has_it_in_its_log(tmp_path, caplog):

@@ -1,24 +1,21 @@
-"""The node of `raft-engine serve --state-machine`: configured in node.toml like any other, with an
-application's class in place of the key-value store.
-"""
+"""The class that `raft-engine serve --state-machine` runs in place of the key-value store."""
 
 from __future__ import annotations
 
 import os
 import pkgutil
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from raft_engine.errors import ConfigError, WrongDirectory
-from raft_engine.server.node import Node
-from raft_engine.service.application_node import ApplicationNode
+from raft_engine.service.host import ApplicationHost
 from raft_engine.service.new_cluster import state_kind_of
 from raft_engine.service.state_machine import MachineSource, ServiceMachine
 from raft_engine.storage.directory.data_dir import CLASS_FILE, STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.files import Files
+from raft_engine.types.metrics import Alarm
 
 SHARED: Final = "raft_engine.recipes:Shared"
 _METHODS: Final = ("applied", "apply", "snapshot", "restore")
@@ -74,37 +71,33 @@ def check_same_kind(data_dir: Path, name: str | None) -> None:
         raise WrongDirectory("this directory has the data of the key-value store", path=str(data_dir), hint=hint)
 
 
-class ServedNode(ApplicationNode, Node):
-    """A `Node` that is opened with `prepare=ServedNode.serving(name)`."""
+class ServedHost(ApplicationHost):
+    """Runs a class that is named on the command line, in a node that node.toml configures."""
 
-    _name: str
+    def __init__(self, name: str) -> None:
+        """Load the class, before the directory is touched.
 
-    @staticmethod
-    def serving(name: str) -> Callable[[ServedNode], None]:
-        """Load a class, before the directory is touched. Raises: ConfigError."""
-        state_machine = load_class(name)
+        Raises:
+            ConfigError: `name` names no state machine.
+        """
+        super().__init__(load_class(name))
+        self._name = name
 
-        def prepare(node: ServedNode) -> None:
-            async def close() -> None:
-                node.request_shutdown()
-
-            node._name = name
-            node._host(state_machine, close, lambda: node._server.app)
-
-        return prepare
-
-    def _open_state_machine(self) -> ServiceMachine:
+    def open_state_machine(self) -> ServiceMachine:
         try:
-            machine = super()._open_state_machine()
+            machine = super().open_state_machine()
         except TypeError as error:  # the class is refused, or needs arguments
             raise ConfigError(f"--state-machine {self._name} cannot be used: {error}") from error
-        Files().replace(self._data_dir.state_machine_path / CLASS_FILE, f"{self._name}\n".encode())
+        Files().replace(self.node.data_dir.state_machine_path / CLASS_FILE, f"{self._name}\n".encode())
         return machine
 
-    async def run(self, on_end: Callable[[], None] = lambda: None) -> None:
-        def end() -> None:
-            on_end()
-            self._end_hosting()
-            self.raft_handle.mark_closed()
+    async def _end_node(self) -> None:
+        self.node.request_shutdown()
 
-        await super().run(end)
+    def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
+        return of_node
+
+    def begin_closing(self) -> None:
+        super().begin_closing()
+        if self._handle is not None:
+            self._handle.mark_closed()

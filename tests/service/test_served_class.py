@@ -1,4 +1,4 @@
-"""What `serve --state-machine` refuses: raft_engine/service/served_node.py."""
+"""What `serve --state-machine` refuses: raft_engine/service/served_class.py."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raft_engine import ConfigError
 from raft_engine.errors import WrongDirectory
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.recipes import Shared
-from raft_engine.service.served_node import check_same_kind, load_class, state_kind_named
+from raft_engine.service.served_class import check_same_kind, load_class, state_kind_named
 from raft_engine.types.log_id import BEFORE_LOG
 
 

@@ -1,0 +1,58 @@
+"""One run of an engine, from its start until its resources are released."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from raft_engine.api.backup import BackupMaker, ClusterNames
+from raft_engine.errors import RaftError
+from raft_engine.runtime.loop import EngineLoop
+from raft_engine.storage.interface import SnapshotStorage, StateMachine
+from raft_engine.transport.interface import Transport
+
+logger = logging.getLogger("raft_engine.runtime.raft")
+
+
+class RunningEngine:
+    """Holds everything that belongs to one run. A `Raft` that outlasts its engine replaces this object.
+
+    Attributes:
+        over: Set when the loop has ended.
+        owned: Functions that are called in a thread after the loop has ended.
+        flags: The timer switches that were last requested, so that two changes in a row do not undo each other.
+        closing: The task that releases the resources after the loop has ended.
+    """
+
+    def __init__(
+        self,
+        loop: EngineLoop,
+        transport: Transport,
+        state_machine: StateMachine,
+        snapshots: SnapshotStorage,
+        over: asyncio.Event,
+        names: Callable[[], ClusterNames],
+    ) -> None:
+        self.loop = loop
+        self.state_machine = state_machine
+        self.snapshots = snapshots
+        self.over = over
+        self.owned: list[Callable[[], None]] = []
+        self.flags = loop.watch.latest.runtime_flags
+        self.backups = BackupMaker(loop.watch.latest.me, snapshots, state_machine, names, loop.apply_worker.hold_snapshot)
+        self.closing = asyncio.create_task(self._close_when_over(transport), name="raft-close")
+
+    async def _close_when_over(self, transport: Transport) -> None:
+        await self.over.wait()
+        try:
+            await transport.close()
+        except (RaftError, OSError) as error:
+            logger.warning("closing the transport: %s", error)
+        await asyncio.to_thread(self.backups.close)
+        await asyncio.to_thread(self.loop.close)
+        for close in self.owned:
+            try:
+                await asyncio.to_thread(close)
+            except (RaftError, OSError) as error:
+                logger.warning("closing what the engine used: %s", error)

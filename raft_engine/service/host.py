@@ -1,0 +1,188 @@
+"""An application's class as the state machine of a node, for `open_raft` and `raft-engine serve --state-machine`."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from raft_engine.api.exactly_once import Expired
+from raft_engine.api.raft import Raft
+from raft_engine.errors import RaftError, Rejected, SessionExpired
+from raft_engine.management.control import Application
+from raft_engine.management.problems import ProblemError
+from raft_engine.runtime.cross_thread import Home
+from raft_engine.server.node import Host
+from raft_engine.service.addresses import differing_addresses
+from raft_engine.service.forwarder import Forwarder
+from raft_engine.service.handle import ServiceRaft
+from raft_engine.service.local_results import LocalResults
+from raft_engine.service.new_cluster import state_kind_of
+from raft_engine.service.query_watch import QueryWatch
+from raft_engine.service.state_machine import MachineMaker, MachineSource, ServedMachine, ServiceMachine
+from raft_engine.storage.directory.new_cluster import StateKind
+from raft_engine.types.metrics import Alarm
+from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
+from raft_engine.types.reply import Reply
+
+if TYPE_CHECKING:
+    from raft_engine.management.app import ManagementApp
+
+_EXCLUDING: Final = frozenset({"not_admitted", "not_added", "data_elsewhere"})
+"""Alarms of a node that no cluster will serve until an operator acts."""
+_SUPERSEDED_HINT: Final = (
+    "its data is kept; to bring this machine into that cluster, stop the node, move its directory away, "
+    "start it with an empty one, then raftctl member add ID=RAFT,URL"
+)
+"""The usual hint needs a node.toml, which an embedded node does not have."""
+
+
+class ApplicationHost(Host):
+    """Runs an application's state machine, and gives the application a handle that outlasts each engine."""
+
+    has_store = False
+
+    def __init__(self, state_machine: MachineSource, *, is_open: bool = False) -> None:
+        """
+        Args:
+            state_machine: The state machine, or what creates it.
+            is_open: Whether clients of other machines may use a mounted endpoint without a token.
+        """
+        self.forwarded = self._take_forwarded
+        self._source = state_machine
+        self._is_open = is_open
+        self._home = Home()
+        self._results = LocalResults()
+        self._machine: ServiceMachine | None = None
+        self._handle: ServiceRaft | None = None
+        self._announcing: asyncio.Task[None] | None = None
+        self._app: ManagementApp | None = None
+
+    @property
+    def handle(self) -> ServiceRaft:
+        """The application's handle, which exists from the first start of the engine."""
+        assert self._handle is not None, "no engine has started"
+        return self._handle
+
+    @functools.cached_property
+    def _maker(self) -> MachineMaker:
+        return MachineMaker(self._source, self.node.data_dir.state_machine_path, self._results)
+
+    @property
+    def state_kind(self) -> StateKind:
+        return state_kind_of((self._machine or self.open_state_machine()).inner)
+
+    @property
+    def application(self) -> Application | None:
+        machine = None if self._machine is None else self._machine.inner
+        return (
+            _RemoteCalls(self._handle, machine) if self._handle is not None and isinstance(machine, ServedMachine) else None
+        )
+
+    def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
+        """Write data that another node has forwarded."""
+        raft = self.node.raft
+        try:
+            if raft is not None:
+                raft.submit_forwarded(data, done)
+                return
+            done(Refusal(RefusalCode.NO_LEADER, "the engine is stopped"))
+        except Rejected as error:
+            done(Refusal(RefusalCode.TARGET_REFUSED, str(error)))
+        except RaftError as error:
+            done(Refusal(RefusalCode.NO_LEADER, str(error)))
+
+    def open_state_machine(self) -> ServiceMachine:
+        self._machine = self._maker.make()
+        self.node.store = self._machine.keys
+        return self._machine
+
+    def engine_started(self, raft: Raft) -> None:
+        assert self._machine is not None, "an engine has a state machine"
+        handle = self._handle = self._handle or self._new_handle(raft)
+        handle.look = self._machine.look
+        handle.follow(raft, self._machine.inner)
+        if self._announcing is not None:
+            self._announcing.cancel()
+        if isinstance(self._machine.inner, ServedMachine):
+            self._announcing = asyncio.create_task(self._machine.inner.announce(handle), name="raft-announce")
+
+    def _new_handle(self, first: Raft) -> ServiceRaft:
+        node = self.node
+        handle = ServiceRaft(first, self._end_node, self._management_app, lambda: node.member.failure, self.exclusion)
+        handle.queries = QueryWatch(handle, lambda function: handle.look(function), self._results)  # noqa: PLW0108 (each engine has its own)
+        handle.forwarder = Forwarder(
+            handle,
+            lambda: (node.cluster, node.cluster_id),
+            self._results,
+            node.tls,
+            is_closed=lambda: handle.is_closed,
+            no_leader=handle.no_leader,
+        )
+        return handle
+
+    async def _end_node(self) -> None:
+        """Carry out the handle's `shutdown`."""
+        await self.node.close()
+
+    def _management_app(self) -> Any:
+        from raft_engine.management.app import ManagementApp
+        from raft_engine.management.mounted import MountedApp
+
+        self._app = self._app or ManagementApp(self.node)
+        return MountedApp(self._app, self._home, is_open=self._is_open)
+
+    def exclusion(self) -> Alarm | None:
+        """Return why the cluster runs without this node, if it does."""
+        return next((alarm for alarm in self.node.member.alarms if alarm.code in _EXCLUDING), None)
+
+    def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
+        known = [msgspec.structs.replace(one, hint=_SUPERSEDED_HINT) if one.code == "superseded" else one for one in of_node]
+        if self._handle is not None:
+            known += differing_addresses(self._handle.metrics(), self.node.config.bootstrap or {})
+        return tuple(known)
+
+    def begin_closing(self) -> None:
+        if self._announcing is not None:
+            self._announcing.cancel()
+        if self._handle is not None:
+            self._handle.forwarder.close()
+
+    async def close(self) -> None:
+        if self._app is not None:
+            await self._app.close()
+
+
+class _RemoteCalls:
+    """The `Application` of a replicated class."""
+
+    def __init__(self, raft: ServiceRaft, machine: ServedMachine) -> None:
+        self._raft = raft
+        self._machine = machine
+
+    async def command(self, data: bytes, timeout_s: float) -> Reply:
+        if self._why_not_yet(data):
+            # this node may not have applied the members' reports
+            await self._raft.read(lambda _: None, timeout_s=timeout_s)
+            if why := self._why_not_yet(data):
+                raise ProblemError("not_yet_supported", why)
+        result = (await self._raft.client_write(data, timeout_s=timeout_s, forward=True)).result
+        if isinstance(result, Expired):
+            raise SessionExpired(f"session {result.session}, or this number in it, is no longer known")
+        return self._machine.raft_reply(result)
+
+    def _why_not_yet(self, data: bytes) -> str:
+        """Return why the members cannot all apply `data`, if so. Raises: Rejected."""
+        try:
+            self._machine.raft_admit(data, self._raft.metrics().membership.membership.nodes)
+        except Rejected:
+            raise
+        except RaftError as error:
+            return str(error)
+        return ""
+
+    async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:
+        return await self._raft.watch_query(data, unless, watch_s, timeout_s)

@@ -1,0 +1,111 @@
+"""Turns the arguments of `open_raft` into the settings of a node, with the checks that node.toml gets."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from pathlib import Path
+
+import msgspec
+
+from raft_engine.config import Config
+from raft_engine.errors import ConfigError
+from raft_engine.management.access import host_name
+from raft_engine.node_config import NodeConfig, check_host_port, check_management_url, read_security, read_tls, setting_path
+from raft_engine.types.ids import NodeId
+from raft_engine.types.membership import NodeAddress
+from raft_engine.types.metrics import Alarm
+
+
+class Arguments(msgspec.Struct, frozen=True, kw_only=True):
+    """The arguments of `open_raft` that describe the node. That function documents them."""
+
+    directory: str | Path
+    node_id: int
+    members: Mapping[int, str | NodeAddress]
+    cluster: str
+    config: Config | None
+    management: str | None
+    tls: Mapping[str, object] | None
+    tokens: str | Path | None
+    allowed_hosts: Collection[str]
+    trusted_proxies: Collection[str]
+    insecure_allow_plaintext: bool
+
+
+def node_config_of(given: Arguments) -> NodeConfig:
+    """Return the checked settings.
+
+    Raises:
+        ValueError: This node is not among the members.
+        ConfigError: An argument is invalid or unsafe.
+    """
+    if given.node_id not in given.members:
+        raise ValueError(f"node {given.node_id} is not among the members {sorted(given.members)}")
+    node_id, base = NodeId(given.node_id), Path.cwd()
+    members = {
+        NodeId(member): address if isinstance(address, NodeAddress) else NodeAddress(address)
+        for member, address in given.members.items()
+    }
+    listen = check_host_port(given.management, "management") if given.management else ""
+    tls = None
+    if given.tls is not None:
+        written = {name: str(value) if isinstance(value, Path) else value for name, value in given.tls.items()}
+        tls = read_tls({"tls": written}, base, given.cluster)
+    own = members[node_id]
+    if listen and not own.management and host_name(listen) not in {"0.0.0.0", "::"}:  # noqa: S104 (left out)
+        scheme = "https" if tls is not None and tls.mode == "require" else "http"
+        own = members[node_id] = NodeAddress(own.raft, f"{scheme}://{listen}")
+    if own.management:
+        check_management_url(own.management, "members.management")
+    tokens_file = None if given.tokens is None else setting_path(str(given.tokens), "tokens", base)
+    security, alarms = read_security(
+        listen, own.management, list(given.allowed_hosts), list(given.trusted_proxies), tokens_file, tls, section=""
+    )
+    config = NodeConfig(
+        cluster=given.cluster,
+        node_id=node_id,
+        data_dir=Path(given.directory),
+        listen_management=listen,
+        listen_raft=own.raft,
+        advertise=own,
+        bootstrap=members,
+        raft=given.config or Config(),
+        state_machine="disk",
+        snapshots_to_keep=1,
+        security=security,
+        alarms=alarms,
+        tls=tls,
+        tokens_file=tokens_file,
+    )
+    return msgspec.structs.replace(config, alarms=(*alarms, *_accepted_risks(config, given.insecure_allow_plaintext)))
+
+
+def _accepted_risks(config: NodeConfig, is_accepted: bool) -> list[Alarm]:
+    """Return an alarm for each thing that other machines can do without credentials.
+
+    A raft port without TLS needs no consent, so that a first program runs without certificates.
+
+    Raises:
+        ConfigError: The management endpoint is exposed, and the caller has not accepted that.
+    """
+    exposure, endpoint = config.exposure, f"management={config.listen_management!r}"
+    plaintext = f"{endpoint} can be reached from other machines, without encryption"
+    anyone = f"every client that reaches {endpoint} has all permissions"
+    if exposure.plaintext_management and not is_accepted:
+        raise ConfigError(f"{plaintext}; pass tls=…, listen on 127.0.0.1, or accept that with insecure_allow_plaintext=True")
+    if exposure.admits_anyone and not is_accepted:
+        raise ConfigError(f"{anyone}; pass tokens=FILE")
+    risks = []
+    if exposure.plaintext_raft:
+        risks.append(
+            f"every process that reaches {config.listen_raft} can read and change all data: there is no TLS between the members"
+        )
+    if exposure.plaintext_management:
+        risks.append(
+            plaintext if exposure.has_tokens else f"{plaintext} and without tokens: every client has all permissions"
+        )
+    hint = "open the engine with tls=…, or use a network that only members reach"
+    alarms = [Alarm("insecure_plaintext", "; ".join(risks), hint)] if risks else []
+    if exposure.admits_anyone:
+        alarms.append(Alarm("insecure_anyone", anyone, "pass tokens=FILE, and leave out insecure_allow_plaintext"))
+    return alarms
