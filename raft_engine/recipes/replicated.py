@@ -25,6 +25,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import hashlib
 import inspect
 import time
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
@@ -36,7 +37,7 @@ import msgspec
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import Damaged, RaftError, Rejected
-from raft_engine.recipes.attributes import check_definition
+from raft_engine.recipes.attributes import check_definition, declared
 from raft_engine.recipes.calls import (
     OTHER_VERSION,
     Call,
@@ -334,6 +335,10 @@ class Replicated(ServedMachine):
 
     def raft_content(self) -> Iterator[bytes]:
         return self.raft_state.content()
+
+    def raft_program(self) -> str:
+        names = (sorted(self._raft_commands), sorted(self._raft_queries), sorted(declared(type(self))))
+        return hashlib.sha256(encode(names)).hexdigest()[:12]
 
     def raft_is_upgrading(self) -> bool:
         return self.raft_versions.get(CLUSTER) == SORTED

@@ -61,6 +61,10 @@ class ServedMachine:
         """Return the state for its digest. Unlike a snapshot, it is the same in every release."""
 
     @abstractmethod
+    def raft_program(self) -> str:
+        """Return a fingerprint of the class. Only nodes with the same one have comparable digests."""
+
+    @abstractmethod
     def raft_is_upgrading(self) -> bool:
         """Return whether the next entries may convert the whole state, which takes long."""
 
