@@ -13,6 +13,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from raftctl.advice import Advice, Hint
+
 
 class ExitCode(enum.IntEnum):
     """0 means done *and observed*, never "accepted"."""
@@ -192,7 +194,7 @@ class CtlError(Exception):
         code: str,
         message: str,
         *,
-        hint: str = "",
+        hint: Hint = "",
         rule_ids: Sequence[str] = (),
         status: int | None = None,
         leader: tuple[int, str | None] | None = None,
@@ -202,11 +204,23 @@ class CtlError(Exception):
         super().__init__(message)
         self.code = code
         self.message = message
-        self.hint = hint
+        self._hint = Advice(hint)
         self.rule_ids = tuple(rule_ids)
         self.status = status
         self.leader = leader
         self.measured = dict(measured or {})
+
+    @property
+    def hint(self) -> Advice:
+        return self._hint
+
+    @hint.setter
+    def hint(self, hint: Hint) -> None:
+        self._hint = Advice(hint)
+
+    def add_hint(self, *parts: Hint) -> None:
+        """Add steps after the present ones. A caller knows less about the cause, so it never replaces them."""
+        self._hint = Advice(self._hint, *parts)
 
     @property
     def exit_code(self) -> ExitCode:
@@ -232,5 +246,5 @@ IS_IT_THERE: Final = "is the node running, and is this its management address?"
 """The hint if a node does not answer, and nothing more is known."""
 
 
-def usage(message: str, hint: str = "") -> CtlError:
+def usage(message: str, hint: Hint = "") -> CtlError:
     return CtlError("usage", message, hint=hint)

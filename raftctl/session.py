@@ -9,6 +9,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final, cast
 
 from raftctl import signals
+from raftctl.advice import Command
 from raftctl.checks.advice import workable
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.cluster_identity import ClusterIdentity
@@ -340,4 +341,4 @@ def no_answer_error(observed: Observation) -> CtlError:
         hint = own if observed.is_etcd else hints.get(refused, own)
         return CtlError(refused, "; ".join(dict.fromkeys(detail for _code, detail in errors)), hint=hint)
     reasons = [(node.error.detail, node.error.hint) for node in silent if node.error]
-    return no_node_answers(reasons, check_with="raftctl context list")
+    return no_node_answers(reasons, check_with=Command("context list"))

@@ -16,14 +16,16 @@ from raft_engine.common.text import printable as printable  # noqa: PLC0414 (exp
 
 
 def for_shell(word: str) -> str:
-    """Return one argument, quoted for bash, zsh and ksh; control characters and invalid UTF-8 as
-    escapes.
-    """
-    before = "-- " if word.startswith("-") else ""
+    """Return the last argument of a command line, quoted; after `--` if it looks like an option."""
+    return f"-- {quoted(word)}" if word.startswith("-") else quoted(word)
+
+
+def quoted(word: str) -> str:
+    """Return one word, quoted for bash, zsh and ksh; control characters and invalid UTF-8 as escapes."""
     if word.isprintable():
-        return before + shlex.quote(word)
+        return shlex.quote(word)
     escaped = "".join(_as_typed(character) for character in word)
-    return f"{before}$'{escaped}'"
+    return f"$'{escaped}'"
 
 
 def _as_typed(character: str) -> str:

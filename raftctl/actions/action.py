@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import Hint
 from raftctl.checks.findings import Finding
 from raftctl.cluster.models import ActionReply, Expect, NodeStatus
 from raftctl.cluster.observation import Observation
@@ -56,7 +57,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         tier: For a change to data, `Effect.tier`.
         node: The node that acts, if it is one.
         findings: Its rules; one that does not hold refuses it.
-        steps: Printable sentences, shown by a dry run and before the question.
+        steps: Sentences, which may name commands; shown by a dry run and before the question.
         details: Further fields for `--dry-run -o json`.
     """
 
@@ -66,7 +67,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     tier: Tier
     node: int | None = None
     findings: Sequence[Finding] = ()
-    steps: Sequence[str] = ()
+    steps: Sequence[Hint] = ()
     details: Mapping[str, object] = {}
 
     @property
@@ -77,7 +78,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             "node": self.node,
             "tier": self.tier.value,
             "steps": list(self.steps),
-            "rules": [msgspec.to_builtins(item) for item in self.findings],
+            "rules": list(self.findings),
             **self.details,
         }
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftctl.advice import Hint
 from raftctl.checks.advice import workable
 from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -41,7 +42,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     index: int | None
     marked: bool
     answers: Answers
-    damaged: Mapping[int, str]
+    damaged: Mapping[int, Hint]
 
     @property
     def digests(self) -> dict[int, str]:
@@ -133,7 +134,7 @@ def _damaged(session: Session, observed: Observation, answers: Answers) -> list[
     return sorted(alarmed | {node for node, code in codes.items() if code == "storage_failed"})
 
 
-def _to_rebuild(observed: Observation, node: int) -> str:
+def _to_rebuild(observed: Observation, node: int) -> Hint:
     if observed.membership.voters == (node,):
         return "it is the only voter; on its machine this shows the steps: raft-engine inspect --config node.toml"
     return workable(observed, f"rebuild it with: raftctl rejoin-node {node}")

@@ -12,11 +12,11 @@ from typing import Final
 import msgspec
 
 from raftctl.actions.action import Action
+from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding
 from raftctl.cluster import quorum
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
-from raftctl.output.tables import Cell, Table
 from raftctl.session import Session
 from raftctl.text import human_bytes, node_list
 from raftctl.views.explanation import Case, DataToSend, Elections, Explanation, explained
@@ -25,12 +25,12 @@ from raftctl.views.explanation import Case, DataToSend, Elections, Explanation, 
 class Meaning(msgspec.Struct, frozen=True, kw_only=True):
     """What one kind of action adds to the explanation of its plan."""
 
-    effect: Sequence[str] = ()
+    effect: Sequence[Hint] = ()
     cases: Sequence[Case] = ()
     without: Sequence[int] = ()
     voters: Sequence[int] | None = None
     data_to_send: Sequence[DataToSend] = ()
-    undo: str = ""
+    undo: Hint = ""
 
 
 def explain_action(observed: Observation, action: Action) -> Explanation:
@@ -57,19 +57,8 @@ def explain_actions(session: Session, actions: Sequence[Action]) -> None:
 
 def show_explanations(session: Session, explanations: Sequence[Explanation]) -> None:
     """Print one document, or several in one."""
-    data = [msgspec.to_builtins(explanation, str_keys=True) for explanation in explanations]
-    view: list[Table | str] = []
-    for explanation in explanations:
-        lines = explained(explanation)
-        prose, line = session.output.prose, session.output.line
-        view += [
-            line(prose(part.text), part.tone)
-            if isinstance(part, Cell)
-            else prose(part, " " * 4)
-            if isinstance(part, str)
-            else part
-            for part in lines
-        ]
+    data = [*explanations]
+    view = [part for explanation in explanations for part in explained(explanation)]
     session.output.show(
         "explanation" if len(data) == 1 else "explanations",
         data[0] if len(data) == 1 else {"items": data},
@@ -87,7 +76,7 @@ def explanation_of(
     node: int | None,
     requested: Mapping[str, object],
     tier: str,
-    steps: Sequence[str],
+    steps: Sequence[Hint],
     findings: Sequence[Finding],
 ) -> Explanation:
     elections = [Elections("now", quorum.candidates(observed))]
@@ -107,7 +96,7 @@ def explanation_of(
         quorum=[Case("now", quorum.count(observed)), *meaning.cases],
         elections=elections,
         data_to_send=list(meaning.data_to_send),
-        undo=meaning.undo,
+        undo=Advice(meaning.undo),
         rules=list(findings),
         refused=any(item.verdict.refuses for item in findings),
     )
@@ -123,7 +112,7 @@ def _elect(observed: Observation, action: Action) -> Meaning:
     disturbs = leader is not None and leader.node_id != node
     won = "nothing changes unless a quorum would vote for the node" if pre_vote else "the term rises even if the node loses"
     pause = "writes pause for about one election" if disturbs else ""
-    back = f"raftctl transfer-leader --to {leader.node_id}" if leader is not None and disturbs else ""
+    back = Command("transfer-leader", to=leader.node_id) if leader is not None and disturbs else ""
     return Meaning(
         effect=[won, *([pause] if pause else [])],
         cases=_loss(observed, node, f"if node {node} fails as soon as it leads"),
@@ -184,14 +173,14 @@ def _transfer_leader(observed: Observation, action: Action) -> Meaning:
         cases=_loss(observed, to, f"if node {to} fails as soon as it leads"),
         without=[to],
         data_to_send=_lagging(observed, [to]),
-        undo=f"raftctl transfer-leader --to {leader.node_id}" if leader is not None and leader.node_id != to else "",
+        undo=Command("transfer-leader", to=leader.node_id) if leader is not None and leader.node_id != to else "",
     )
 
 
 def _allow_next_revert(observed: Observation, action: Action) -> Meaning:
     to = _to(action)
     if not action.requested.get("allow"):
-        return Meaning(effect=["nothing else changes"], undo=f"raftctl allow-next-revert --to {to}")
+        return Meaning(effect=["nothing else changes"], undo=Command("allow-next-revert", to=to))
     committed, others = quorum.holders(observed, without=[to])
     needed = quorum.holders_needed(observed)
     enough = len(others) >= needed
@@ -206,7 +195,7 @@ def _allow_next_revert(observed: Observation, action: Action) -> Meaning:
         cases=cases_without(observed, to, f"if node {to} returns empty, until it has caught up"),
         without=[to],
         data_to_send=[full_transfer(observed, to, "if it returns empty")],
-        undo=f"raftctl allow-next-revert --to {to} --no-allow",
+        undo=Command("allow-next-revert", to=to, no_allow=True),
     )
 
 
@@ -219,7 +208,7 @@ def _add_learner(observed: Observation, action: Action) -> Meaning:
     return Meaning(
         effect=["a learner is not part of any quorum; its failure has no effect"],
         data_to_send=[full_transfer(observed, number, "it starts empty")],
-        undo=f"raftctl member remove {number}",
+        undo=Command("member remove", number),
     )
 
 
@@ -240,10 +229,10 @@ def _change_members(observed: Observation, action: Action) -> Meaning:
         )
         cases.append(Case(f"if node {fails} fails afterwards", quorum.count(observed, voters=voters, without=[fails])))
     joined, left = sorted(set(voters) - before), sorted(before - set(voters))
-    back = f"raftctl member demote {joined[0]}" if joined else ""
+    back: Hint = Command("member demote", joined[0]) if joined else ""
     if left:
-        back = f"raftctl member promote {left[0]}"
-        back += ", after adding it again as a learner" if action.name == "remove_member" else ""
+        again = "add it again as a learner, then" if action.name == "remove_member" else ""
+        back = Advice(again, Command("member promote", left[0]))
     return Meaning(cases=cases, voters=voters, undo=back)
 
 

@@ -14,6 +14,7 @@ from raft_engine.common.start_position import cluster_id_of
 from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary, opened
 from raftctl.actions.survey import survey
+from raftctl.advice import Advice
 from raftctl.checks.findings import Finding
 from raftctl.checks.restore_rules import member_rules, no_living_cluster, room_for_backup, shares_address
 from raftctl.client.http import NoTimeLeftError
@@ -160,7 +161,7 @@ def ask_again(client: ClusterClient, last: Mapping[str, NodeStatus | CtlError]) 
 
 def may_be_starting(error: CtlError) -> bool:
     """Return whether a node that is starting causes this error."""
-    return error.code == "unreachable" and (isinstance(error, NoTimeLeftError) or error.hint in _MAY_START)
+    return error.code == "unreachable" and (isinstance(error, NoTimeLeftError) or error.hint in map(Advice, _MAY_START))
 
 
 def _neighbours(session: Session, summary: Summary, members: Mapping[int, Address]) -> SignsOfLife:

@@ -16,6 +16,7 @@ import msgspec
 from raft_engine.common.progress import ProgressBar
 from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
+from raftctl.advice import Labelled
 from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
@@ -23,7 +24,8 @@ from raftctl.cluster.wording import in_words
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
-from raftctl.output.tables import Table, Tone
+from raftctl.output.render import Part
+from raftctl.output.tables import Tone
 from raftctl.session import Session
 from raftctl.text import are, listed, node_list, printable
 from raftctl.views.catch_up import show_catch_up
@@ -126,7 +128,7 @@ def _ask(session: Session, plans: Sequence[Plan]) -> None:
         session.output.say(session.output.tone(f"Plan: {question}", Tone.STRONG))
         for plan in plans:
             for step in plan.steps:
-                session.output.say(f"  {step}")
+                session.output.say(Labelled("  ", step))
     if asks or session.flags.verbose:
         show_rules(session, findings)
     warn_of(session, findings)
@@ -291,11 +293,11 @@ def _effect_text(reply: ActionReply) -> str | None:
 def _show_plans(session: Session, plans: Sequence[Plan]) -> None:
     """Print the plans. Raises: CtlError: a rule refuses one."""
     data = [plan.data for plan in plans]
-    view: list[Table | str] = []
+    view: list[Part] = []
     for plan in plans:
         view += [
             session.output.line(f"Plan: {plan.what}", Tone.STRONG),
-            *(session.output.prose(f"  {step}", indent=" " * 4) for step in plan.steps),
+            *(Labelled("  ", step) for step in plan.steps),
         ]
         if plan.findings:
             view += ["", rules_table(plan.findings)]

@@ -49,7 +49,7 @@ def plan_recovery(session: Session, names: Sequence[str], lost: Mapping[int, str
         "committed": msgspec.to_builtins(choice.committed),
         "level_until": choice.level_until,
         "loses_nothing": choice.loses_nothing,
-        "rules": [msgspec.to_builtins(item) for item in findings],
+        "rules": list(findings),
         "file": written,
     }
     session.output.show(

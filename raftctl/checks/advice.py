@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from raft_engine.common.run_record import RunSummary
+from raftctl.advice import Advice, Hint, Step
 from raftctl.checks.etcd.rebuild import rebuild_rules
 from raftctl.checks.etcd.space import defragment_rules
 from raftctl.checks.findings import Finding
@@ -43,7 +44,26 @@ _ETCD_RULES: Final[Mapping[str, Callable[[Observation, int], list[Finding]]]] = 
 }
 
 
-def workable(observed: Observation, advice: str, run: RunSummary | None = None) -> str:
+def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -> Advice:
+    """Return the advice with the `--override` that each command needs now, or with a step that says
+    what stands in its way. `run`: the one that the cluster knows of.
+    """
+    advice = Advice(hint)
+    if not advice.commands:
+        return Advice(*(_workable_text(observed, step.text, run) for step in advice.steps))
+    for at, (text, command) in enumerate(advice.steps):
+        if command is None or command.takes_over_run:
+            continue
+        line = str(command)
+        if (judged := _workable_text(observed, line, run)) != line:
+            reason = judged.partition(f"; {NOT_YET}: ")[2]
+            overridden = command.with_options(override=re.findall(r"--override (\S+)", judged))
+            steps = [Step(text, command), Step(f"{NOT_YET}: {reason}")] if reason else [Step(text, overridden)]
+            return Advice(*advice.steps[:at], *steps, *advice.steps[at + 1 :])
+    return advice
+
+
+def _workable_text(observed: Observation, advice: str, run: RunSummary | None = None) -> str:
     """Return the advice with the `--override` that its command needs now, or with what stands in
     the way of that command. `run`: the one that the cluster knows of.
     """

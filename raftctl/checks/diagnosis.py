@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from raft_engine.common.run_record import RunSummary
+from raftctl.advice import Advice, Hint
 from raftctl.checks.findings import Finding
 from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.models import Certificate, Client, NodeSettings, RetiredList
@@ -33,7 +34,12 @@ class Diagnosis(msgspec.Struct, frozen=True, kw_only=True):
     severity: Severity
     node: int | None = None
     evidence: str
-    fix: str = ""
+    fix: Hint = ""
+
+    @property
+    def advice(self) -> Advice:
+        """The fix, in steps."""
+        return Advice(self.fix)
 
 
 class Clock(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@ from typing import Final
 from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.certificates import seconds
 from raft_engine.common.limits import LAG_MAX
+from raftctl.advice import Advice, Hint
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
@@ -47,7 +48,7 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             continue
         who = "" if node.node_id is not None else f"{node.management}: "
         if node.is_unknown:
-            fix = "use a longer --timeout"
+            fix: Hint = "use a longer --timeout"
             yield Diagnosis(severity=Severity.WARN, node=node.node_id, evidence=f"{who}{node.error.detail}", fix=fix)
             continue
         fix = {
@@ -56,7 +57,7 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             "forbidden": "use a token or certificate with a higher role: --token-file FILE, or --cert FILE --key FILE",
             "not_an_endpoint": "correct the endpoint: raftctl context show",
         }.get(node.error.code, "")
-        if not fix and node.error.hint not in {"", IS_IT_THERE, ENDPOINT_HINT}:
+        if not fix and node.error.hint not in map(Advice, ("", IS_IT_THERE, ENDPOINT_HINT)):
             fix = node.error.hint  # it answers, but not over TLS
         yield Diagnosis(
             severity=Severity.BAD,
@@ -106,7 +107,7 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
         incarnations = facts.now.membership.incarnations.get(status.node_id, ())
         if facts.now.is_new_incarnation(status):
             evidence = f"its data directory is new (incarnation {status.incarnation[:8]}, expected {incarnations[-1][:8]})"
-            fix = for_new_incarnation(facts.now, status.node_id)
+            fix: Hint = for_new_incarnation(facts.now, status.node_id)
             if (known := facts.now.moved_from(status.node_id)) is not None:  # no leader would find it
                 evidence += f", and it advertises {status.advertised.raft} instead of {known}"
                 fix = f"first {_move_back(facts, facts.now.membership.nodes[status.node_id], status)}"

@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import NO_ADVICE, Advice, Hint
 from raftctl.errors import CtlError, usage
 
 TRANSIENT_RULES: Final = frozenset({"one-leader", "config-settled", "others-healthy", "all-healthy"})
@@ -46,7 +47,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
     verdict: Verdict
     measured: str
     threshold: str
-    hint: str = ""
+    hint: Advice = NO_ADVICE
     overridable: bool = False
 
     def __str__(self) -> str:
@@ -58,17 +59,21 @@ class LockHolder(msgspec.Struct, frozen=True):
     """The run that holds the lock of the cluster, and what to do about it."""
 
     text: str
-    hint: str
+    hint: Hint
 
 
-def finding(rule: str, holds: bool, measured: str, threshold: str, *, hint: str = "", overridable: bool = False) -> Finding:
+def finding(rule: str, holds: bool, measured: str, threshold: str, *, hint: Hint = "", overridable: bool = False) -> Finding:
     verdict = Verdict.OK if holds else Verdict.FAIL
-    return Finding(rule=rule, verdict=verdict, measured=measured, threshold=threshold, hint=hint, overridable=overridable)
+    return Finding(
+        rule=rule, verdict=verdict, measured=measured, threshold=threshold, hint=Advice(hint), overridable=overridable
+    )
 
 
-def unknown(rule: str, why: str, threshold: str, *, hint: str = "", overridable: bool = False) -> Finding:
+def unknown(rule: str, why: str, threshold: str, *, hint: Hint = "", overridable: bool = False) -> Finding:
     """Return the result of a rule that could not be checked."""
-    return Finding(rule=rule, verdict=Verdict.UNKNOWN, measured=why, threshold=threshold, hint=hint, overridable=overridable)
+    return Finding(
+        rule=rule, verdict=Verdict.UNKNOWN, measured=why, threshold=threshold, hint=Advice(hint), overridable=overridable
+    )
 
 
 def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> list[Finding]:
@@ -106,12 +111,12 @@ def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:
     )
 
 
-def _hints(failed: Sequence[Finding]) -> str:
+def _hints(failed: Sequence[Finding]) -> Hint:
     """Return what to do about the failed rules. Overrides are mentioned only if they are
     sufficient.
     """
     enough = all(item.overridable for item in failed)
-    hints = list(dict.fromkeys(item.hint for item in failed if item.hint and (enough or not item.overridable)))
-    if not hints and enough:
+    steps = [step for item in failed if enough or not item.overridable for step in Advice(item.hint).steps]
+    if not steps and enough:
         return "to continue anyway: " + " ".join(f"--override {item.rule}" for item in failed)
-    return "; ".join(hint for hint in hints if not any(other.startswith(f"{hint};") for other in hints))
+    return Advice(*dict.fromkeys(steps))

@@ -5,6 +5,7 @@ other run.
 from __future__ import annotations
 
 from raft_engine.common.limits import LAG_MAX
+from raftctl.advice import Hint
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
 from raftctl.checks.recovery_advice import to_restore_quorum
@@ -131,7 +132,7 @@ def enough_space(observed: Observation, target: int) -> Finding:
 
 def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None) -> Finding:
     found: list[str] = []
-    hint = ""
+    hint: Hint = ""
     if lock_holder is not None:
         found.append(lock_holder.text)
         hint = lock_holder.hint

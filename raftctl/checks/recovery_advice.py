@@ -12,6 +12,7 @@ from __future__ import annotations
 from shlex import quote
 from typing import Final
 
+from raftctl.advice import Hint
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.cluster.observation import Absence, NodeReport, Observation
@@ -125,7 +126,7 @@ def for_new_incarnation(observed: Observation, node: int) -> str:
 
 def for_silent_node(observed: Observation, node: int) -> str:
     """For a node that does not answer: perhaps it is only stopped."""
-    start = "start its process with its old data directory"
+    start = "start or restart its process with its old data directory"
     if not has_quorum_without(observed, node):
         return f"{start}; {_NO_QUORUM}"
     return f"{start}; only if that is lost, start it with an empty one, then run {to_readmit(observed.membership, node)}"
@@ -210,7 +211,7 @@ def _is_lost(observed: Observation, node: int) -> bool:
     return status.directory_gone or observed.is_new_incarnation(status) or is_older_copy(observed, status)
 
 
-def to_begin(facts: DoctorInput) -> str:
+def to_begin(facts: DoctorInput) -> Hint:
     """Return what to do if all nodes that answer are empty."""
     if facts.living_cluster is not None:
         return facts.living_cluster.hint

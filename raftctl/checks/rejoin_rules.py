@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import msgspec
 
+from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding
 from raftctl.checks.member_rules import (
     config_settled,
@@ -56,7 +57,7 @@ def _identity(observed: Observation, target: int) -> Finding:
     threshold = "reachable, expected incarnation, no acknowledged entry missing"
     if status is None:
         why = report.silence if report is not None else "does not answer: no endpoint and no member has this id"
-        hint = f"it must answer first: {for_silent_node(observed, target)}; if it hangs, restart it"
+        hint: Hint = for_silent_node(observed, target)
         if report is not None and report.is_misplaced and report.error is not None:
             hint = report.error.hint
         return finding("identity", False, f"node {target} {why}", threshold, hint=hint)
@@ -113,7 +114,9 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
         if any(status.runtime_config.enable_elect for status in observed.statuses if status.node_id in up):
             return msgspec.structs.replace(result, verdict=Verdict.WARN, measured=stop)
         stop += f", and then no node would lead, as {node_list(up, 'does', 'do')} not campaign"
-        return msgspec.structs.replace(result, verdict=Verdict.FAIL, measured=stop, hint=f"raftctl drain {up[0]} --undo")
+        return msgspec.structs.replace(
+            result, verdict=Verdict.FAIL, measured=stop, hint=Advice(Command("drain", up[0], undo=True))
+        )
     return result
 
 

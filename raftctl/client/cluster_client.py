@@ -17,6 +17,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from raftctl.advice import Command
 from raftctl.client.addressing import send_to_node, stream_from_node
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.discovery import Discovery
@@ -419,7 +420,7 @@ class HttpClusterClient:
 def _no_answer(silent: Sequence[CtlError]) -> CtlError:
     if len(silent) == 1 or all(isinstance(error, NoTimeLeftError) or error.code == "other_cluster" for error in silent):
         return silent[0]
-    return no_node_answers([(error.message, error.hint) for error in silent], check_with="raftctl status")
+    return no_node_answers([(error.message, error.hint) for error in silent], check_with=Command("status"))
 
 
 def _or_error(reply: Reply | CtlError, kind: type[T], url: str) -> T | CtlError:

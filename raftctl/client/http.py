@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from typing import Final
 from urllib.parse import quote
 
+from raftctl.advice import NO_ADVICE, Advice, Command, Hint
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
 from raftctl.client.tls import context_of, explained, stamps_of
 from raftctl.client.transport import NO_CONNECTION, NO_HOST, NoReplyError, NotSentError, StatusError, Transport
@@ -253,13 +254,13 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
     return CtlError("reply_lost", message, hint="it may have been carried out; check with: raftctl status")
 
 
-def no_node_answers(silent: Sequence[tuple[str, str]], check_with: str) -> CtlError:
+def no_node_answers(silent: Sequence[tuple[str, Advice]], check_with: Command) -> CtlError:
     """Return the error for nodes that all failed to answer. `silent`: reason and hint of each."""
     parts = [reason for reason, _hint in silent]
     hints = list(dict.fromkeys(hint for _reason, hint in silent))
-    hint = f"are the nodes running? see: {check_with}"
+    hint: Hint = Advice("are the nodes running? see", check_with)
     if any(NO_HOST in reason for reason in parts):
         hint = ENDPOINT_HINT
-    elif not {"", IS_IT_THERE} & set(hints):
-        hint = "; ".join(hints)
+    elif not {NO_ADVICE, Advice(IS_IT_THERE)} & set(hints):
+        hint = Advice(*hints)
     return CtlError("unreachable", f"no node answers: {'; '.join(parts)}", hint=hint)

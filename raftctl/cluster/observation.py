@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import NO_ADVICE, Advice
 from raftctl.cluster.models import Membership, NodeStatus, Replication, index_of
 from raftctl.config.endpoint_url import host_and_port
 
@@ -50,7 +51,7 @@ class NodeError(msgspec.Struct, frozen=True):
 
     code: str
     detail: str
-    hint: str = ""
+    hint: Advice = NO_ADVICE
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):

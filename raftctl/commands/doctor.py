@@ -18,6 +18,7 @@ from raftctl.actions import backup_save
 from raftctl.actions.etcd.vitals import vitals_of
 from raftctl.actions.new_cluster import init_rule
 from raftctl.actions.node_reports import Reports
+from raftctl.advice import Labelled
 from raftctl.checks.backup_rules import age_check, dated_ahead
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
@@ -38,7 +39,8 @@ from raftctl.credentials.renewal import folder_of
 from raftctl.credentials.tokens import TOKENS_FILE, read_lines
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
-from raftctl.output.tables import Table, Tone
+from raftctl.output.render import Part
+from raftctl.output.tables import Tone
 from raftctl.runbook.journal import unfinished_runs
 from raftctl.runbook.takeover import current_run, visible_lock
 from raftctl.session import Session
@@ -254,15 +256,16 @@ def _item(one: Diagnosis) -> dict[str, object]:
         "severity": one.severity.value,
         "node": one.node,
         "evidence": one.evidence,
-        "fix": one.fix or None,
+        "fix": one.advice or None,
+        "fix_commands": [],
     }
 
 
-def _view(session: Session, facts: DoctorInput, report: Report) -> list[Table | str]:
+def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
     observed = facts.now
     tones = {Severity.BAD: Tone.BAD, Severity.WARN: Tone.WARN, Severity.INFO: Tone.DIM}
     prose = session.output.prose
-    lines: list[Table | str] = [
+    lines: list[Part] = [
         prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed),
         "",
         *(vitals_view(observed, facts.etcd, wide=session.output.wide) if observed.is_etcd else []),
@@ -272,8 +275,8 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Table | 
         label = f"{one.severity.value:<4}"
         text = prose(f"{label}  {title_of(one.rule)}: {printable(where + one.evidence)}", indent=" " * 6)
         lines.append(session.output.line(label, tones[one.severity]) + text.removeprefix(label))
-        if one.fix and (following is None or following.fix != one.fix):  # neighbours share it
-            lines.append(prose(f"      fix: {printable(one.fix)}", indent=" " * 6))
+        if one.fix and (following is None or following.advice != one.advice):  # neighbours share it
+            lines.append(Labelled("      fix: ", one.fix))
     count = len(report.found)
     if session.output.wide:
         sound = [rule for rule in report.rules if rule not in {one.rule for one in report.found}]

@@ -13,18 +13,18 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated
 
-import msgspec
 import typer
 
 from raftctl import __version__
 from raftctl.actions.node_reports import Reports
+from raftctl.advice import Advice
 from raftctl.cluster.history import merged
 from raftctl.cluster.observation import Observation
 from raftctl.commands.doctor import diagnosis
 from raftctl.config.paths import path_of
 from raftctl.credentials.secret_files import NewFile, check_absent, write
 from raftctl.deadline import timeout_means
-from raftctl.output.document import as_text, now
+from raftctl.output.document import as_text, now, with_advice
 from raftctl.session import Session
 from raftctl.text import counted, human_bytes, node_list, printable
 from raftctl.views.cluster import cluster_data
@@ -56,7 +56,7 @@ def support_bundle(
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for name, part in {"manifest.json": manifest, **parts}.items():
-            data = part if isinstance(part, bytes) else f"{as_text(msgspec.to_builtins(part, str_keys=True))}\n".encode()
+            data = part if isinstance(part, bytes) else f"{as_text(with_advice(part, Advice))}\n".encode()
             member = tarfile.TarInfo(f"{folder}/{name}")
             member.size, member.mtime = len(data), int(time.time())
             archive.addfile(member, io.BytesIO(data))

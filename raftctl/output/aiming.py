@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
+from raftctl.advice import Command, EngineCommand
 from raftctl.config.settings import Settings
 from raftctl.errors import CtlError
 from raftctl.text import for_shell
@@ -25,6 +26,14 @@ SHOW_USERS_TEXT: Final = ("kv.", "kv_bulk.", "backup_restore_keys.", "history.",
 _ARGUMENT: Final = r"(?<![\w'])'[^']*'"
 _COMMAND: Final = rf"(?<![\w./-])raftctl (?!(?:{'|'.join((*LOCAL, *PROSE))})\b)(?=([a-z-](?:(?!raftctl )[^;()\n])*))"
 _ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "password_file")
+
+
+def on_cluster(command: Command, settings: Settings) -> Command:
+    """Return a command that reaches the same cluster as the command that recommends it."""
+    is_local = any(f"{command.path} ".startswith(f"{one} ") for one in LOCAL)
+    if is_local or isinstance(command, EngineCommand) or {"c", "help"} & {*command.options}:
+        return command
+    return command.on_cluster({name.lstrip("-").replace("-", "_"): value for name, value in _typed(settings)})
 
 
 def aimed(text: str, settings: Settings) -> str:

@@ -8,11 +8,12 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
+from raftctl.advice import Advice, Hint
 from raftctl.errors import CtlError
 
 SCHEMA: Final = "raftctl/v1"
@@ -24,8 +25,44 @@ FORMER_NAMES: Final[Mapping[str, Mapping[str, str]]] = {
 _CONTROL_CHARACTERS: Final = r"[\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069\ufeff\ud800-\udfff]"
 
 
-def document(kind: str, context: str | None, data: object, warnings: Sequence[str], observed_at: str) -> dict[str, Any]:
-    plain = msgspec.to_builtins(data, str_keys=True)
+_ADVICE: Final = "\0advice"
+
+
+def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
+    """Return data as JSON values. A field `x` with advice holds its text, and gains a neighbour
+    `x_commands` with the argument list of each command.
+
+    Args:
+        aim: Adds the options of the cluster.
+    """
+    found: list[Advice] = []
+
+    def marked(hint: Hint) -> object:
+        found.append(aim(hint))
+        return {_ADVICE: len(found) - 1}
+
+    def filled(value: Any, of_field: list[Advice]) -> Any:
+        if isinstance(value, list | tuple):
+            return [filled(item, of_field) for item in value]
+        if not isinstance(value, dict):
+            return value
+        if _ADVICE in value:
+            of_field.append(found[value[_ADVICE]])
+            return str(of_field[-1])
+        fields, commands = {}, {}
+        for name, item in value.items():
+            advice: list[Advice] = []
+            fields[name] = filled(item, advice)
+            if advice:
+                commands[f"{name}_commands"] = [command.argv for one in advice for command in one.commands]
+        return fields | commands
+
+    plain = msgspec.to_builtins(data, str_keys=True, enc_hook=marked)
+    return filled(plain, []) if found else plain
+
+
+def document(kind: str, context: str | None, plain: object, warnings: Sequence[str], observed_at: str) -> dict[str, Any]:
+    """Return the document for stdout. `plain` is the result of `with_advice`."""
     former = FORMER_NAMES.get(kind.removesuffix("s"))
     return {
         "schema": SCHEMA,
@@ -46,7 +83,7 @@ def _with_former_names(data: object, former: Mapping[str, str]) -> object:
     return named | {former[name]: value for name, value in named.items() if name in former}
 
 
-def error_document(error: CtlError, context: str | None, observed_at: str) -> dict[str, Any]:
+def error_document(error: CtlError, hint: Advice, context: str | None, observed_at: str) -> dict[str, Any]:
     """Return the document for stderr when a command fails with `-o json`."""
     leader = None if error.leader is None else {"id": error.leader[0], "management": error.leader[1]}
     return {
@@ -58,9 +95,10 @@ def error_document(error: CtlError, context: str | None, observed_at: str) -> di
         "code": error.code,
         "message": error.message,
         "rule_ids": list(error.rule_ids),
-        "hint": error.hint or None,
+        "hint": str(hint) or None,
+        "hint_commands": [command.argv for command in hint.commands],
         "leader": leader,
-        "measured": msgspec.to_builtins(error.measured, str_keys=True),
+        "measured": msgspec.to_builtins(error.measured, str_keys=True, enc_hook=str),
     }
 
 

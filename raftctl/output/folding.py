@@ -39,6 +39,16 @@ def folded(text: str, width: int, indent: str | None = None) -> str:
     return "\n".join(_folded(line, width, indent) for line in text.split("\n"))
 
 
+def folded_step(words: str, command: str, width: int, indent: str) -> str:
+    """Return a step of advice: the words folded, and after them the command, which is never broken."""
+    lines = _folded(words.rstrip(), width, indent) if _width(words + command) > width else words
+    if lines == words or not command:
+        return lines + command
+    if not words.strip() or _width(f"{lines.rpartition(chr(10))[2]} {command}") <= width:
+        return lines + words[len(words.rstrip()) :] + command
+    return f"{lines}\n{indent[: max(0, width - len(command))]}{command}"
+
+
 def _folded(line: str, width: int, indent: str | None) -> str:
     if _width(line) <= width:
         return line

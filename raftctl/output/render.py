@@ -12,16 +12,18 @@ from typing import Final, NamedTuple, TextIO
 
 from raft_engine.common.progress import ProgressBar
 from raftctl import signals
+from raftctl.advice import Advice, Command, Hint, Labelled, Step
 from raftctl.config.settings import ColorChoice, OutputFormat, Settings
 from raftctl.errors import CtlError
 from raftctl.output import document, streams
-from raftctl.output.aiming import aimed, aimed_fields
-from raftctl.output.folding import Verbatim, folded
+from raftctl.output.aiming import aimed, aimed_fields, on_cluster
+from raftctl.output.folding import Verbatim, folded, folded_step
 from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, paint, plain, widened, with_texts
 from raftctl.text import printable
 
-View = Sequence[Table | str]
-"""Output for people: tables and lines of text, in order."""
+Part = Table | Cell | Labelled | Hint
+View = Sequence[Part]
+"""Output for people: tables, lines of text, coloured lines and advice, in order."""
 
 
 class Page(NamedTuple):
@@ -149,12 +151,33 @@ class Output:
     def _write_documents(self, kind: str, items: Iterable[object], indent: int | None = None) -> None:
         """Write a document for each item; without an indent, on one line."""
         name, at = self._settings.context_name, document.now()
-        whole = (document.document(kind, name, item, self.warnings, at) for item in items)
+        plain = (document.with_advice(item, self.aim) for item in items)
+        whole = (document.document(kind, name, one, self.warnings, at) for one in plain)
         if not self.shows_users_text:
             whole = (aimed_fields(one, self._settings) for one in whole)
         self._write("".join(document.as_text(one, indent=indent) + "\n" for one in whole))
 
-    def _drawn(self, part: Table | str, stream: TextIO) -> str:
+    def aim(self, hint: Hint) -> Advice:
+        """Return advice whose commands have the options with which this command chose its cluster."""
+        return Advice(hint).with_commands(lambda command: on_cluster(command, self._settings))
+
+    def _steps(self, label: str, hint: Hint, stream: TextIO, tone: Tone = Tone.PLAIN) -> str:
+        """Return advice with one step on each line, aligned after the label."""
+        width, below = terminal_columns(stream) if stream.isatty() else _UNFOLDED, " " * len(label)
+        first = paint(label.rstrip(), tone, color=self._colors(stream)) + label[len(label.rstrip()) :]
+        lines: list[str] = []
+        for text, command in self.aim(hint).steps:
+            words = printable(aimed(text, self._settings)) + (": " if text and command else "")
+            lines.append(folded_step((below if lines else first) + words, str(command or ""), width, f"{below}  "))
+        return "\n".join(lines)
+
+    def _drawn(self, part: Part, stream: TextIO) -> str:
+        if isinstance(part, Cell):
+            return paint(_fitted(printable(part.text), stream, "  "), part.tone, color=self._colors(stream))
+        if isinstance(part, Labelled):
+            return self._steps(part.label, part.hint, stream)
+        if isinstance(part, Advice | Command):
+            return self._steps("", part, stream)
         if isinstance(part, str):
             return _fitted(self._aimed(part), stream)
         if not self.shows_users_text:
@@ -218,7 +241,7 @@ class Output:
 
     # -- everything else ---------------------------------------------------------------------------
 
-    def note(self, part: Table | str) -> None:
+    def note(self, part: Part) -> None:
         """Print a progress note on stderr. With `-o json` stderr holds only the error document."""
         if self.for_people and not self._settings.flags.quiet:
             _write_stderr(self._drawn(part, sys.stderr))
@@ -227,18 +250,18 @@ class Output:
         """Return a progress bar, which is shown where notes are."""
         return ProgressBar(quiet=self._settings.flags.quiet or not self.for_people, color=self.colors_stderr, title=title)
 
-    def say(self, text: str) -> None:
+    def say(self, part: Part) -> None:
         """Print what the user must read before answering; with `-o json` only if stderr is a
         terminal.
         """
         if self._settings.output not in {OutputFormat.JSON, OutputFormat.JSONL} or sys.stderr.isatty():
-            _write_stderr(_fitted(self._aimed(text), sys.stderr))
+            _write_stderr(self._drawn(part, sys.stderr))
 
-    def warn(self, text: str) -> None:
-        text = aimed(text, self._settings)
-        self.warnings.append(printable(text))
+    def warn(self, *parts: Hint) -> None:
+        """Print a warning, and keep it for the JSON document. `parts` are those of an `Advice`."""
+        self.warnings.append(printable(aimed(str(self.aim(Advice(*parts))), self._settings)))
         if self.for_people and not self._settings.flags.quiet:
-            _write_stderr(self._labelled("warning:", Tone.WARN, text))
+            _write_stderr(self._steps("warning: ", Advice(*parts), sys.stderr, Tone.WARN))
 
     def tone(self, text: str, tone: Tone) -> str:
         """Return `text` coloured for stderr."""
@@ -246,21 +269,18 @@ class Output:
 
     def error(self, error: CtlError) -> None:
         """Print `error:` and `hint:`, or a document with `-o json`."""
-        error.hint = aimed(error.hint, self._settings)
+        hint = Advice(*(Step(aimed(text, self._settings), command) for text, command in self.aim(error.hint).steps))
         output = self._settings.output_of_errors
         if output in {OutputFormat.JSON, OutputFormat.JSONL}:
             indent = 2 if output is OutputFormat.JSON else None
             context = self._settings.flags.context or (
                 None if self._settings.context_or_none is None else self._settings.context_name
             )
-            _write_stderr(document.as_text(document.error_document(error, context, document.now()), indent=indent))
+            _write_stderr(document.as_text(document.error_document(error, hint, context, document.now()), indent=indent))
             return
-        _write_stderr(self._labelled("error:", Tone.BAD, error.message))
-        if error.hint:
-            _write_stderr(self._labelled("hint:", Tone.STRONG, error.hint))
-
-    def _labelled(self, label: str, tone: Tone, text: str) -> str:
-        return _fitted(f"{self.tone(label, tone)} {printable(text)}", sys.stderr, "  ")
+        _write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(error.message)}", sys.stderr, "  "))
+        if hint:
+            _write_stderr(self._steps("hint: ", hint, sys.stderr, Tone.STRONG))
 
     @property
     def colors_stdout(self) -> bool:

@@ -218,7 +218,7 @@ def _began(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Fi
         "overrides": list(session.flags.override),
         "operator": operator_and_host(),
         "version": __version__,
-        "rules": [msgspec.to_builtins(item) for item in findings],
+        "rules": msgspec.to_builtins(list(findings), enc_hook=str),
     }
 
 
@@ -426,7 +426,7 @@ def _show_plan(session: Session, runbook: Runbook, plan: Plan, findings: Sequenc
         "node": plan.node,
         "tier": plan.tier.value,
         "steps": [*plan.steps, *plan.notes],  # as released: one list for both
-        "rules": [msgspec.to_builtins(item) for item in findings],
+        "rules": list(findings),
     }
     title = session.output.line(f"Plan: {plan.what}", Tone.STRONG)
     view: list[Table | str] = [title, *_plan_lines(plan), "", rules_table(findings), "", "Nothing was done: --dry-run."]

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-import msgspec
-
 from raft_engine.common.run_record import RunSummary
 from raftctl.checks.advice import workable
 from raftctl.checks.health import Check, Health
@@ -249,7 +247,7 @@ def node_data(observed: Observation, node: NodeReport) -> dict[str, Any]:
         "raft": node.raft or None,
         "lag": observed.lag(node.node_id) if node.node_id is not None else None,
         "status": node.raw,
-        "error": None if node.error is None else msgspec.to_builtins(node.error),
+        "error": node.error,
         **({"name": node.name} if node.name else {}),
     }
 

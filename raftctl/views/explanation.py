@@ -6,8 +6,10 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from raftctl.advice import Advice, Hint, Labelled
 from raftctl.checks.findings import Finding
 from raftctl.cluster.quorum import Candidate, Count
+from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.text import human_bytes, listed, printable
 from raftctl.views.findings import rules_table
@@ -45,11 +47,11 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     node: int | None
     requested: Mapping[str, object]
     tier: str
-    effect: Sequence[str]
+    effect: Sequence[Hint]
     quorum: Sequence[Case]
     elections: Sequence[Elections]
     data_to_send: Sequence[DataToSend]
-    undo: str
+    undo: Advice
     rules: Sequence[Finding]
     refused: bool
 
@@ -62,14 +64,14 @@ _ANSWERED = {
 _TONES = {"mild": Tone.GOOD, "moderate": Tone.WARN, "severe": Tone.BAD}
 
 
-def explained(explanation: Explanation) -> list[Table | str | Cell]:
+def explained(explanation: Explanation) -> list[Part]:
     """Return the view; cells are coloured lines."""
     tier = explanation.tier
-    view: list[Table | str | Cell] = [
+    view: list[Part] = [
         Cell(f"{explanation.what[:1].upper()}{explanation.what[1:]}", Tone.STRONG),
         Cell(f"danger: {tier} ({_ANSWERED[tier]})", _TONES[tier]),
         "",
-        *(f"  {printable(line)}" for line in explanation.effect),
+        *(Labelled("  ", line) for line in explanation.effect),
         "",
         _quorum_table(explanation.quorum),
         "",
@@ -78,7 +80,7 @@ def explained(explanation: Explanation) -> list[Table | str | Cell]:
         *([_line_of_data(one) for one in explanation.data_to_send] or ["data to send: none"]),
     ]
     if explanation.undo:
-        view.append(f"undo: {printable(explanation.undo)}")
+        view.append(Labelled("undo: ", explanation.undo))
     if explanation.rules:
         view += ["", rules_table(explanation.rules)]
     view.append("")

@@ -180,7 +180,7 @@ class Operator:
 BY_HAND = {
     r"restart the process of node (\d+) to start its stopped engine(, unless)?": Operator.restart,
     r"(?:start|bring back) nodes? [\d, and]*\d": Operator.start,
-    r"(?:^|first: )start its process": Operator.start,
+    r"^start (?:or restart )?its process": Operator.start,
     r"^start its process(?=,)|start the node on a new one, empty": Operator.start_empty,
     r"^stop its process": Operator.stop,
     r"move its data directory away": Operator.empty,

@@ -37,7 +37,7 @@ def diagnoses(observed, **facts):
 def test_the_remedy_of_a_full_database_of_etcd_names_the_latest_revision():
     etcd = EtcdStatus(name="m1", revision=24985, size_bytes=95, quota_bytes=100)
     alarm = Alarm(code="nospace", detail="the quota is used up", node=1)
-    fixes = {one.rule: one.fix for one in diagnoses(healthy(etcd=etcd, alarms=(alarm,)))}
+    fixes = {one.rule: str(one.fix) for one in diagnoses(healthy(etcd=etcd, alarms=(alarm,)))}
     assert fixes["alarms"] == fixes["space"]
     assert fixes["alarms"].startswith("raftctl compact --upto 24985, then raftctl defragment")
 
@@ -47,7 +47,7 @@ def test_the_old_address_of_a_member_of_etcd_is_no_problem_of_the_cluster():
     after = Observation(nodes=(*healthy().nodes, silent), is_etcd=True)
     endpoints = ("http://127.0.0.1:9101", silent.management)
     found = diagnoses(after, context="cp", endpoints=endpoints)
-    assert {"endpoints": "raftctl context refresh -c cp"} == {one.rule: one.fix for one in found}
+    assert {"endpoints": "raftctl context refresh -c cp"} == {one.rule: str(one.fix) for one in found}
 
 
 def test_the_advice_for_a_lost_quorum_leads_to_the_restore_of_a_survivor():
@@ -71,7 +71,7 @@ def test_an_expired_authority_of_etcd_is_not_renewed_by_raftctl(tmp_path):
     (tmp_path / "ca.key").touch()
     ending = [("ca.crt", tmp_path / "ca.crt", 0.0)]
     (found,) = diagnoses(healthy(), ending_certificates=ending)
-    assert (found.rule, found.fix) == ("own-certificates", f"renew {tmp_path / 'ca.crt'} where it was made")
+    assert (found.rule, str(found.fix)) == ("own-certificates", f"renew {tmp_path / 'ca.crt'} where it was made")
 
 
 def found_in(**vitals):

@@ -106,7 +106,7 @@ def test_a_context_remembers_its_cluster_and_its_members(tmp_path, monkeypatch):
     replies.cluster = 8
     (row,) = observe(replies, "m2", context="cp").nodes
     assert row.error.code == "other_cluster"
-    assert row.error.hint.endswith("raftctl context use cp")
+    assert str(row.error.hint).endswith("raftctl context use cp")
 
 
 def test_every_client_url_of_a_member_is_tried():
@@ -172,4 +172,4 @@ def test_a_leader_that_is_out_of_reach_is_no_lost_quorum():
     ],
 )
 def test_advice_says_which_rule_of_etcd_would_refuse_it(advice, obstacle):
-    assert workable(observe(Replies({"m1": 90, "m2": 90}), "m1"), advice) == advice + obstacle
+    assert str(workable(observe(Replies({"m1": 90, "m2": 90}), "m1"), advice)) == advice + obstacle

@@ -30,6 +30,7 @@ KEYS = {
     "data_to_send",
     "shipments",
     "undo",
+    "undo_commands",
     "rules",
     "refused",
 }

@@ -149,8 +149,7 @@ def test_a_node_whose_directory_was_taken_away_under_it_is_refused_for_that(clus
 def test_a_node_that_does_not_answer_is_to_be_started_as_it_is_or_restarted(cluster, raftctl):
     cluster.down[3] = REFUSED
     hint = raftctl(f"{LINE} -o json", code=5).error["hint"]
-    assert hint.startswith("it must answer first: start its process with its old data directory; only if that is lost")
-    assert hint.endswith("if it hangs, restart it")
+    assert hint.startswith("start or restart its process with its old data directory; only if that is lost")
 
 
 def test_a_dry_run_only_reads_and_leaves_no_journal(cluster, raftctl):
@@ -515,7 +514,7 @@ def test_a_directory_that_was_moved_away_is_not_reported_as_present(cluster: Rej
 def test_a_node_that_may_only_be_stopped_is_not_advised_to_discard_its_directory(cluster: RejoinCluster, raftctl, others):
     cluster.down |= dict.fromkeys((3, *others), REFUSED)
     hint = raftctl(f"{BLANK} -o json", code=5).error["hint"]
-    assert hint.startswith("start its process with its old data directory")
+    assert hint.startswith("start or restart its process with its old data directory")
     assert ("--blank" in hint) is not bool(others)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from raftctl.advice import Advice
 from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -87,7 +88,7 @@ def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: str
             bumps,
             f"version {version} can" if bumps else f"version {version} cannot: {goes_back}",
             "etcdutl has --bump-revision",
-            hint=f"{hint}; or restart every client afterwards, and add --override revision-bumped",
+            hint=Advice(hint, "or restart every client afterwards, and add --override revision-bumped"),
             overridable=True,
         ),
     ]

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import Advice
 from raftctl.client.etcd.alarms import alarms_of
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.etcd.identity import Identity
@@ -160,7 +161,7 @@ class Poller:
             silent = {host_and_port(url): error for url, error in failed.items()}
             error = next((silent[place] for url in member.client_urls if (place := host_and_port(url)) in silent), None)
             start_it = f"start it with the options that were printed, or: raftctl member remove {number}"
-            never = NodeError("not_started", "was added, but has never started", start_it)
+            never = NodeError("not_started", "was added, but has never started", Advice(start_it))
             error = error or (never if not member.name else NodeError("unreachable", "is not the member that answers there"))
             return NodeReport(
                 node_id=number, management=address.management, raft=address.raft, name=member.name, error=error
@@ -248,7 +249,7 @@ def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int
 
 def _foreign(reply: Reply, meant: str, hint: str) -> NodeReport:
     message = f"answers as a member of the cluster {reply.cluster_id}; the expected cluster has the id {meant}"
-    return NodeReport(node_id=None, management=reply.url, error=NodeError("other_cluster", message, hint))
+    return NodeReport(node_id=None, management=reply.url, error=NodeError("other_cluster", message, Advice(hint)))
 
 
 def _unlisted(reply: Reply) -> NodeReport:
@@ -256,7 +257,9 @@ def _unlisted(reply: Reply) -> NodeReport:
     message, hint = "answers, but is no longer a member", "raftctl context refresh"
     if reply.status.is_learner:
         message, hint = "is a learner, which cannot list the members", "name a voter: --endpoint URL"
-    return NodeReport(node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {message}", hint))
+    return NodeReport(
+        node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {message}", Advice(hint))
+    )
 
 
 def _listed(replies: Sequence[Reply], cluster_id: str) -> tuple[Member, ...]:

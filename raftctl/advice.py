@@ -1,0 +1,197 @@
+"""Advice as a value: what a person should do next, in steps.
+
+A recommended command must reach the same cluster as the command that recommends it, must be checked
+against the rules that would refuse it, and must stay on one line. None of that can be done reliably
+to a command that is written into a sentence, because a file name or a key may look like a command
+too. So a command is a `Command` until `Output` prints it, and text is never searched or rewritten.
+
+    Advice("start its process", "if its machine is gone", Command("replace-node", 3, with_=URL))
+
+    hint: start its process
+          if its machine is gone: raftctl -c prod replace-node 3 --with URL
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple, Self, TypeAlias
+
+from raftctl.text import quoted
+
+
+class Placeholder(str):
+    """An argument that the reader has to fill in."""
+
+    __slots__ = ()
+
+
+DIR, FILE, HOST, KEY, N, NAME, NODE, RUN, URL = map(
+    Placeholder, ("DIR", "FILE", "HOST", "KEY", "N", "NAME", "NODE", "RUN", "URL")
+)
+
+
+class Command:
+    """A command line of raftctl: `Command("member remove", 4, dry_run=True)`.
+
+    Args:
+        path: The name of the command, as in the table of commands.
+        arguments: The positional arguments, unquoted.
+        options: `to=3` is `--to 3`, `o="json"` is `-o json`, and `with_=…` is `--with …`. True is a
+            flag, a list repeats the option, and None or False leaves the option out.
+    """
+
+    program = "raftctl"
+    is_automatic = False
+    takes_over_run = False
+    output_file = ""
+    cluster_options: Mapping[str, object] = {}
+
+    def __init__(self, path: str, *arguments: object, **options: object) -> None:
+        self.path, self.arguments, self.options = path, arguments, options
+
+    def _but(self, **fields: object) -> Self:
+        changed = copy.copy(self)
+        vars(changed).update(fields)
+        return changed
+
+    def with_options(self, **options: object) -> Self:
+        """Return the command with further options."""
+        return self._but(options=self.options | options)
+
+    def automatic(self) -> Self:
+        """Return the command, marked as one that `doctor --fix` may run."""
+        return self._but(is_automatic=True)
+
+    def taking_over(self) -> Self:
+        """Return the command, marked as one that finishes a run. Rules that the run broke do not refuse it."""
+        return self._but(takes_over_run=True)
+
+    def into(self, file: str) -> Self:
+        """Return the command with its standard output redirected to a file."""
+        return self._but(output_file=file)
+
+    def on_cluster(self, options: Mapping[str, object]) -> Self:
+        """Return the command with the options that choose a cluster. The command's own options take precedence."""
+        return self._but(cluster_options={name: value for name, value in options.items() if name not in self.options})
+
+    @property
+    def argv(self) -> list[str]:
+        """The argument list, beginning with the program."""
+        arguments, options = [str(one) for one in self.arguments], _words(self.options)
+        is_ambiguous = any(one.startswith("-") and one != "-" for one in arguments)
+        rest = [*options, "--", *arguments] if is_ambiguous else [*arguments, *options]
+        return [self.program, *_words(self.cluster_options), *self.path.split(), *rest]
+
+    def __str__(self) -> str:
+        line = " ".join(map(quoted, self.argv))
+        return f"{line} > {quoted(self.output_file)}" if self.output_file else line
+
+    def __repr__(self) -> str:
+        return f"<{self}>"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Command) and self.argv == other.argv
+
+    def __hash__(self) -> int:
+        return hash(tuple(self.argv))
+
+
+class EngineCommand(Command):
+    """A command line of `raft-engine`, which is typed on the machine of a node."""
+
+    program = "raft-engine"
+
+
+def _words(options: Mapping[str, object]) -> list[str]:
+    words = []
+    for name, given in options.items():
+        flag = f"-{name}" if len(name) == 1 else f"--{name.rstrip('_').replace('_', '-')}"
+        for value in given if isinstance(given, list) else [given]:
+            if value is not None and value is not False:
+                words += [flag] if value is True else [flag, str(value)]
+    return words
+
+
+class Step(NamedTuple):
+    """One line of advice: a sentence, a command, or a command with the words that introduce it."""
+
+    text: str
+    command: Command | None = None
+
+    def __str__(self) -> str:
+        return ": ".join(filter(None, (self.text, str(self.command or ""))))
+
+
+class Advice:
+    """Steps in the order in which to try them, the likeliest first. Advice without steps is false.
+
+    Args:
+        parts: A sentence directly before a `Command` introduces that command, and is printed with a
+            colon on the same line. Any other sentence or command is a step of its own. The steps of
+            another `Advice` are taken over unchanged. Empty parts are left out.
+    """
+
+    __slots__ = ("steps",)
+
+    def __init__(self, *parts: Hint | Step | None) -> None:
+        steps: list[Step] = []
+        for before, part in zip((None, *parts), parts, strict=False):
+            if isinstance(part, Command):
+                steps.append(Step(steps.pop().text if before and isinstance(before, str) else "", part))
+            elif isinstance(part, Advice):
+                steps += part.steps
+            elif part:
+                steps.append(Step(part) if isinstance(part, str) else part)
+        self.steps: tuple[Step, ...] = tuple(steps)
+
+    @property
+    def commands(self) -> list[Command]:
+        return [step.command for step in self.steps if step.command is not None]
+
+    def under(self, condition: str) -> Advice:
+        """Return the advice with words before its first step, such as "once there is a quorum"."""
+        first = [Step(": ".join(filter(None, (condition, step.text))), step.command) for step in self.steps[:1]]
+        return Advice(*first, *self.steps[1:])
+
+    def with_commands(self, change: Callable[[Command], Command]) -> Advice:
+        """Return the advice with each command replaced by `change(command)`."""
+        return Advice(*(Step(text, command and change(command)) for text, command in self.steps))
+
+    def __str__(self) -> str:
+        """Return all steps on one line, as JSON has them. Only `Output` adds the options of the cluster."""
+        return "; ".join(map(str, self.steps))
+
+    def __repr__(self) -> str:
+        return f"Advice({str(self)!r})"
+
+    def __bool__(self) -> bool:
+        return bool(self.steps)
+
+    def __contains__(self, text: str) -> bool:
+        return text in str(self)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Advice) and self.steps == other.steps
+
+    def __hash__(self) -> int:
+        return hash(self.steps)
+
+
+Hint: TypeAlias = Advice | Command | str
+"""What is accepted as advice. A string is a sentence, and never contains a command of ours."""
+
+
+class Labelled(NamedTuple):
+    """Advice in a view, after a label such as `"  undo:  "`. Further steps are aligned below the first."""
+
+    label: str
+    hint: Hint
+
+
+def see(path: str, *arguments: object, **options: object) -> Advice:
+    """Return the advice to look at the output of a command."""
+    return Advice("see", Command(path, *arguments, **options))
+
+
+NO_ADVICE: Final = Advice()

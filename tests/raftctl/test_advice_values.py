@@ -1,0 +1,107 @@
+"""Is advice printed in steps, with commands that reach the cluster that was asked?"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftctl.advice import URL, Advice, Command, EngineCommand, Labelled, see
+from raftctl.config.settings import Flags, OutputFormat, Settings
+from raftctl.errors import CtlError
+from raftctl.output.folding import folded_step
+from raftctl.output.render import Output
+
+REPLACE = Advice("start its process", "if its machine is gone", Command("replace-node", 3, with_=URL))
+
+
+def output_with(**flags):
+    return Output(Settings(Flags(**flags)))
+
+
+@pytest.mark.parametrize(
+    ("command", "line"),
+    [
+        (Command("rejoin-node", 3, blank=True, driver=None, yes=False), "raftctl rejoin-node 3 --blank"),
+        (Command("purge-log", upto=0, o="json"), "raftctl purge-log --upto 0 -o json"),
+        (Command("rolling-restart", only=[1, 2]), "raftctl rolling-restart --only 1 --only 2"),
+        (Command("kv get", "-a b", consistency="stale"), "raftctl kv get --consistency stale -- '-a b'"),
+        (Command("backup verify", "-", record=True), "raftctl backup verify - --record"),
+        (Command("kv get", "a\x1b"), r"raftctl kv get $'a\x1b'"),
+        (EngineCommand("inspect", "d", o="json").into("n 1.json"), "raft-engine inspect d -o json > 'n 1.json'"),
+    ],
+)
+def test_a_command_is_written_as_it_is_typed(command, line):
+    assert str(command) == line
+
+
+@given(st.text().filter(str.isprintable), st.text().filter(str.isprintable))
+def test_the_line_and_the_argument_list_agree(key, prefix):
+    command = Command("kv delete", key, prefix=prefix)
+    assert shlex.split(str(command)) == command.argv
+
+
+def test_only_a_sentence_directly_before_a_command_introduces_it():
+    advice = Advice(Advice("wait"), Command("status"), "", Command("doctor"), "first", None, see("nodes"))
+    assert str(advice) == "wait; raftctl status; raftctl doctor; first; see: raftctl nodes"
+
+
+def test_an_error_has_one_step_on_each_line(capsys):
+    output_with(context="prod").error(CtlError("unreachable", "node 3 does not answer", hint=REPLACE))
+    assert capsys.readouterr().err.splitlines()[1:] == [
+        "hint: start its process",
+        "      if its machine is gone: raftctl -c prod replace-node 3 --with URL",
+    ]
+
+
+def test_json_has_the_text_and_the_argument_lists(capsys):
+    output = output_with(context="prod", output=OutputFormat.JSON)
+    output.error(CtlError("unreachable", "node 3 does not answer", hint=REPLACE))
+    error = json.loads(capsys.readouterr().err)
+    assert error["hint"] == "start its process; if its machine is gone: raftctl -c prod replace-node 3 --with URL"
+    assert error["hint_commands"] == [["raftctl", "-c", "prod", "replace-node", "3", "--with", "URL"]]
+
+
+def test_advice_in_a_result_gains_its_argument_lists(cluster, capsys):
+    output_with(context="demo", output=OutputFormat.JSON).show("plan", {"items": [{"steps": ["wait", see("status")]}]}, [])
+    assert json.loads(capsys.readouterr().out)["data"]["items"] == [
+        {"steps": ["wait", "see: raftctl -c demo status"], "steps_commands": [["raftctl", "-c", "demo", "status"]]}
+    ]
+
+
+def test_steps_in_a_view_are_aligned_after_their_label(capsys):
+    output_with().show("plan", {}, [Labelled("  undo: ", Advice("wait", see("status")))])
+    assert capsys.readouterr().out == "  undo: wait\n        see: raftctl status\n"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [Command("context use", "demo"), Command("status", c="other"), Command("drain", help=True), EngineCommand("inspect")],
+)
+def test_a_command_that_needs_no_cluster_gets_no_options(command):
+    assert output_with(context="prod").aim(command).commands == [command]
+
+
+def test_an_endpoint_comes_with_its_credentials():
+    [command] = output_with(endpoint=["http://127.0.0.1:1"], token_file=Path("my token")).aim(Command("status")).commands
+    assert command.argv == ["raftctl", "-e", "http://127.0.0.1:1", "--token-file", "my token", "status"]
+
+
+def test_an_invalid_endpoint_is_not_repeated():
+    assert str(output_with(endpoint=["http://me:secret@127.0.0.1:1"]).aim(Command("status"))) == "raftctl status"
+
+
+def test_the_marks_of_a_command_survive_its_options():
+    [command] = output_with(context="prod").aim(Command("rejoin-node", 3).automatic().with_options(yes=True)).commands
+    assert command.is_automatic
+
+
+@pytest.mark.parametrize("width", range(20, 90, 7))
+def test_a_command_is_never_broken(width):
+    lines = folded_step("hint: if its machine is gone for good: ", "raftctl replace-node 3 --with URL", width, "    ")
+    assert "raftctl replace-node 3 --with URL" in lines
+    assert all(len(line) <= width or line.startswith("raftctl") for line in lines.splitlines())
