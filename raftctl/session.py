@@ -16,7 +16,6 @@ from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.etcd.connecting import connect
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import node_named
-from raftctl.client.etcd.verbs import check_supported
 from raftctl.client.http import Http, is_plain, no_node_answers
 from raftctl.client.http_types import Tls
 from raftctl.client.interface import ClusterClient
@@ -24,6 +23,7 @@ from raftctl.client.tls import ending, speak_no_tls
 from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
+from raftctl.command_table import COMMANDS, instead_on_etcd
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.file import ConfigFile
 from raftctl.config.node_number import node_number
@@ -62,8 +62,8 @@ class Session:
         self.output = Output(self.settings)
         self.changes = UnconfirmedChanges(self._has_acted)
         self.exit_code = ExitCode.DONE
-        self.command = ""
-        """Module and function of the command, as `status.nodes`."""
+        self.command = "status"
+        """The name of the command in the table of commands, such as `member add`."""
         self.explains = False
         self.warns_of_credentials = True
         """Whether secrets that others can read, and certificates that end, are warnings; `doctor`
@@ -175,13 +175,16 @@ class Session:
         return HttpClusterClient(http, endpoints, identity)
 
     def _client_of_etcd(self, endpoints: Sequence[str], tls: Tls | None) -> ClusterClient:
-        check_supported(self.command)
+        row = COMMANDS[self.command]
+        if row.etcd is None or row.instead:
+            raise CtlError("not_supported", f"{self.command} does not work on etcd", hint=instead_on_etcd(self.command))
         settings = self.settings
         tls = tls or Tls(settings.cacert, settings.cert, settings.key, always=settings.always_tls, direct=True)
         if self.warns_of_credentials:
             self._warn_of_credentials(tls)
-        needs_quota = self.command in {"doctor.doctor", "etcd.clear_alarms", "status.status"}
-        return connect(settings, endpoints, tls, deadline=self.deadline, changes=self.changes, needs_quota=needs_quota)
+        return connect(
+            settings, endpoints, tls, deadline=self.deadline, changes=self.changes, needs_quota=row.etcd.reads_quota
+        )
 
     def _warn_of_credentials(self, tls: Tls) -> None:
         self.warns_of_credentials = False  # once, however many clients there are
@@ -303,12 +306,14 @@ class Invocation:
         """Take parsed options; later ones take precedence."""
         self.session = Session(flags.over(self.session.flags))
 
-    def call(self, function: Callable[..., None], values: Mapping[str, Any]) -> None:
-        """Run the command."""
+    def call(self, path: str, function: Callable[..., None], values: Mapping[str, Any]) -> None:
+        """Run the command that has the name `path` in the table of commands."""
         self.session.settings.check()
         self.session.timeout_meaning = timeout_meaning_of(function)
-        self.session.command = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
-        self.session.output.shows_users_text = self.session.command.startswith(SHOW_USERS_TEXT)
+        self.session.command = path.removeprefix("explain ").removeprefix("trigger ")
+        if path.startswith("explain "):
+            self.session.only_explain()
+        self.session.output.shows_users_text = COMMANDS[path].function.startswith(SHOW_USERS_TEXT)
         signals.allow_interrupts()
         session = self.session
 

@@ -14,9 +14,9 @@ import typer
 
 from raft_engine.commands.program import make_parser
 from raftctl.cli.app import whole_tree
-from raftctl.cli.command_table import PANELS
-from raftctl.cli.help_texts import EXAMPLES, EXIT_CODES
+from raftctl.cli.exit_codes import EXIT_CODES
 from raftctl.cli.reference import arguments_of, options_of
+from raftctl.command_table import PANELS, example_of
 from raftctl.commands.options import GLOBAL_PANEL
 
 FOLDER: Final = Path("deploy/man")
@@ -76,7 +76,7 @@ def _commands(name: str, command: Any, context: Any) -> Iterator[str]:
         usage = " ".join(command.collect_usage_pieces(own))
         yield from [f".SS {_plain(f'raftctl {name} {usage}')}", _plain(command.help)]
         yield from _entries([*arguments_of(command, own), *options_of(command, own, None)])
-        yield from [".PP", "Example:", ".PP", ".nf", f".RS 4\n{_plain(EXAMPLES[name])}\n.RE", ".fi"]
+        yield from [".PP", "Example:", ".PP", ".nf", f".RS 4\n{_plain(example_of(name))}\n.RE", ".fi"]
     for sub, subcommand in getattr(command, "commands", {}).items():
         if name != "trigger":
             yield from _commands(f"{name} {sub}", subcommand, context)

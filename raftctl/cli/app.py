@@ -9,9 +9,9 @@ from typing import Annotated, Any, Final, cast
 import typer
 import typer.main
 
-from raftctl.cli.command_table import COMMANDS, panel_of, subcommands
 from raftctl.cli.help import Command, Group, command_help, topic_page
 from raftctl.cli.reference import reference
+from raftctl.command_table import COMMANDS, panel_of, subcommands
 from raftctl.commands.options import NODE_OPTION, flags_only, with_session
 from raftctl.commands.version import version as print_version
 from raftctl.config.settings import Flags
@@ -82,9 +82,7 @@ def _build(path: str) -> Any:
     function = _help if path == "help" else None
     if COMMANDS[path].function:
         module, _, name = COMMANDS[path].function.partition(".")
-        function = with_session(
-            getattr(importlib.import_module(f"raftctl.commands.{module}"), name), is_group=bool(subcommands(path))
-        )
+        function = with_session(getattr(importlib.import_module(f"raftctl.commands.{module}"), name), path)
     if function is None or subcommands(path):
         return _group(path, function)
     app = _typer()
@@ -115,7 +113,7 @@ def _callback(typer_context: typer.Context, flags: Flags, version: bool) -> None
     run: Invocation = typer_context.find_root().obj
     run.begin(flags)
     if version:
-        run.call(print_version, {})
+        run.call("version", print_version, {})
         raise typer.Exit
     if typer_context.invoked_subcommand is None:
         typer.echo(typer_context.get_help())

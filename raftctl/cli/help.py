@@ -12,11 +12,22 @@ from typing import Any, Final
 
 from typer.core import TyperCommand, TyperGroup, TyperOption
 
-from raftctl.cli.command_table import COMMANDS, PANELS, Listed, panel_of, subcommands
-from raftctl.cli.etcd_help import Page, is_for_etcd, page_of, refusal_of, works
-from raftctl.cli.help_texts import EXAMPLES, EXIT_CODES
+from raftctl.cli.exit_codes import EXIT_CODES
+from raftctl.command_table import (
+    COMMANDS,
+    PANELS,
+    Listed,
+    Works,
+    example_of,
+    instead_on_etcd,
+    panel_of,
+    subcommands,
+    works_on_etcd,
+)
 from raftctl.commands.options import GLOBAL_PANEL, TIMEOUT_NAME
+from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.deadline import TimeoutMeaning
+from raftctl.errors import CtlError
 from raftctl.output.folding import folded
 from raftctl.session import Invocation
 
@@ -47,9 +58,9 @@ class Command(TyperCommand):
         return super().parse_args(ctx, args)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        page = _page(ctx)
+        metavars = _page(ctx).metavars
         pieces = [_as_typed(piece) for piece in super().collect_usage_pieces(ctx)]
-        return [page.metavars.get(piece, piece) for piece in pieces] if page else pieces
+        return [metavars.get(piece, piece) for piece in pieces]
 
     def format_help_text(self, ctx: Any, formatter: Any) -> None:
         if not _write_text(ctx, formatter):
@@ -125,7 +136,7 @@ def _path(ctx: Any) -> str:
 def _listed(ctx: Any, *ways: Listed) -> dict[str, str]:
     """Return the paths, by name, of a group's commands that are listed in one of these ways."""
     is_etcd = _is_for_etcd(ctx)
-    paths = [one for one in subcommands(_path(ctx)) if COMMANDS[one].listed in ways and (not is_etcd or works(one))]
+    paths = [one for one in subcommands(_path(ctx)) if COMMANDS[one].listed in ways and (not is_etcd or works_on_etcd(one))]
     return {one.rpartition(" ")[2]: one for one in paths}
 
 
@@ -134,25 +145,33 @@ def _is_for_etcd(ctx: Any) -> bool:
     if not isinstance(ctx.find_root().obj, Invocation):  # the documentation is for our own engine
         return False
     words = ctx.meta.get(_WORDS, ())
-    return is_for_etcd(*(_values_of(names, words) for names in (("--engine",), ("--context", "-c"), ("--endpoint", "-e"))))
+    engine, context = _values_of(("--engine",), words), _values_of(("--context", "-c"), words)
+    try:
+        flags = Flags(
+            engine=Engine(engine[-1].lower()) if engine else None,
+            context=context[-1] if context else None,
+            endpoint=_values_of(("--endpoint", "-e"), words),
+        )
+        return Settings(flags).engine is Engine.ETCD
+    except (CtlError, ValueError):
+        return False
 
 
-def _page(ctx: Any) -> Page | None:
-    """Return what the help says on etcd, None if it says the same."""
-    return page_of(_path(ctx)) if _is_for_etcd(ctx) else None
+def _page(ctx: Any) -> Works:
+    """Return what the help says differently on etcd; nothing for our own engine."""
+    return (COMMANDS[_path(ctx)].etcd if _path(ctx) and _is_for_etcd(ctx) else None) or Works()
 
 
 def _short_help(path: str, command: Any, *, is_etcd: bool) -> str:
-    page = page_of(path) if is_etcd else None
-    return page.text.partition("\n")[0] if page else str(command.get_short_help_str())
+    page = COMMANDS[path].etcd if is_etcd else None
+    return page.text.partition("\n")[0] if page and page.text else str(command.get_short_help_str())
 
 
 def _write_text(ctx: Any, formatter: Any) -> bool:
     """Write the description of a command on etcd; return whether it has one of its own."""
-    page = _page(ctx)
-    text = page.text if page is not None else ""
-    if _is_for_etcd(ctx) and not works(_path(ctx)):
-        text = refusal_of(_path(ctx))
+    path, text = _path(ctx), _page(ctx).text
+    if _is_for_etcd(ctx) and not works_on_etcd(path):
+        text = f"{path} does not work on etcd. Instead: {instead_on_etcd(path)!s}"
     if text:
         formatter.write_paragraph()
         with formatter.indentation():
@@ -178,7 +197,7 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
         left, text = _TYPE.sub("", record[0]), record[1]
         if text.startswith(_ETCD_ONLY) and not _is_for_etcd(ctx):
             continue
-        if page is not None and parameter.name in page.options:
+        if parameter.name in page.options:
             message = page.options[parameter.name]
             if message is None:
                 continue
@@ -211,9 +230,9 @@ def _write_section(formatter: Any, title: str, rows: Rows) -> None:
 
 
 def _write_footer(ctx: Any, formatter: Any) -> None:
-    path, page = _path(ctx), _page(ctx)
-    example = f"raftctl {page.example}" if page is not None and page.example else EXAMPLES.get(path)
-    lines = [f"Example: {example}"] if example is not None else []
+    path = _path(ctx)
+    example = example_of(path, on_etcd=_is_for_etcd(ctx))
+    lines = [f"Example: {example}"] if example else []
     if path:
         lines.append("Common options (-c, -e, -o, --yes, --dry-run, …): raftctl help options")
     else:

@@ -14,8 +14,8 @@ import typer
 from raftctl import signals
 from raftctl.cli import completion
 from raftctl.cli.app import root
-from raftctl.cli.command_table import COMMANDS
 from raftctl.cli.other_tools import EQUIVALENTS
+from raftctl.command_table import COMMANDS
 from raftctl.config.settings import Flags, OutputFormat
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams

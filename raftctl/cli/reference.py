@@ -7,8 +7,8 @@ from typing import Any
 
 import typer
 
-from raftctl.cli.command_table import PANELS
-from raftctl.cli.help_texts import EXAMPLES, EXIT_CODES
+from raftctl.cli.exit_codes import EXIT_CODES
+from raftctl.command_table import PANELS, example_of
 from raftctl.commands.options import GLOBAL_PANEL, TIMEOUT_NAME
 from raftctl.deadline import TimeoutMeaning
 from raftctl.output.document import FORMER_NAMES
@@ -56,7 +56,7 @@ def _explain(command: Any) -> Iterator[str]:
     ]
     yield from ["### explain", "", command.help, "", "    raftctl explain ACTION [the action's options]", ""]
     yield from [f"Actions: {', '.join(f'`{action}`' for action in actions)}.", ""]
-    yield from ["```console", f"$ {EXAMPLES['explain']}", "```", ""]
+    yield from ["```console", f"$ {example_of('explain')}", "```", ""]
 
 
 def _common(root: Any, context: Any) -> Iterator[str]:
@@ -93,7 +93,7 @@ def _command(name: str, command: Any, context: Any) -> Iterator[str]:
     times = [record for record in options_of(command, own, GLOBAL_PANEL) if record[0].startswith(f"--{TIMEOUT_NAME} ")]
     parts = [record for record in times if record[1] not in {TimeoutMeaning().help, TimeoutMeaning(None).help}]
     yield from _table([*arguments_of(command, own), *options_of(command, own, None), *parts])
-    yield from ["```console", f"$ {EXAMPLES[name]}", "```", ""]
+    yield from ["```console", f"$ {example_of(name)}", "```", ""]
 
 
 def arguments_of(command: Any, context: Any) -> list[tuple[str, str]]:

@@ -17,6 +17,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from raft_engine.common.quantities import whole_number
+from raftctl.command_table import subcommands
 from raftctl.commands.completers import complete_contexts, complete_nodes, complete_runs
 from raftctl.config.settings import ColorChoice, Engine, Flags, OutputFormat
 from raftctl.deadline import timeout_meaning_of
@@ -188,8 +189,8 @@ def flags_only(function: Callable[[typer.Context, Flags, bool], None]) -> Callab
     return _with_signature(callback, [_CONTEXT, _VERSION, *_COMMON], function)
 
 
-def with_session(function: Callable[..., None], *, is_group: bool = False) -> Callable[..., None]:
-    """Return `function(session, …)` as a command with its own options and the common ones.
+def with_session(function: Callable[..., None], path: str) -> Callable[..., None]:
+    """Return `function(session, …)` as the command `path`, with its own options and the common ones.
 
     As the callback of a group it only takes the common options when a command of the group follows.
     """
@@ -203,7 +204,7 @@ def with_session(function: Callable[..., None], *, is_group: bool = False) -> Ca
         if other and other != options[nodes[0].name]:
             raise usage("the node is named twice", "name it once: as NODE, or with --node")
         if typer_context.invoked_subcommand is None:
-            run.call(function, options)
+            run.call(path, function, options)
             return
         given = [name for name in options if str(typer_context.get_parameter_source(name)).endswith("COMMANDLINE")]
         if given:
@@ -217,7 +218,7 @@ def with_session(function: Callable[..., None], *, is_group: bool = False) -> Ca
     nodes = [one for one in own if one.annotation.__metadata__[0].autocompletion is complete_nodes]
     own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own]
     if len(nodes) == 1:
-        own += _other_form(nodes[0], may_be_argument=not is_group and not any(map(_is_argument, own)))
+        own += _other_form(nodes[0], may_be_argument=not subcommands(path) and not any(map(_is_argument, own)))
     return _with_signature(command, [_CONTEXT, *own, *_common_of(function)], function)
 
 

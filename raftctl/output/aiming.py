@@ -9,6 +9,7 @@ import re
 from typing import Any, Final
 
 from raftctl.advice import Command, EngineCommand
+from raftctl.command_table import reaches_cluster
 from raftctl.config.settings import Settings
 from raftctl.errors import CtlError
 from raftctl.text import for_shell
@@ -30,8 +31,7 @@ _ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "pass
 
 def on_cluster(command: Command, settings: Settings) -> Command:
     """Return a command that reaches the same cluster as the command that recommends it."""
-    is_local = any(f"{command.path} ".startswith(f"{one} ") for one in LOCAL)
-    if is_local or isinstance(command, EngineCommand) or {"c", "help"} & {*command.options}:
+    if not reaches_cluster(command.path) or isinstance(command, EngineCommand) or {"c", "help"} & {*command.options}:
         return command
     return command.on_cluster({name.lstrip("-").replace("-", "_"): value for name, value in _typed(settings)})
 

@@ -8,7 +8,7 @@ import json
 import shlex
 from pathlib import Path
 
-from raftctl.cli.command_table import COMMANDS
+from raftctl.command_table import COMMANDS
 from tests.operator.network import network
 from tests.operator.promises import ANY, promise_of
 from tests.operator.terminal import TREE, Terminal

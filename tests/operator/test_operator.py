@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftctl.cli.command_table import COMMANDS
+from raftctl.command_table import COMMANDS
 from tests.operator.drawing import DRAWS, IN_PROCEDURES, NOT_SIMULATED
 from tests.operator.known_faults import FAULTS
 from tests.simulation.mutants import fits

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 
 from raftctl.cli.app import whole_tree
-from raftctl.cli.command_table import COMMANDS
+from raftctl.command_table import COMMANDS
 from raftctl.commands.options import COMMON_NAMES
 
 ROOT = whole_tree()

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftctl.cli.command_table import COMMANDS
+from raftctl.command_table import COMMANDS
 from raftctl.config.settings import Flags, Settings
 from raftctl.output.aiming import LOCAL, aimed
 from tests.raftctl.fake_cluster import problem, url

@@ -9,8 +9,8 @@ import sys
 
 import pytest
 
-from raftctl.cli.command_table import COMMANDS, subcommands
 from raftctl.cli.other_tools import EQUIVALENTS
+from raftctl.command_table import COMMANDS, subcommands
 from raftctl.session import Invocation
 from tests.raftctl.declared import LEAVES, command, is_node, option_name, parameters
 
@@ -71,7 +71,7 @@ def test_an_unreadable_file_is_no_usage_error(cluster, raftctl, monkeypatch, tmp
 )
 def test_every_command_takes_its_node_in_the_same_ways(raftctl, monkeypatch, path):
     calls = []
-    monkeypatch.setattr(Invocation, "call", lambda _self, _function, values: calls.append(values))
+    monkeypatch.setattr(Invocation, "call", lambda _self, _path, _function, values: calls.append(values))
     node = next(filter(is_node, parameters(path)))
     others = [one for one in parameters(path) if one is not node]
     line = [path, *(word for one in others if one.required for word in (*option_name(one), "7"))]

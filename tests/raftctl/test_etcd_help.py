@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftctl.cli.command_table import COMMANDS
-from raftctl.cli.etcd_help import PAGES, page_of, works
-from raftctl.client.etcd.verbs import SUPPORTED
+from raftctl.command_table import COMMANDS, works_on_etcd
 from tests.raftctl.declared import is_node, parameters
 
 PAGE = Path(__file__).parents[2] / "docs" / "etcd.md"
@@ -47,7 +45,7 @@ def test_every_documented_command_is_found_without_the_page(raftctl):
 def test_what_does_not_work_is_not_listed_and_says_what_helps(raftctl):
     listed = raftctl("--engine etcd --help").out
     for command in ("elect", "purge-log", "kv", "runtime-config", "dev"):
-        assert not works(command)
+        assert not works_on_etcd(command)
         assert not re.search(rf"^  {command} ", listed, re.MULTILINE)
     assert "Instead: name the next leader" in raftctl("--engine etcd elect --help").out
     assert "Instead: etcdctl get" in raftctl("--engine etcd kv --help").out
@@ -61,18 +59,16 @@ def test_arguments_and_examples_are_those_of_etcd(raftctl):
     assert "ID=RAFT,URL" in raftctl("member add --help").out
 
 
-@pytest.mark.parametrize("path", PAGES)
+@pytest.mark.parametrize("path", [path for path, row in COMMANDS.items() if row.etcd and row.etcd.options])
 def test_a_page_names_parameters_that_exist(path):
-    assert {*PAGES[path].options} <= {parameter.name for parameter in parameters(path)}
-    assert works(path)
+    assert {*COMMANDS[path].etcd.options} <= {parameter.name for parameter in parameters(path)}
+    assert works_on_etcd(path)
 
 
 def test_every_command_that_takes_a_node_names_it_as_etcd_does():
     for path, entry in COMMANDS.items():
-        if entry.function in SUPPORTED:
-            nodes = [parameter.name for parameter in parameters(path) if is_node(parameter)]
-            page = page_of(path)
-            assert not nodes or (page is not None and {*nodes} <= {*page.options}), path
+        if entry.function and entry.etcd and not entry.instead:
+            assert {parameter.name for parameter in parameters(path) if is_node(parameter)} <= {*entry.etcd.options}, path
 
 
 @pytest.mark.parametrize("columns", ["60", "80", "200"])

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from raftctl.cli.command_table import COMMANDS
+from raftctl.command_table import COMMANDS
 from tests.raftctl.declared import LEAVES, is_node, option_name, parameters
 from tests.raftctl.fake_cluster import REFUSED, log_id
 from tests.raftctl.test_output_lost import Broken

@@ -1,0 +1,27 @@
+"""What help and the command reference say about each exit code."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftctl.errors import ExitCode
+
+EXIT_CODES: Final = {
+    ExitCode.DONE: "done, and the effect was observed",
+    ExitCode.BUG: "bug in raftctl, or the output cannot be written",
+    ExitCode.USAGE: "wrong command line, or a confirmation is missing",
+    ExitCode.CONFIG: "wrong configuration",
+    ExitCode.UNREACHABLE: "no node answers",
+    ExitCode.REFUSED: "refused by a rule; nothing was changed",
+    ExitCode.CONFLICT: "conflict: the cluster changed meanwhile, or another run holds the lock; nothing was changed",
+    ExitCode.NOT_OBSERVED: "the effect was not observed, mostly because of `--timeout`; it may still happen",
+    ExitCode.UNDONE: "a runbook failed and was undone",
+    ExitCode.ATTENTION: "a runbook failed and needs attention",
+    ExitCode.DEGRADED: "degraded",
+    ExitCode.NO_QUORUM: "no quorum, or no leader",
+    ExitCode.AUTH: "not authorised",
+    ExitCode.NOT_FOUND: "no such node, key or run",
+    ExitCode.MISMATCH: "data is damaged, or differs where it must be equal",
+    ExitCode.DECLINED: "you declined",
+    ExitCode.INTERRUPTED: "interrupted; a runbook is undone first, for other changes the message says whether they may have been carried out",
+}

@@ -1,0 +1,472 @@
+"""The one table of commands, in the order of the help. A new command gets one row here.
+
+Help, the reference, `explain`, the refusal on etcd, the options that a recommended command repeats and
+the check of advice all read that row. The table imports no command, so `raftctl --help` stays quick.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from raftctl.advice import FILE, NODE, Advice, Command, Hint, N, Placeholder
+
+
+class Listed(enum.Enum):
+    """How a command appears in the help of its group. All commands work, complete, and are in the
+    reference. `raftctl --help` has at most 36 lines.
+    """
+
+    WITH_SUMMARY = enum.auto()
+    BY_NAME = enum.auto()
+    ON_ETCD = enum.auto()
+    NEVER = enum.auto()
+    """Another command does the same."""
+
+
+class Needs(enum.Flag):
+    """The rules that would refuse a command. `checks/advice.py` applies them to recommended commands."""
+
+    NOTHING = 0
+    LEADER = enum.auto()
+    SETTLED = enum.auto()
+    """No change of members is under way."""
+    LOCK = enum.auto()
+    """No runbook is running."""
+    REJOIN = enum.auto()
+    DEFRAGMENT = enum.auto()
+
+
+class Works(NamedTuple):
+    """A command works on etcd. The fields say what differs there.
+
+    Attributes:
+        text: Replaces the description. Its first line is the summary.
+        example: Replaces the example.
+        options: Replaces the help of parameters, by their names in Python. None hides a parameter.
+        metavars: Replaces the words that stand for values.
+        reads_quota: The command needs the quota of each member, which may cost a further request.
+    """
+
+    text: str = ""
+    example: str = ""
+    options: Mapping[str, str | None] = {}
+    metavars: Mapping[str, str] = {}
+    reads_quota: bool = False
+
+
+class Entry(NamedTuple):
+    """A command, or a group of commands.
+
+    Attributes:
+        function: `module.function` in `raftctl.commands`; empty for a mere group.
+        summary: The line in the list of commands. Groups need it, and so do top-level commands, for
+            which it repeats the first line of the docstring.
+        listed: How the help of its group shows the command.
+        default: The command of a group that is meant if the next word names none.
+        example: The arguments of the example in the help.
+        is_local: The command, or every command of the group, reaches no cluster or names its context
+            itself. Advice then does not repeat `-c` or `-e`.
+        explains: `raftctl explain` offers the command.
+        needs: The rules that would refuse the command.
+        etcd: None if the command is refused on etcd.
+        instead: What helps on etcd in place of the command, or of the refused commands of the group.
+    """
+
+    function: str = ""
+    summary: str = ""
+    listed: Listed = Listed.WITH_SUMMARY
+    default: str = ""
+    example: str = ""
+    is_local: bool = False
+    explains: bool = False
+    needs: Needs = Needs.NOTHING
+    etcd: Works | None = None
+    instead: Hint = ""
+
+
+_NODE: Final = "Name, number or id of the member."
+_DRIVER: Final = "How to stop and start a member: kubeadm, command, local or manual. Default: from the context."
+_MEMBER: Final = {"URL": "NAME=PEER-URL", "HOST...": "NAME=PEER-URL"}
+_COMPACT: Final = Advice(
+    "etcd purges its log itself, see its option --snapshot-count",
+    "for old revisions",
+    Command("compact", upto=Placeholder("REVISION")),
+)
+_OF_SNAPSHOTS: Final = Advice(
+    "to check a snapshot", Command("backup verify", FILE), "to restore it", Command("backup restore", FILE)
+)
+
+# fmt: off
+_MAIN: Final = {
+    "trigger": Entry(
+        summary="Start an election, a snapshot or a transfer of leadership.",
+        etcd=Works("Transfer leadership, or check the leader's quorum."),
+    ),
+    "purge-log": Entry(
+        "trigger.purge_log", "Delete log entries that a snapshot covers.", example="--upto 1200 --all --yes", explains=True,
+        instead=_COMPACT,
+    ),
+    "rejoin-node": Entry(
+        "rejoin.rejoin_node", "Wipe a node's data and rebuild it from the other nodes.", example="3 --dry-run",
+        explains=True, needs=Needs.REJOIN | Needs.LOCK,
+        etcd=Works(
+            "Rebuild a member that is dead, corrupt or lost its data.\n\nIts old id is removed, its directory emptied, "
+            "and it is added again. At the end the data of all members is compared.",
+            "cp3 --dry-run",
+            options={
+                "node": _NODE, "driver": _DRIVER,
+                "backup": "File for the snapshot taken first; default: next to the journal.", "blank": None,
+            },
+        ),
+    ),
+    "elect": Entry(
+        "trigger.elect", "Make a node start an election.", Listed.NEVER, example="--node 2", explains=True,
+        instead=Advice("name the next leader", Command("transfer-leader", to=N)),
+    ),
+    "heartbeat": Entry(
+        "trigger.heartbeat", "Make the leader send a heartbeat to every member.", Listed.NEVER, explains=True,
+        etcd=Works("Check that the leader still has a quorum, by a linearizable read."),
+    ),
+    "snapshot": Entry(
+        "trigger.snapshot", "Build a snapshot of everything applied so far.", Listed.NEVER, example="--all", explains=True,
+        etcd=Works("Save a snapshot to a file."),
+        instead=Advice("etcd makes its snapshots itself", "to save one to a file", Command("snapshot save", FILE)),
+    ),
+    "snapshot list": Entry("snapshots.list_snapshots"),
+    "snapshot save": Entry(
+        "etcd.save_snapshot", listed=Listed.ON_ETCD, example="/backups/cp.db",
+        etcd=Works(
+            "Save a snapshot to a file and verify it.\n\nIt needs no quorum. To restore a cluster from it: raftctl "
+            "backup restore FILE",
+            options={"node": "Member that makes it; default: the follower that is least behind."},
+        ),
+    ),
+    "transfer-leader": Entry(
+        "trigger.transfer_leader", "Transfer leadership to another voter.", Listed.NEVER, example="--to 2 --yes",
+        explains=True, needs=Needs.LEADER,
+        etcd=Works(
+            "Transfer leadership to another voter.", "--to cp2 --yes",
+            options={"to": "Name, number or id of the new leader; default: the voter that lags least."},
+        ),
+    ),
+    "allow-next-revert": Entry(
+        "trigger.allow_next_revert", "Let a node that lost data rejoin, once.", Listed.NEVER,
+        example="--to 3 --ttl 10m --yes --confirm demo", explains=True, needs=Needs.LEADER,
+        instead=Advice("to rebuild a member that lost its data", Command("rejoin-node", NODE)),
+    ),
+}
+_OBSERVE: Final = {
+    "status": Entry(
+        "status.status", "Show every node, its log position and its problems.", example="-o wide",
+        etcd=Works(reads_quota=True),
+    ),
+    "nodes": Entry(
+        "status.nodes", "List the nodes and their addresses.", Listed.NEVER, example="-o name",
+        etcd=Works("List the members with their addresses; with -o wide also their ids.", "-o wide"),
+    ),
+    "health": Entry("status.health", "Check the health of the cluster.", example="--wait --timeout 2m", etcd=Works()),
+    "doctor": Entry("doctor.doctor", "Find problems, and print the command that fixes each.", etcd=Works(reads_quota=True)),
+    "top": Entry(
+        "top.top", "Show write rate, lag and events, refreshed continuously.", example="--interval 500ms --count 3",
+        etcd=Works(),
+    ),
+    "watch": Entry(
+        "watch.watch", "Show events as they happen.", Listed.BY_NAME, example="--kind leader --for 10s",
+        etcd=Works(
+            "Show changes of leader and term, and alarms, as they happen.\n\nEvery member is asked once a second.",
+            options={"node": "Only this member; default: all.", "kind": "Only leader, term or alarm; repeatable."},
+        ),
+    ),
+    "history": Entry(
+        "history.history", "List elections, changes of members and operators' actions.", Listed.BY_NAME,
+        example="--since 7d --kind election",
+        instead=Advice("etcd keeps its history in the logs of its members", "from now on", Command("watch")),
+    ),
+    "support-bundle": Entry(
+        "support_bundle.support_bundle", "Collect status, doctor, history, settings and metrics in an archive.",
+        Listed.BY_NAME, example="orders.tar.gz", etcd=Works(),
+    ),
+    "verify": Entry(summary="Check that all nodes hold the same data.", listed=Listed.BY_NAME),
+    "verify digest": Entry(
+        "verify.digest",
+        etcd=Works(
+            "Check that all members hold the same data.\n\nCompares etcd's own hash at one revision; every member reads "
+            "its whole store. Exit code: 0 equal, 14 different, 10 a member did not answer.",
+            options={"at": "Revision; default: the present one."},
+        ),
+    ),
+    "explain": Entry(
+        summary="Show what an action would do, without doing it.", listed=Listed.BY_NAME, example="purge-log --upto 1200",
+    ),
+}
+_OPERATE: Final = {
+    "member": Entry(
+        summary="List, add, move, promote, demote or remove members.", etcd=Works("List, add, promote or remove members."),
+    ),
+    "member list": Entry("status.nodes", etcd=Works("List the members with their addresses; with -o wide also their ids.")),
+    "member add": Entry(
+        "member.add", example="10.0.0.4 10.0.0.5 --voter", explains=True, needs=Needs.LEADER | Needs.SETTLED,
+        etcd=Works(
+            "Add a member as a learner.\n\nStart it afterwards, with the options that are printed; then: raftctl member "
+            "promote NODE",
+            "cp4=https://10.0.0.4:2380", options={"member": "Name and peer URL of the new member.", "voter": None},
+            metavars=_MEMBER,
+        ),
+    ),
+    "member set-address": Entry(
+        "member.set_address", example="https://10.0.1.2:9101", needs=Needs.LEADER | Needs.SETTLED,
+        instead="etcdctl member update ID --peer-urls=URL",
+    ),
+    "member promote": Entry(
+        "member.promote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED,
+        etcd=Works("Turn a learner that has caught up into a voter.", "cp4 --yes", options={"node": _NODE}),
+    ),
+    "member demote": Entry(
+        "member.demote", example="4 --yes", explains=True, needs=Needs.LEADER | Needs.SETTLED,
+        instead=Advice(Command("member remove", NODE), "then", Command("member add", Placeholder("NAME=PEER-URL"))),
+    ),
+    "member remove": Entry(
+        "member.remove", example="4 --dry-run", explains=True, needs=Needs.LEADER | Needs.SETTLED,
+        etcd=Works(
+            "Remove a member.\n\nIts data cannot be used again. To rebuild it instead: raftctl rejoin-node NODE",
+            "cp4 --dry-run", options={"node": _NODE},
+        ),
+    ),
+    "replace-node": Entry(
+        "maintenance.replace_node", "Replace a voter, dead or alive, with a new node.",
+        example="3 --with https://10.0.0.4:9101 --dry-run", explains=True, needs=Needs.LOCK,
+        etcd=Works(
+            "Replace a member, dead or alive, with a new one.\n\nYou are asked to start the new one, with the options "
+            "that are printed.",
+            "cp3 --with cp4=https://10.0.0.4:2380 --dry-run",
+            options={"old": _NODE, "new": "Name and peer URL of the new member."}, metavars=_MEMBER,
+        ),
+    ),
+    "rolling-restart": Entry(
+        "maintenance.rolling_restart", "Restart all nodes one at a time, the leader last.", example="--dry-run",
+        explains=True, needs=Needs.LOCK,
+        etcd=Works(
+            "Restart all members one at a time, the leader last.\n\nThe next one is restarted once the previous one is "
+            "back.",
+            "--dry-run", options={"only": "Only this member; repeatable.", "driver": _DRIVER},
+        ),
+    ),
+    "drain": Entry(
+        "maintenance.drain", "Move leadership off a node, and keep it from campaigning.", example="3 --dry-run",
+        explains=True, needs=Needs.LEADER | Needs.LOCK,
+        etcd=Works(
+            "Move leadership off a member.\n\nNothing keeps it from leading again, so stop it soon.", "cp3 --yes",
+            options={"node": _NODE, "undo": None},
+        ),
+    ),
+    "kv": Entry(
+        summary="Read and write the bundled key-value store.", instead="etcdctl get, put and del, also with --prefix",
+    ),
+    "kv get": Entry("kv.get", example="greeting"),
+    "kv put": Entry("kv.put", example="greeting hello"),
+    "kv delete": Entry("kv_bulk.delete", example="greeting"),
+    "kv list": Entry("kv.list_keys", example="config/"),
+    "kv export": Entry("kv_bulk.export", example="config/ --to config.jsonl"),
+    "kv import": Entry("kv_bulk.import_keys", example="config.jsonl --dry-run"),
+    "backup": Entry(
+        summary="Save, verify, read and restore backups.", etcd=Works("Save, verify and restore snapshots."),
+        instead=_OF_SNAPSHOTS,
+    ),
+    "backup save": Entry(
+        "backup.save", example="/backup/orders/ --keep 7 --keep-within 14d",
+        etcd=Works(
+            "Save a snapshot, verify it, and record it in the cluster.\n\nWithout a quorum it saves what one member has.",
+            "/backups/ --keep 7",
+            options={"node": "Member that makes it; default: the follower that is least behind.", "stale": None},
+        ),
+    ),
+    "backup verify": Entry(
+        "backup.verify", example="orders-20261218T140007Z-18204.raftbackup", is_local=True,
+        etcd=Works(
+            "Check the hash of a snapshot. Needs no cluster.\n\nExit code: 0 intact, 14 damaged.", "/backups/cp.db",
+            options={"record": None},
+        ),
+    ),
+    "backup list": Entry("backup.list_keys", example="orders-20261218T140007Z-18204.raftbackup config/", is_local=True),
+    "backup get": Entry("backup.get", example="orders-20261218T140007Z-18204.raftbackup greeting", is_local=True),
+    "backup status": Entry("backup.status", example="--max-age 26h", etcd=Works()),
+    "backup restore-keys": Entry("backup_restore_keys.restore_keys", example="orders.raftbackup --prefix config/"),
+    "backup restore": Entry(
+        "backup_restore.restore", example="orders.raftbackup --member https://10.0.0.1:9101",
+        etcd=Works(
+            "Restore all members from one snapshot, or from the survivor of a lost quorum.\n\nIt needs etcdutl on this "
+            "machine. The revision is bumped and marked as compacted, so that no client trusts its cache. Old data is "
+            "set aside. For machines that no driver reaches, it prints the commands and waits.",
+            "/backups/cp.db --dry-run",
+            options={
+                "file": "Snapshot, or a copy of a member's database.",
+                "member": "Restore only these; repeatable. At a new place: NAME=PEER-URL,CLIENT-URL.",
+                "from_survivor": "Without a quorum: restore the data of the best member that answers.", "driver": _DRIVER,
+                "etcdutl": "The program; default: that on PATH.",
+                "bump_revision": "Add this to the highest known revision; default: 1000000000.",
+            },
+            metavars={"URL": "NAME"},
+        ),
+    ),
+    "recover": Entry(summary="Recover a cluster that lost its majority."),
+    "recover plan": Entry("recover.plan", example="n1.json --lost 2=fire --lost 3=fire --to plan.json"),
+    "recover finish": Entry("recover.finish", example="plan.json --add https://10.0.0.2:9101"),
+    "runs": Entry(summary="List, resume or undo runs of runbooks."),
+    "runs list": Entry("runs.list_runs", is_local=True, etcd=Works()),
+    "runs show": Entry("runs.show", example="20261124T141030Z-rejoin-node-3-1d2d", is_local=True, etcd=Works()),
+    "runs resume": Entry("runs.resume", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
+    "runs abort": Entry("runs.abort", example="20261124T141030Z-rejoin-node-3-1d2d", etcd=Works()),
+    "runs export": Entry(
+        "runs.export", example="20261124T141030Z-rejoin-node-3-1d2d --to run.jsonl", is_local=True, etcd=Works(),
+    ),
+    "runbook": Entry(summary="List, check and run runbooks written as TOML files.", listed=Listed.BY_NAME),
+    "runbook list": Entry("runbooks.list_runbooks", is_local=True),
+    "runbook show": Entry("runbooks.show", example="examples/runbooks/patch-night.toml", is_local=True),
+    "runbook validate": Entry("runbooks.validate", example="examples/runbooks/patch-night.toml", is_local=True),
+    "runbook run": Entry("runbooks.run", example="examples/runbooks/patch-night.toml --dry-run"),
+    "retired": Entry(
+        summary="List or delete the old data that wipes have left on the nodes.", listed=Listed.BY_NAME,
+        instead="remove retired-TIME in the member's data directory once it is healthy; see docs/etcd.md",
+    ),
+    "retired list": Entry("retired.list_retired"),
+    "retired remove": Entry("retired.remove", example="--node 3 --dry-run"),
+    "runtime-config": Entry(
+        summary="Switch elections, heartbeats or pre-vote on and off.", listed=Listed.BY_NAME,
+        instead=Advice("etcd has no such switches", "to move leadership away", Command("transfer-leader", to=N)),
+    ),
+    "runtime-config get": Entry("cluster_setup.runtime_config_get"),
+    "runtime-config set": Entry("cluster_setup.runtime_config_set", example="enable_elect=off --node 2 --yes"),
+    "compact": Entry(
+        "etcd.compact", "Delete the history of etcd's keys before a revision.", Listed.ON_ETCD,
+        example="--upto 120000 --yes",
+        etcd=Works("Delete the history of keys before a revision.", options={"upto": "Oldest revision to keep."}),
+    ),
+    "defragment": Entry(
+        "etcd.defragment", "Shrink etcd's database files member by member.", Listed.ON_ETCD, example="--yes",
+        needs=Needs.DEFRAGMENT,
+        etcd=Works(
+            "Shrink the database files member by member.\n\nThe leader is last. A member serves no requests while it is "
+            "defragmented.",
+            options={"node": "Only this member; default: all."},
+        ),
+    ),
+    "alarm": Entry(
+        summary="Clear the alarms of etcd.", listed=Listed.ON_ETCD,
+        etcd=Works("Clear alarms, so that writes are accepted again."),
+    ),
+    "alarm clear": Entry(
+        "etcd.clear_alarms", example="--yes", needs=Needs.LEADER,
+        etcd=Works(
+            "Clear alarms, and check that writes are accepted again.\n\nIf the database was full, run compact and "
+            "defragment first.",
+            reads_quota=True,
+        ),
+    ),
+}
+_SET_UP: Final = {
+    "dev": Entry(summary="Run a local cluster to experiment with.", is_local=True),
+    "dev up": Entry("dev.up"),
+    "dev status": Entry("dev.status"),
+    "dev down": Entry("dev.down", example="--purge"),
+    "cluster": Entry(summary="Write the files for the machines of a secure cluster.", is_local=True),
+    "cluster new": Entry("cluster_new.new", example="orders 10.0.0.1 10.0.0.2 10.0.0.3"),
+    "init": Entry(
+        "cluster_setup.init", "Form a new cluster from its first members.",
+        instead="members form a cluster by their options: --initial-cluster, --initial-cluster-state new",
+    ),
+    "context": Entry(summary="Choose the cluster that raftctl works on.", is_local=True),
+    "context list": Entry("context.list_contexts", etcd=Works()),
+    "context show": Entry("context.show", etcd=Works()),
+    "context use": Entry("context.use", example="demo", etcd=Works()),
+    "context add": Entry(
+        "context.add", example="demo -e http://10.0.0.1:9101,http://10.0.0.2:9101",
+        etcd=Works(
+            "Add a context for the client URLs given with --endpoint.\n\nIt keeps the numbers of the members.",
+            "cp --engine etcd -e https://10.0.0.1:2379 --cacert ca.crt --cert client.crt",
+        ),
+    ),
+    "context refresh": Entry(
+        "context_refresh.refresh", example="--dry-run",
+        etcd=Works("Set the endpoints of a context to the current members of its cluster."),
+    ),
+    "context remove": Entry("context.remove", example="demo", etcd=Works()),
+    "cert": Entry(summary="Create and show the certificates of a cluster.", listed=Listed.BY_NAME, is_local=True),
+    "cert ca": Entry("cert.ca", example="--domain orders"),
+    "cert node": Entry("cert.node", example="1=10.0.0.1 2=10.0.0.2 3=10.0.0.3"),
+    "cert client": Entry("cert.client", example="alice --role admin"),
+    "cert show": Entry("cert.show", example="https://10.0.0.1:9101"),
+    "token": Entry(summary="Create, list and revoke tokens.", listed=Listed.BY_NAME, default="create"),
+    "token create": Entry("token.create", example="write shop", is_local=True),
+    "token list": Entry("token.list_tokens"),
+    "token revoke": Entry("token.revoke", example="shop", is_local=True),
+    "config": Entry(summary="Show the configuration file.", listed=Listed.NEVER, is_local=True),
+    "config path": Entry("context.show_path", etcd=Works()),
+    "config view": Entry("context.view", etcd=Works()),
+    "completion": Entry(
+        "completion.completion", "Print the completion script of a shell.", Listed.BY_NAME, example="bash", is_local=True,
+        etcd=Works(),
+    ),
+    "version": Entry(
+        "version.version", "Print the version of raftctl.", Listed.BY_NAME, example="-o json", is_local=True, etcd=Works(),
+    ),
+    "help": Entry(
+        summary="Show help for a command, or the common options.", listed=Listed.BY_NAME, is_local=True, etcd=Works(),
+    ),
+}
+# fmt: on
+
+_TRIGGERS: Final = ("elect", "heartbeat", "snapshot", "purge-log", "transfer-leader", "allow-next-revert")
+_ROWS: Final = _MAIN | _OBSERVE | _OPERATE | _SET_UP
+_SECOND_NAMES: Final = {
+    **{f"trigger {path}": _ROWS[path] for path in _TRIGGERS},
+    **{f"explain {path}": row for path, row in _ROWS.items() if row.explains},
+}
+
+PANELS: Final = {"Main": _MAIN, "Observe": _OBSERVE, "Operate": _OPERATE, "Set-up": _SET_UP}
+"""The headings of `raftctl --help`, and the commands under each."""
+COMMANDS: Final = {
+    **_ROWS,
+    **{path: row._replace(summary="", listed=Listed.WITH_SUMMARY) for path, row in _SECOND_NAMES.items()},
+    "explain member": Entry(summary="Membership changes."),
+}
+"""Every command and group, by the words that follow `raftctl`."""
+
+
+def subcommands(path: str) -> list[str]:
+    """Return the paths of the commands in a group; those of the top level for an empty path."""
+    return [one for one in COMMANDS if one.rpartition(" ")[0] == path]
+
+
+def panel_of(path: str) -> str | None:
+    """Return the heading of a top-level command."""
+    return next((title for title, panel in PANELS.items() if path in panel and " " not in path), None)
+
+
+def example_of(path: str, *, on_etcd: bool = False) -> str:
+    """Return the command line that the help shows as an example; nothing for a group without one."""
+    row = COMMANDS.get(path, Entry())
+    arguments = (on_etcd and row.etcd and row.etcd.example) or row.example
+    return f"raftctl {path} {arguments}".rstrip() if arguments or row.function else ""
+
+
+def reaches_cluster(path: str) -> bool:
+    """Return whether the options that choose a cluster matter to a command."""
+    return path in COMMANDS and not (COMMANDS[path].is_local or _group_of(path).is_local)
+
+
+def works_on_etcd(path: str) -> bool:
+    """Return whether a command, or any command of a group, works on etcd."""
+    row = COMMANDS.get(path, Entry())
+    return (row.etcd is not None and not row.instead) or any(map(works_on_etcd, subcommands(path)))
+
+
+def instead_on_etcd(path: str) -> Hint:
+    """Return what helps in place of a command that does not work on etcd."""
+    listing = Advice("to list what works on etcd", Command("", engine="etcd", help=True))
+    return COMMANDS[path].instead or _group_of(path).instead or listing
+
+
+def _group_of(path: str) -> Entry:
+    return COMMANDS[path.partition(" ")[0]]
