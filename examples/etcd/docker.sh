@@ -3,6 +3,7 @@
 #
 #   [contexts.cp.nodes.1]
 #   driver = "command"
+#   check = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member check"
 #   stop = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member stop"
 #   wipe = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member wipe"
 #   start = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member start {initial_cluster}"
@@ -22,6 +23,20 @@ DATA_DIR=${DATA_DIR:-/var/lib/etcd}
 OPTIONS_FILE=${OPTIONS_FILE:-/etc/etcd-member}
 
 case ${1:-} in
+check)
+  docker version > /dev/null
+  # shellcheck source=/dev/null
+  . "$OPTIONS_FILE"
+  : "${IMAGE:?}" "${RUN_OPTIONS?}"
+  case ${ETCD_OPTIONS:?} in *-wal-dir* | *-data-dir* | *-config-file*)
+    echo "ETCD_OPTIONS in $OPTIONS_FILE must not have --wal-dir, --data-dir or --config-file" >&2
+    exit 1
+    ;;
+  esac
+  exchange=$(dirname "$0")/etcd-data.sh
+  [ ! -e "$exchange" ] || exec sh "$exchange" check - "$DATA_DIR"
+  echo "raftctl: cannot-load=there is no $exchange"
+  ;;
 stop)
   if docker inspect "$CONTAINER" > /dev/null 2>&1; then
     docker stop "$CONTAINER"
@@ -49,7 +64,7 @@ start)
     etcd --data-dir /data $ETCD_OPTIONS --initial-cluster "$2" --initial-cluster-state existing
   ;;
 *)
-  echo "usage: $0 stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
+  echo "usage: $0 check | stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
   exit 2
   ;;
 esac

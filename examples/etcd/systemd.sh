@@ -3,6 +3,7 @@
 #
 #   [contexts.cp.nodes.1]
 #   driver = "command"
+#   check = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member check"
 #   stop = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member stop"
 #   wipe = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member wipe"
 #   start = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member start {initial_cluster}"
@@ -51,7 +52,27 @@ find_directories() {
   wal=${WAL_DIR:-$(variable ETCD_WAL_DIR)}
 }
 
+fail() {
+  echo "$1" >&2
+  exit 1
+}
+
 case ${1:-} in
+check)
+  unit=$(systemctl show --property=LoadState,ExecStart,EnvironmentFiles "$UNIT")
+  case $unit in
+  *LoadState=not-found* | *LoadState=masked*) fail "systemd cannot start $UNIT: set UNIT" ;;
+  *-initial-cluster[\ =]* | *-initial-cluster-state* | *-config-file*) fail "$UNIT has options on its command line that must be in $ENV_FILE" ;;
+  esac
+  case $unit in *-data-dir*) [ -n "${DATA_DIR:-}" ] || fail "$UNIT has --data-dir on its command line: set DATA_DIR" ;; esac
+  case $unit in *-wal-dir*) [ -n "${WAL_DIR:-}" ] || fail "$UNIT has --wal-dir on its command line: set WAL_DIR" ;; esac
+  case $unit in *"$ENV_FILE"*) ;; *LoadState=*) fail "$UNIT does not read $ENV_FILE: set ENV_FILE" ;; esac
+  [ -w "$ENV_FILE" ] || fail "$ENV_FILE cannot be changed: run this as root"
+  find_directories
+  exchange=$(dirname "$0")/etcd-data.sh
+  [ ! -e "$exchange" ] || exec sh "$exchange" check - "$data" "$wal"
+  echo "raftctl: cannot-load=there is no $exchange"
+  ;;
 stop) systemctl stop "$UNIT" ;;
 wipe)
   now=$(date -u +%Y%m%dT%H%M%SZ)
@@ -68,7 +89,7 @@ load | restore)
 start)
   if [ -n "${2:-}" ]; then
     new=$(mktemp "$ENV_FILE.XXXXXX")
-    sed '/^ETCD_INITIAL_CLUSTER=/d; /^ETCD_INITIAL_CLUSTER_STATE=/d' "$ENV_FILE" > "$new"
+    awk '!/^[ \t]*ETCD_INITIAL_CLUSTER(_STATE)?[ \t]*=/' "$ENV_FILE" > "$new" # it ends the last line too
     printf 'ETCD_INITIAL_CLUSTER="%s"\nETCD_INITIAL_CLUSTER_STATE="existing"\n' "$2" >> "$new"
     chmod --reference="$ENV_FILE" "$new"
     chown --reference="$ENV_FILE" "$new"
@@ -78,7 +99,7 @@ start)
   systemctl start --no-block "$UNIT"
   ;;
 *)
-  echo "usage: $0 stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
+  echo "usage: $0 check | stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
   exit 2
   ;;
 esac

@@ -14,13 +14,14 @@ from raftctl.config.editing import add_context, remove_context, use_context
 from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, NodeEntry, no_such_context, parse, read_config, text_of
 from raftctl.config.kubeadm import MANIFEST, with_kubeadm
+from raftctl.config.manifest import read_manifest
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
 from raftctl.config.settings import OutputFormat
 from raftctl.errors import CtlError, usage, without_passwords
 from raftctl.output.folding import Verbatim
 from raftctl.output.tables import Column, Table
-from raftctl.runbook.etcd.static_pod import data_dir_of
+from raftctl.runbook.etcd.static_pod import directories_of
 from raftctl.session import Session
 from raftctl.text import printable
 
@@ -134,7 +135,7 @@ def add(
     data = {"name": name, "current": current, "endpoints": list(entry.endpoints)}
     if from_kubeadm:
         try:
-            data["data_dir"] = data_dir_of(path)
+            data["data_dir"] = directories_of(read_manifest(path))[0]
             view.append(printable(f"the member of this machine keeps its data in {data['data_dir']}"))
         except CtlError as error:
             session.output.warn(f"{error.message}; to rebuild or restore members, {error.hint}")

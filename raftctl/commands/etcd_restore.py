@@ -28,7 +28,7 @@ from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.runbook.etcd.driver import member_driver
 from raftctl.runbook.etcd.etcdutl import Etcdutl, find_etcdutl
 from raftctl.runbook.etcd.restore import EtcdRestore, EtcdRestoreParams, SnapshotFile
-from raftctl.runbook.etcd.static_pod import manifest_of, options_of_pod
+from raftctl.runbook.etcd.static_pod import manifest_of, own_manifest
 from raftctl.runbook.journal import naming_unfinished
 from raftctl.runbook.runner import start
 from raftctl.session import Session, no_answer_error
@@ -123,7 +123,8 @@ def _completed(session: Session, members: Sequence[Member]) -> Iterator[Member]:
     """Yield the members of a snapshot, in which etcd 3.5 keeps no client URLs and only some names.
     The context's port stands in for the former, the manifest or the host for the latter.
     """
-    endpoint, pod = session.settings.endpoints[0], options_of_pod(manifest_of(session))
+    endpoint, manifest = session.settings.endpoints[0], own_manifest(manifest_of(session))
+    pod = manifest.options if manifest is not None else {}
     port = (host_and_port(endpoint) or ("", PORT))[1]
     for member in members:
         for peer_url in member.peer_urls[:1]:

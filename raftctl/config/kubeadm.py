@@ -1,45 +1,33 @@
 """Finds the endpoints and certificates of etcd in the static pod that kubeadm writes.
 
-Only the options of etcd are read, which stand one on a line. kubeadm mounts the certificates at the
-paths that they have on the host.
+kubeadm mounts the certificates at the paths that they have on the host.
 """
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import Final
 
+from raftctl.config.manifest import read_manifest
 from raftctl.config.settings import Engine, Flags
 from raftctl.errors import usage
 
 MANIFEST: Final = Path("/etc/kubernetes/manifests/etcd.yaml")
-_BYTES_MAX: Final = 1 << 20
-_OPTION: Final = re.compile(r"""^[ \t]*- +["']?--([\w-]+)=([^\s"']+)""", re.MULTILINE)
 _CLIENT: Final = "healthcheck-client"
-
-
-def options_in(manifest: Path) -> dict[str, str]:
-    """Return the options of etcd by name. Raises: CtlError: usage, it cannot be read."""
-    try:
-        with manifest.open("rb") as file:
-            return dict(_OPTION.findall(file.read(_BYTES_MAX).decode("utf-8-sig", "replace")))
-    except OSError as error:
-        hint = "run this as root on a control-plane node, or name the manifest after --from-kubeadm"
-        raise usage(f"{manifest} cannot be read: {error.strerror}", hint) from error
 
 
 def with_kubeadm(flags: Flags, manifest: Path) -> Flags:
     """Return `flags` with what they lack taken from a manifest.
 
-    Raises: CtlError: usage, it cannot be read, is not etcd's, or a certificate is missing.
+    Raises:
+        CtlError: usage, it cannot be read, is not etcd's, or a certificate is missing.
     """
     if flags.engine is Engine.RAFT:
         raise usage("--from-kubeadm is for etcd", "leave out --engine")
-    options = options_in(manifest)
+    options = read_manifest(manifest).options
     if "advertise-client-urls" not in options:
         hint = "name the static pod of etcd, or use --engine etcd with --endpoint, --cacert, --cert and --key"
-        raise usage(f"{manifest} has no line '- --advertise-client-urls=URL'", hint)
+        raise usage(f"{manifest} has no container with --advertise-client-urls", hint)
     found = Flags(engine=Engine.ETCD, endpoint=[options["advertise-client-urls"]])
     if "trusted-ca-file" in options:
         authority = Path(options["trusted-ca-file"])

@@ -93,7 +93,7 @@ class ManagedCluster(EtcdCluster):
         variables = COMMANDS[manager].replace("{folder}", str(folder))
         script = ROOT / "examples" / "etcd" / f"{manager}.sh"
         self.command = f"env PATH={programs}:{os.environ['PATH']} {variables} sh {script}"
-        self.commands = {verb: f"{self.command} {verb}" for verb in ("stop", "wipe", "start")}
+        self.commands = {verb: f"{self.command} {verb}" for verb in ("check", "stop", "wipe", "start")}
         self.commands |= {verb: f"{self.command} {verb} {{retired}}" for verb in ("load", "restore")}
         self._kubelet = Kubelet(folder, self.program)
 

@@ -87,8 +87,12 @@ def test_a_version_that_cannot_bump_says_what_happens():
 def test_only_the_member_of_the_manifest_is_on_this_machine(tmp_path):
     manifest = tmp_path / "etcd.yaml"
     options = ("name=cp1", f"initial-advertise-peer-urls={CP1.peer_urls[0]}", "data-dir=/var/lib/etcd")
-    mount = "- mountPath: /var/lib\n  name: data\n- name: data\n  hostPath:\n    path: /srv\n"
-    manifest.write_text("".join(f"- --{option}\n" for option in options) + mount, "utf-8")
+    container = {
+        "command": [f"--{option}" for option in options],
+        "volumeMounts": [{"mountPath": "/var/lib", "name": "data"}],
+    }
+    pod = {"spec": {"containers": [container], "volumes": [{"name": "data", "hostPath": {"path": "/srv"}}]}}
+    manifest.write_text(json.dumps(pod), "utf-8")
     assert static_pod(manifest, "cp1", CP1.peer_urls[0]).data_dir == "/srv/etcd"
     assert static_pod(manifest, "cp1", CP2.peer_urls[0]).data_dir is None
 

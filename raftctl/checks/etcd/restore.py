@@ -30,6 +30,15 @@ def quorum_lost(observed: Observation) -> Finding:
     return finding("quorum-lost", True, measured, wanted)
 
 
+def old_cluster_stopped(returned: Sequence[int]) -> Finding:
+    """Return the rule that the old cluster is not back. `returned`: the members that have answered for it."""
+    back = (
+        f"the old cluster is back: {node_list(returned, 'has', 'have')} answered for it, and it may have acknowledged writes"
+    )
+    wanted = "no member answers for the old cluster after the stop"
+    return finding("old-cluster-stopped", not returned, back if returned else "none has", wanted, overridable=True)
+
+
 def liveness_rules(observed: Observation, listening: Mapping[int, str], restored: Sequence[int]) -> list[Finding]:
     """Return the rules that nothing is overlooked that still runs.
 

@@ -245,20 +245,22 @@ class EtcdClient:
             return error.code == "unreachable"
         return False
 
-    def answers_as(self, url: str, member_id: int) -> bool:
-        try:
-            return self._status_at(url).header.member == member_id
-        except CtlError:
-            return False
+    def answer_at(self, url: str) -> Status | None:
+        """Return the status of whichever member answers at a URL; None if none does.
 
-    def cluster_at(self, url: str) -> str | None:
-        """Return the id of the cluster that answers at a URL. Raises: CtlError: it refuses this user."""
+        Raises:
+            CtlError: the member refuses this user.
+        """
         try:
-            return f"{self._status_at(url).header.cluster:x}"
+            return self._status_at(url)
         except CtlError as error:
             if error.code in {"unauthorized", "forbidden"}:
                 raise
             return None
+
+    def cluster_at(self, url: str) -> str | None:
+        """Return the id of the cluster that answers at a URL; see `answer_at`."""
+        return None if (status := self.answer_at(url)) is None else f"{status.header.cluster:x}"
 
     # -- keys: the lock of runbooks ----------------------------------------------------------------
 

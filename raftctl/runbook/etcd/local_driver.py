@@ -9,20 +9,19 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import select
 import shlex
 import signal
 import socket
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.manifest import options_of
 from raftctl.config.paths import state_path
 from raftctl.errors import CtlError
 from raftctl.local_cluster import has_socket, listening_sockets
@@ -32,7 +31,6 @@ _STOP_S: Final = 15.0
 _TAIL_LINES: Final = 3
 _REPLACED: Final = ("initial-cluster", "initial-cluster-state", "initial-advertise-peer-urls", "force-new-cluster")
 """Options of a first start; the last one would make a cluster of this member alone."""
-_AN_OPTION: Final = re.compile(r"--?[a-z]")
 _INSTEAD: Final = "use --driver command or manual"
 
 
@@ -49,7 +47,7 @@ class MemberProcess(msgspec.Struct, frozen=True):
 
     def option(self, name: str) -> str | None:
         """Return an option, from the command line or its variable."""
-        found = [value for word, value in _options(self.words) if word == name]
+        found = [value for word, value, _at in options_of(self.words[1:]) if word == name]
         return found[-1] if found else self.variables.get(_variable(name))
 
     def path(self, name: str) -> Path | None:
@@ -60,23 +58,14 @@ class MemberProcess(msgspec.Struct, frozen=True):
     def data_dir(self) -> Path:
         return self.path("data-dir") or Path(self.folder) / f"{self.option('name') or 'default'}.etcd"
 
+    @property
+    def directories(self) -> list[str]:
+        """That of its data, and that of --wal-dir, if it has one."""
+        return [str(path) for path in (self.data_dir, self.path("wal-dir")) if path is not None]
+
 
 def _variable(option: str) -> str:
     return f"ETCD_{option.replace('-', '_').upper()}"
-
-
-def _options(words: Sequence[str]) -> Iterator[tuple[str, str]]:
-    """Yield name and value of each option. One that another option follows is a switch, as
-    --client-cert-auth: Go's flag package knows which are, and the versions of etcd have different
-    ones.
-    """
-    left = list(reversed(words[1:]))
-    while left:
-        word = left.pop()
-        name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
-        if word.startswith("-") and name:
-            is_switch = not equals and (not left or _AN_OPTION.match(left[-1]) is not None)
-            yield name, value if equals else "true" if is_switch else left.pop()
 
 
 def joining(process: MemberProcess, initial_cluster: str) -> MemberProcess:
@@ -88,7 +77,7 @@ def joining(process: MemberProcess, initial_cluster: str) -> MemberProcess:
     members = [member.partition("=") for member in initial_cluster.split(",")]
     own = ",".join(url for name, _, url in members if name == (process.option("name") or "default"))
     words = process.words[:1]
-    for name, value in _options(process.words):
+    for name, value, _at in options_of(process.words[1:]):
         if name not in _REPLACED:
             words.append(f"--{name}={value}")
     words += [f"--initial-cluster={initial_cluster}", "--initial-cluster-state=existing"]
@@ -198,11 +187,6 @@ class LocalMember:
         self._port = (host_and_port(client_url) or ("", 0))[1]
         self._started: subprocess.Popen[bytes] | None = None
 
-    @property
-    def directories(self) -> list[str]:
-        """That of its data, and that of --wal-dir, if it has one."""
-        return [str(path) for path in (self._process.data_dir, self._process.path("wal-dir")) if path is not None]
-
     def stop(self) -> None:
         """Stop it with SIGTERM, then with SIGKILL. Raises: CtlError: not_observed."""
         pid = _pid_at(self._port)
@@ -241,9 +225,14 @@ class LocalMember:
             done.append(f"{source} is now {target}")
         return "; ".join(done) or f"there is no data in {data}"
 
-    def start(self, initial_cluster: str) -> str:
-        """Start it; return its command line. It keeps running when raftctl ends."""
-        process = joining(self._process, initial_cluster)
+    def start(self, initial_cluster: str, *, as_before: bool = False) -> str:
+        """Start it, and return its command line. It keeps running when raftctl ends.
+
+        Args:
+            as_before: Whether it gets the command line with which it ran.
+        """
+        words = (as_before and self._process.before) or self._process.words
+        process = joining(msgspec.structs.replace(self._process, words=words), initial_cluster)
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "RAFTCTL_"))}
         try:
             self._log.parent.mkdir(parents=True, exist_ok=True)

@@ -10,6 +10,7 @@ Source: Raft paper 5.2 and 5.4 (a vote and an acknowledged entry are kept); diss
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, cast
@@ -25,12 +26,13 @@ from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.trigger_rules import check_member
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.messages import Member
-from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
-from raftctl.cluster.models import DigestReply
+from raftctl.client.etcd.naming import initial_cluster_of
+from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.selection import with_driver
-from raftctl.runbook.etcd.driver import MemberDriver, client_of, driver_facts, how_driven
+from raftctl.runbook.etcd.driver import MemberDriver, client_of, driver_facts, drivers_work, machine_of
+from raftctl.runbook.etcd.machine_report import Needs
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
 from raftctl.runbook.steps.goal import reach, retry_on_leader_change
@@ -45,6 +47,7 @@ _NEW_ID_S: Final = 1.2
 _PASSING: Final = frozenset({"refused", "node_not_found"})
 """etcd is not ready for a change of members, or has just carried it out."""
 _COPY_S: Final = 3600.0
+_NEEDS: Final = Needs(wipes=True)
 
 
 class EtcdRejoinParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,6 +68,7 @@ class EtcdRejoin(Runbook):
         self.params: EtcdRejoinParams = params
         self.node: int = params.node
         self.command = with_driver(f"raftctl rejoin-node {params.node}", [params.driver])
+        self._known_driver: MemberDriver | None = None
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the context has the names)
         """Raises: CtlError: refused, this context has given the member's number to another one."""
@@ -91,15 +95,20 @@ class EtcdRejoin(Runbook):
         voters = len(observed.membership.voters)
         role = "voter" if voters % 2 else "learner"
         facts = {"cluster": observed.cluster, "as_learner": role == "learner"}
+        how = "by its driver"
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
             member = client.place_of(node)
             facts |= member | driver_facts(session, node, self.params.driver, member)
+            machine = machine_of(facts, node, self.params.driver, member)
+            how = machine.how_driven
+            findings.append(drivers_work(session, [machine], _NEEDS))
+            facts["committed"] = index_of(observed.leader.committed)
             facts["members_before"] = initial_cluster_of(client.listed_members().values())
         steps = [
             f"save a snapshot{f' to {self.params.backup}' if self.params.backup else ''}; if node {node} leads, it hands over",
             f"stop node {node}",
             f"remove its id {facts.get('old_id', '')} from the cluster: from here on there is no way back",
-            f"empty its data directory, {how_driven(facts, node, self.params.driver)}",
+            f"empty its data directory, {how}",
             f"add the same peer URL as a {role}",
             f"start node {node} with the new member list",
             "wait until it has caught up" + (", and promote it" if role == "learner" else ""),
@@ -142,6 +151,7 @@ class EtcdRejoin(Runbook):
 
     def _prepare(self, run: Run) -> Facts:
         client = client_of(run)
+        self._driver(run).try_typed()
         observed = client.observe(full_timeout_for=ALL_NODES)
         up, needed = observed.up_without(self.node), len(observed.membership.voters) // 2 + 1
         if len(up) < needed:
@@ -159,14 +169,23 @@ class EtcdRejoin(Runbook):
                 raise CtlError("refused", message, hint=f"check it: raftctl verify digest; to rebuild it: {self.command}")
 
     def _stop(self, run: Run) -> Facts:
-        self._driver(run).stop(f"stop the process of node {self.node} ({run.facts['name']}), and keep it stopped")
+        driver = self._driver(run)
+        if "ran" not in run.facts:
+            run.record(ran=driver.machine.listens())
+        self._stop_member(run)
+        driver.check_report()
         return {"summary": f"node {self.node} is silent"}
 
+    def _stop_member(self, run: Run) -> None:
+        self._driver(run).stop(f"stop the process of node {self.node} ({run.facts['name']}), and keep it stopped")
+
     def _start_again(self, run: Run) -> None:
-        """With its old data: only while its old id is a member."""
-        request = f"start the process of node {self.node} again, with its old data"
+        """Start the member if it ran. One that did not may have lost its data, and must not return under its id."""
+        if not run.facts.get("ran") or f"stranger_{self.node}" in run.facts:
+            run.note(f"node {self.node} is not started: this run has not seen it running with its data")
+            return
         members = run.facts.get("members_before") or initial_cluster_of(client_of(run).members())
-        self._driver(run, as_before=True).act("start", request, initial_cluster=members)
+        self._driver(run).restart_as_before(members, committed=run.facts.get("committed", 0))
 
     def why_no_undo(self, run: Run) -> str | None:
         return why_removed_for_good(run, f"the old id of node {self.node}")
@@ -176,37 +195,60 @@ class EtcdRejoin(Runbook):
             f"move the data directory of node {self.node} ({run.facts['name']}) away, and that of --wal-dir, if it has one; "
             "the next step continues at once"
         )
-        if not self._is_typed(run):
-            self._driver(run).act("wipe", request)
+        driver = self._driver(run)
+        if not driver.machine.is_typed:  # nobody sees a typed wipe, so it is printed with the start
+            if not driver.has_stopped:
+                self._stop_member(run)
+            driver.act("wipe", request)
         again = run.poll(_NEW_ID_S)
         while again():
             pass
-        return {"wipes_at_start": True, "summary": "you do that when you start it"} if self._is_typed(run) else {}
-
-    def _is_typed(self, run: Run) -> bool:
-        """Whether a person types printed commands. Nobody sees a wipe, so it is printed with the start."""
-        return self.params.driver == "kubeadm" and self._driver(run).asks
+        return {"summary": "you do that when you start it"} if driver.machine.is_typed else {}
 
     def _start(self, run: Run) -> Facts:
         driver, facts = self._driver(run), run.facts
-        request = (
-            f"start node {self.node} with an empty directory and: {options_to_join(facts['name'], facts['initial_cluster'])}"
-        )
-        if not driver.answers():  # a resumed run may have started it
-            verbs = "start"
-            if facts.get("wipes_at_start"):
-                is_new = (member := with_id(client_of(run).members(), facts["new_id"])) is not None and not member.name
-                verbs = "wipe start" if is_new else verbs  # what it holds under the new id must stay
-                request = f"go to node {self.node} ({facts['name']}): {'empty its directory, and ' * is_new}start it"
-            driver.act(verbs, request, driver.answers)
-        return {"summary": f"node {self.node} answers as {facts['new_id']}"}
+        new_id, committed = facts["new_id"], facts.get("committed", 0)
+        try:
+            if not driver.answers(new_id, committed=committed):  # a resumed run may have started it
+                self._make_ready(run)
+                driver.join(new_id, facts["initial_cluster"], committed=committed)
+        except CtlError as error:
+            if error.code == "needs_attention" or (error.code != "lock_lost" and not driver.machine.asks):
+                run.record(start_failed=True, retired=None)
+            raise
+        return {"summary": f"node {self.node} answers as {new_id}"}
+
+    def _make_ready(self, run: Run) -> None:
+        """Stop and empty the member where that is in doubt. What it holds under its new id must stay."""
+        driver, facts = self._driver(run), run.facts
+
+        def is_new() -> bool:
+            return (member := with_id(client_of(run).members(), facts["new_id"])) is not None and not member.name
+
+        if driver.machine.is_typed:
+            driver.try_typed()
+            if not facts.get("retired"):  # a second wipe with the same name does nothing
+                run.record(retired=time.strftime("retired-%Y%m%dT%H%M%SZ", time.gmtime()))
+            wipes = is_new()
+            request = f"go to node {self.node} ({facts['name']}): stop it, {'empty its directory, ' * wipes}and start it"
+            driver.act("stop wipe" if wipes else "stop", request, retired=facts["retired"])
+        elif facts.get("start_failed") and not driver.machine.asks:
+            self._stop_member(run)
+            if is_new():
+                driver.act("wipe", "")
+            run.record(start_failed=False)
+        elif not driver.has_stopped and not driver.machine.asks and not driver.machine.listens():
+            self._stop_member(run)  # it reports the manifest
 
     def _catch_up(self, run: Run) -> Facts:
         _node, lag = catch_up(run, f"node {self.node}", self.params.timeout_s)
         return {"summary": f"node {self.node} is a voter, {lag} entries behind"}
 
-    def _driver(self, run: Run, *, as_before: bool = False) -> MemberDriver:
-        return MemberDriver(run, self.node, self.params.driver, run.facts, self.params.timeout_s, as_before=as_before)
+    def _driver(self, run: Run) -> MemberDriver:
+        if self._known_driver is None:
+            machine = machine_of(run.facts, self.node, self.params.driver, run.facts)
+            self._known_driver = MemberDriver(run, machine, self.params.timeout_s, _NEEDS)
+        return self._known_driver
 
     def receipt(self, run: Run) -> Facts:
         return {name: run.facts.get(name) for name in ("name", "old_id", "new_id", "backup", "sha256", "hash")}

@@ -19,11 +19,13 @@ from raftctl.checks.member_rules import no_lock
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import initial_cluster_of
+from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.rolling_restart import NO_NODE, RollingRestart, restart_order, stopped_node_first
-from raftctl.runbook.etcd.driver import MemberDriver, driver_facts
+from raftctl.runbook.etcd.driver import MemberDriver, driver_facts, drivers_work, machine_of
+from raftctl.runbook.etcd.machine_report import Needs
 from raftctl.runbook.framework import Facts, Plan, Run
 from raftctl.runbook.steps.leadership import hand_over
 from raftctl.session import Session
@@ -60,6 +62,9 @@ class EtcdRestart(RollingRestart):
             facts["initial_cluster"] = initial_cluster_of(client.listed_members().values())
             for node in order:
                 facts |= driver_facts(session, node, self.params.drivers[node], facts["members"][str(node)])
+            machines = [machine_of(facts, node, self.params.drivers[node], facts["members"][str(node)]) for node in order]
+            findings.append(drivers_work(session, machines, Needs()))
+            facts["committed"] = index_of(observed.leader.committed)
         leader = observed.leader.node_id if observed.leader is not None else None
         steps = [
             f"{'hand over leadership, then ' if node == leader else ''}restart node {node} ({self.params.drivers[node]}), "
@@ -88,19 +93,17 @@ class EtcdRestart(RollingRestart):
             name = run.facts["members"][str(node)]["name"]
             self._member(run, node).stop(f"stop the process of node {node} ({name})")
             run.record(**{f"stopped_{node}": True})
-        self._start(run, node)
+        self._member(run, node).start(run.facts["initial_cluster"], committed=run.facts.get("committed", 0))
         self._wait_until_all_follow(run)
         return {"summary": f"node {node} is back and follows", f"restarted_{node}": True}
 
-    def _start(self, run: Run, node: int, *, as_before: bool = False) -> None:
-        """Do nothing if it runs: a resumed run may have started it."""
-        driver, name = self._member(run, node, as_before=as_before), run.facts["members"][str(node)]["name"]
-        if not driver.answers():
-            driver.act("start", f"start the process of node {node} ({name}) again, with its data", driver.answers)
-
     def _ensure_running(self, run: Run, *, node: int) -> None:
-        if f"stopping_{node}" in run.facts:
-            self._start(run, node, as_before=True)
+        driver, facts = self._member(run, node), run.facts
+        is_back = f"restarted_{node}" in facts or (f"stopped_{node}" in facts and driver.machine.listens())
+        if f"stranger_{node}" in facts:
+            run.note(f"node {node} stays stopped; rebuild it: raftctl rejoin-node {node}")
+        elif f"stopping_{node}" in facts and not is_back:
+            driver.restart_as_before(facts["initial_cluster"], committed=facts.get("committed", 0))
 
     def _wait_until_all_follow(self, run: Run) -> None:
         """Raises: CtlError: not_observed, with what is missing."""
@@ -110,9 +113,9 @@ class EtcdRestart(RollingRestart):
                 message = f"the cluster is not healthy after {human_seconds(self.params.timeout_s)}: {'; '.join(lacking)}"
                 raise CtlError("not_observed", message, hint="no other member was restarted; see: raftctl doctor")
 
-    def _member(self, run: Run, node: int, *, as_before: bool = False) -> MemberDriver:
-        member, params = run.facts["members"][str(node)], self.params
-        return MemberDriver(run, node, params.drivers[node], member, params.timeout_s, wipes=False, as_before=as_before)
+    def _member(self, run: Run, node: int) -> MemberDriver:
+        machine = machine_of(run.facts, node, self.params.drivers[node], run.facts["members"][str(node)])
+        return MemberDriver(run, machine, self.params.timeout_s, Needs())
 
 
 def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder | None) -> list[Finding]:

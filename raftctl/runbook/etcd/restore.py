@@ -3,6 +3,9 @@
 Every data directory is made on this machine before a member is stopped, so the others need no
 etcdutl. The revision goes up and is marked as compacted: a client that watches must list again. Old
 data is renamed, and put back if the run is undone, which is possible until a majority runs.
+
+Machines that were off may return at any time, and their old cluster may then acknowledge writes. So no
+member is loaded, and no `load` is printed, once a member has answered for another cluster than the new one.
 Source: etcd's guide to disaster recovery.
 """
 
@@ -20,7 +23,14 @@ from typing import Any, Final
 import msgspec
 
 from raftctl.actions.etcd.snapshot import save
-from raftctl.checks.etcd.restore import best_copy, etcdutl_rules, liveness_rules, quorum_lost, same_cluster
+from raftctl.checks.etcd.restore import (
+    best_copy,
+    etcdutl_rules,
+    liveness_rules,
+    old_cluster_stopped,
+    quorum_lost,
+    same_cluster,
+)
 from raftctl.checks.findings import Finding, LockHolder, finding, refusal, unknown
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
@@ -32,9 +42,17 @@ from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.editing import add_context
 from raftctl.errors import CtlError, ExitCode
 from raftctl.runbook.builtin.rolling_restart import NO_NODE
-from raftctl.runbook.drivers.command import SEEN_S
-from raftctl.runbook.etcd.driver import CONNECT_S, POLLS_UNTIL_DOWN, MemberDriver, client_of, driver_facts, how_driven
+from raftctl.runbook.etcd.driver import (
+    CONNECT_S,
+    POLLS_UNTIL_DOWN,
+    MemberDriver,
+    client_of,
+    driver_facts,
+    drivers_work,
+    machine_of,
+)
 from raftctl.runbook.etcd.etcdutl import TO_GET_ETCDUTL, Etcdutl
+from raftctl.runbook.etcd.machine_report import Needs
 from raftctl.runbook.etcd.rejoin import clear_alarms, prove_equal
 from raftctl.runbook.framework import AWAITS_OPERATOR, Facts, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import RunFile, read_runs, runs_path
@@ -43,6 +61,10 @@ from raftctl.text import for_shell, human_bytes, human_seconds, listed, node_lis
 
 BUMP: Final = 1_000_000_000
 """etcd's own advice: more than a week of writes at 1500 a second."""
+_LOG_BYTES: Final = 64_000_000
+"""etcd allocates each file of its log whole. A running member has a second one ready."""
+_ELECTS_S: Final = 10.0
+"""A majority of members that all run has a leader after this time."""
 
 
 class SnapshotFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,6 +99,9 @@ class EtcdRestore(Runbook):
     def __init__(self, params: EtcdRestoreParams) -> None:
         self.params: EtcdRestoreParams = params
         self._nodes = sorted(params.members)
+        self._drivers: dict[int, MemberDriver] = {}
+        self._loaded: set[int] = set()
+        """The members that this process has loaded."""
 
     def commands(self, cluster: str) -> list[str]:  # noqa: ARG002 (the same for every cluster)
         return [f"{self.params.etcdutl.program} snapshot restore"]
@@ -92,6 +117,7 @@ class EtcdRestore(Runbook):
             "cluster": cluster,
             "revision": revision,
             "running": [node for node in self._nodes if node in listening],
+            "had_quorum": observed.quorum.reached,
             "token": secrets.token_hex(8),
             "retired": time.strftime(f"retired-%Y%m%dT%H%M%SZ-{secrets.randbelow(10_000)}", time.gmtime()),
         }
@@ -99,11 +125,16 @@ class EtcdRestore(Runbook):
             facts |= driver_facts(session, node, params.drivers[node], _place_of(member))
         unfinished = [run.run_id for run in earlier if run.next_commands]
         size = max(file.size_bytes if file else 0, best.etcd.size_bytes if best and best.etcd else 0)
+        facts["load_bytes"] = size + 2 * _LOG_BYTES
+        machines = {
+            node: machine_of(facts, node, params.drivers[node], _place_of(params.members[node])) for node in self._nodes
+        }
         findings = [
             *([quorum_lost(observed)] if file is None else self._rules_of(file)),
             *liveness_rules(observed, listening, self._nodes),
             *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
-            _has_space(size * (len(self._nodes) + 2)),
+            _has_space((size + _LOG_BYTES) * (len(self._nodes) + 1) + size),
+            drivers_work(session, [*machines.values()], Needs(load_bytes=facts["load_bytes"])),
             finding("no-other-restore", not unfinished, listed(unfinished), "no unfinished one", overridable=True),
             no_lock(observed, NO_NODE, lock_holder),
         ]
@@ -114,7 +145,7 @@ class EtcdRestore(Runbook):
             f"make the data of {node_list(self._nodes)} from {source}{bumped}",
             *(
                 f"stop node {node} ({params.members[node].name} at {params.members[node].client_urls[0]}) and exchange its data, "
-                f"{how_driven(facts, node, params.drivers[node])}"
+                f"{machines[node].how_driven}"
                 for node in self._nodes
             ),
             "start them as a new cluster: once a majority runs there is no way back",
@@ -158,7 +189,7 @@ class EtcdRestore(Runbook):
             Step(name="snapshot", title="Save the present data", do=self._save),
             Step(name="build", title="Make the data of each member", do=self._build, undo=_remove_archives),
             Step(name="stop", title="Stop all members", precheck=self._recheck, do=self._stop, undo=self._put_back),
-            Step(name="load", title="Set the old data aside, and load the new", precheck=self._recheck, do=self._load),
+            Step(name="load", title="Set the old data aside, and load the new", precheck=self._before_load, do=self._load),
             Step(name="start", title="Start all members", precheck=_check_latest, do=self._start),
             Step(name="prove", title="Compare the data of all members", precheck=_check_latest, do=self._prove),
         ]
@@ -204,42 +235,98 @@ class EtcdRestore(Runbook):
     def _recheck(self, run: Run) -> None:
         """The others may have returned while the plan was confirmed, or the data was made."""
         _check_latest(run)
-        if self.params.file is not None or not (observed := client_of(run).observe(full_timeout_for=ALL_NODES)).statuses:
+        if self.params.file is not None and run.facts.get("had_quorum", True):
             return
-        if (error := refusal([quorum_lost(observed)], "stopping the members")) is not None:
+        if not (observed := client_of(run).observe(full_timeout_for=ALL_NODES)).statuses:
+            return
+        error = refusal([quorum_lost(observed)], "stopping the members")
+        if error is not None and (self.params.file is None or observed.quorum.reached):
             raise error
-        if any(status.etcd and status.etcd.revision > run.facts["saved_revision"] for status in observed.statuses):
+        revisions = [status.etcd.revision for status in observed.statuses if status.etcd]
+        if self.params.file is None and max(revisions) > run.facts["saved_revision"]:
             raise CtlError("refused", "a member has newer data than the snapshot", hint="run the command again")
 
+    def _before_load(self, run: Run) -> None:
+        _check_latest(run)
+        self._check_old_cluster(run, self._clusters(run))
+
+    def _check_old_cluster(self, run: Run, clusters: Mapping[int, str]) -> None:
+        """End the run where it is, if members have answered for another cluster since they were stopped."""
+        old = {node for node, cluster in clusters.items() if cluster != self._cluster_id(run)}
+        if not old <= {*run.facts.get("returned", [])}:
+            run.record(returned=sorted({*old, *run.facts.get("returned", [])}))
+        rule = old_cluster_stopped(run.facts.get("returned", []))
+        if rule.verdict.refuses and rule.rule not in run.overrides:
+            resume = f"to discard those writes: raftctl runs resume {run.run_id} --override {rule.rule}"
+            hint = (
+                resume if run.facts.get("serves") else f"to keep the old cluster: raftctl runs abort {run.run_id}; {resume}"
+            )
+            message = f"{rule.measured}; do not type any command that was printed before"
+            raise CtlError(AWAITS_OPERATOR, message, hint=hint, rule_ids=[rule.rule])
+
     def _stop(self, run: Run) -> Facts:
-        running = self._listening(self.params.members)
-        asked = [node for node in running if self._driver(run, node).asks]
-        for node in asked:  # first, so that the others serve until a person has time
+        """Stop the members that serve last: a machine that is off ends the run before anything is lost."""
+        running, driven = self._listening(self.params.members), self._driven(run)
+        asked = [node for node in running if node not in driven]
+
+        def stop(nodes: Iterable[int]) -> None:
+            for node in nodes:
+                run.record(**{f"stopping_{node}": True})
+                try:
+                    self._act(run, node, "stop").check_report()
+                except CtlError as error:
+                    hint = error.hint or "to go on without a machine that is off, name the others with --member NAME"
+                    raise CtlError(error.code, error.message, hint=hint) from error
+
+        for node in asked:
+            self._driver(run, node).try_typed()
+        stop(node for node in driven if node not in running)
+        for node in asked:  # before the others, so that those serve until a person has time
             self._act(run, node, "stop", "stop it, and keep it stopped")
         self._await(run, "stopped", asked, lambda: [*self._listening({node: self.params.members[node] for node in asked})])
-        for node in (driven := self._driven(run)):
-            run.record(**{f"stopping_{node}": True})
-            self._act(run, node, "stop")
+        self._recheck(run)
+        stop(node for node in driven if node in running)
         self._await(run, "stopped", driven, lambda: [*self._listening(self.params.members)], polls=POLLS_UNTIL_DOWN)
+        for node in driven:
+            self._driver(run, node).has_stopped = True
         return {"summary": "no member accepts a connection"}
 
     def _load(self, run: Run) -> Facts:
         for node in self._driven(run):
-            self._act(run, node, "load")
+            self._load_member(run, node)
         asked = [node for node in self._nodes if node not in self._driven(run)]
         return {"summary": f"for {node_list(asked)} you do that in the next step"} if asked else {}
 
+    def _load_member(self, run: Run, node: int) -> None:
+        """A member that another process has stopped may have been started since. A second load changes nothing."""
+        if not (driver := self._driver(run, node)).has_stopped or driver.machine.listens():
+            driver.stop(f"stop node {node}")
+        self._act(run, node, "load")
+        self._loaded.add(node)
+
     def _start(self, run: Run) -> Facts:
-        waiting, running = self._not_restored(run), self._listening(self.params.members)
-        drivers = [self._act(run, node, "start") for node in self._driven(run) if node not in running]
+        clusters = self._clusters(run)
+        waiting, driven = self._not_restored(run, clusters), self._driven(run)
+        self._check_old_cluster(run, clusters)
+        started = [node for node in waiting if node in driven]
+        for node in started:
+            if node not in self._loaded:
+                self._load_member(run, node)
+        for node in started:
+            self._act(run, node, "start")
         for node in waiting:
-            if node not in self._driven(run):
+            if node not in driven:
                 self._act(run, node, "stop load start", "stop it, load its data, and start it")
 
         def missing() -> list[int]:
-            for driver in drivers:
-                driver.check_runs()
-            return self._not_restored(run)
+            clusters = self._clusters(run)
+            left = self._not_restored(run, clusters)
+            for node in started:
+                self._driver(run, node).check_runs()
+                if node in left and node in clusters:
+                    self._driver(run, node).stop_stranger(f"for the cluster {clusters[node]}, so its data was not exchanged")
+            self._check_old_cluster(run, clusters)
+            return left
 
         self._await(run, "back", waiting, missing)
         return {"summary": f"all answer as the cluster {self._cluster_id(run)}"}
@@ -274,56 +361,84 @@ class EtcdRestore(Runbook):
         client.follow(cluster_id, urls)
 
     def why_no_undo(self, run: Run) -> str | None:
+        """Judge by who answers. A member is mute only until its first quorum, so a mute majority has had none."""
         if not run.has_begun("start") or _successor(run) is not None:
             return None
-        self._not_restored(run)
-        may_serve = run.facts.get("serves") or 2 * len(self._listening(self.params.members)) > len(self._nodes)
-        return "the restored cluster may have accepted writes" if may_serve else None
+        again = run.poll(_ELECTS_S, every_s=0.5)
+        while True:
+            self._not_restored(run, clusters := self._clusters(run))
+            if run.facts.get("serves"):
+                return "the restored cluster may have accepted writes"
+            if 2 * len(self._listening(self.params.members).keys() - clusters.keys()) <= len(self._nodes) or not again():
+                return None
 
-    def _put_back(self, run: Run) -> None:
-        """Only members that ran are started: one without data must not return under its old id."""
+    def _put_back(self, run: Run) -> None:  # noqa: C901 (two phases, each with its own cases)
+        """Give each member its old data, and start those that ran; go on past one that fails."""
         if (successor := _successor(run)) is not None:
             run.note(f"the members are left as run {successor} has made them")
             return
-        driven, ran = self._driven(run), run.facts["running"]
-        touched = [
-            node for node in self._nodes if (f"stopping_{node}" in run.facts if node in driven else run.has_begun("start"))
-        ]
-        for node in touched:
-            self._act(run, node, "stop restore", "stop it, and put its old data back")
-        running = self._listening(self.params.members)
-        stopped = [node for node in ran if node in touched or node not in running]
-        for node in stopped:
-            self._act(run, node, "start", "start it with its old data", as_before=True)
-        again = run.poll(SEEN_S)
-        while down := sorted({*ran} & {*driven} - {*self._listening(self.params.members)}):
-            if not again():
-                raise CtlError("not_observed", f"{node_list(down, 'does', 'do')} not run")
+        driven, clusters, running = self._driven(run), self._clusters(run), self._listening(self.params.members)
+        ran, failed, asked = {*run.facts["running"], *run.facts.get("returned", [])}, {}, []
+
+        def put_back(node: int) -> None:
+            if node in driven and run.has_begun("load"):
+                self._driver(run, node).stop(f"stop node {node}")
+                self._act(run, node, "restore")
+            elif node not in driven and run.has_begun("start") and node not in clusters:
+                self._act(run, node, "stop restore", "stop it, and put its old data back")
+                asked.append(node)
+
+        def start(node: int) -> None:
+            if node in driven or node in asked or node not in running:
+                asked.extend([node] if node not in driven else [])
+                self._driver(run, node).restart_as_before(self._initial_cluster(with_left_out=True), committed=0)
+
+        touched = [node for node in self._nodes if node not in driven or f"stopping_{node}" in run.facts]
+        touched = [node for node in touched if f"back_{node}" not in run.facts]  # a repeated undo must not stop those again
+        for act, nodes in ((put_back, touched), (start, [node for node in touched if node in ran])):
+            for node in nodes:
+                try:
+                    if node not in failed:
+                        act(node)
+                except CtlError as error:
+                    failed[node] = error.message
+        run.record(**{f"back_{node}": True for node in touched if node in driven and node not in failed})
         if "backup" in run.facts:  # without a quorum, a member that was started again sends no other
             run.note(f"the snapshot stays: raftctl backup restore {for_shell(run.facts['backup'])}")
-        if asked := sorted({*touched, *stopped} - {*driven}):
-            run.output.warn(f"{node_list(asked, 'is', 'are')} not as before until you have done what is asked above")
+        if failed:
+            raise CtlError(
+                "command_failed", f"{node_list(sorted(failed), 'is', 'are')} not as before: {'; '.join(failed.values())}"
+            )
+        if asked:
+            run.output.warn(
+                f"{node_list(sorted({*asked}), 'is', 'are')} not as before until you have done what is asked above"
+            )
             run.session.exit_code = ExitCode.DEGRADED
 
-    def _act(self, run: Run, node: int, verbs: str, request: str = "", *, as_before: bool = False) -> MemberDriver:
-        member, driver = self.params.members[node], self._driver(run, node, as_before=as_before)
-        everyone = [*self.params.members.values(), *(self.params.left_out.values() if as_before else ())]
+    def _initial_cluster(self, *, with_left_out: bool = False) -> str:
+        return initial_cluster_of([*self.params.members.values(), *(self.params.left_out.values() if with_left_out else ())])
+
+    def _act(self, run: Run, node: int, verbs: str, request: str = "") -> MemberDriver:
+        driver = self._driver(run, node)
         driver.act(
             verbs,
-            f"go to node {node} ({member.name}): {request}",
-            initial_cluster=initial_cluster_of(everyone),
+            f"go to node {node} ({driver.machine.name}): {request}",
+            initial_cluster=self._initial_cluster(),
             retired=run.facts["retired"],
-            archive=str(_archives(run) / f"{node}.tar"),
+            archive=_archives(run) / f"{node}.tar",
         )
         return driver
 
-    def _driver(self, run: Run, node: int, *, as_before: bool = False) -> MemberDriver:
-        member, params = _place_of(self.params.members[node]), self.params
-        return MemberDriver(run, node, params.drivers[node], member, params.timeout_s, wipes=False, as_before=as_before)
+    def _driver(self, run: Run, node: int) -> MemberDriver:
+        if node not in self._drivers:
+            machine = machine_of(run.facts, node, self.params.drivers[node], _place_of(self.params.members[node]))
+            needs = Needs(load_bytes=run.facts.get("load_bytes", 0))
+            self._drivers[node] = MemberDriver(run, machine, self.params.timeout_s, needs)
+        return self._drivers[node]
 
     def _driven(self, run: Run) -> list[int]:
         """Return the members that need no person."""
-        return [node for node in self._nodes if not self._driver(run, node).asks]
+        return [node for node in self._nodes if not self._driver(run, node).machine.asks]
 
     def _await(self, run: Run, state: str, nodes: list[int], missing: Callable[[], list[int]], *, polls: int = 1) -> None:
         """Wait for `nodes` until none is missing `polls` times in a row. While a person has to act, neither
@@ -354,9 +469,15 @@ class EtcdRestore(Runbook):
         found = call_all(lambda place: accepts_connections(place[1], CONNECT_S), places)
         return dict(place for place, is_open in zip(places, found, strict=True) if is_open)
 
-    def _not_restored(self, run: Run) -> list[int]:
-        found = call_all(client_of(run).cluster_at, [self.params.members[node].client_urls[0] for node in self._nodes])
-        nodes = [node for node, cluster in zip(self._nodes, found, strict=True) if cluster != self._cluster_id(run)]
+    def _clusters(self, run: Run) -> dict[int, str]:
+        """Return the id of the cluster for which each member answers, also one that is left out."""
+        members = self.params.members | self.params.left_out
+        found = call_all(client_of(run).cluster_at, [member.client_urls[0] for member in members.values()])
+        return {node: cluster for node, cluster in zip(members, found, strict=True) if cluster is not None}
+
+    def _not_restored(self, run: Run, clusters: Mapping[int, str]) -> list[int]:
+        """Return the members that do not answer for the new cluster. Record it if any does."""
+        nodes = [node for node in self._nodes if clusters.get(node) != self._cluster_id(run)]
         if nodes != self._nodes and not run.facts.get("serves"):
             run.record(serves=True)
             self._follow(run)

@@ -1,7 +1,7 @@
 """The driver `kubeadm`: members of etcd that the kubelet runs as static pods.
 
-The script `kubeadm.sh` does the work, and reads the data directory from the manifest of its own
-machine. raftctl runs it for the member of this machine, and prints its commands for the others.
+The script `kubeadm.sh` moves the files, and raftctl reads and edits the manifest. raftctl runs the script
+for the member of this machine, and prints its commands for the others.
 """
 
 from __future__ import annotations
@@ -14,11 +14,10 @@ from typing import Final
 import msgspec
 
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.config.kubeadm import MANIFEST, options_in
+from raftctl.config.kubeadm import MANIFEST
+from raftctl.config.manifest import Manifest, read_manifest
 from raftctl.config.paths import config_path, path_of
-from raftctl.deadline import poll
 from raftctl.errors import CtlError
-from raftctl.runbook.drivers.command import SEEN_S, run_words
 from raftctl.session import Session
 
 KUBEADM_SCRIPT: Final = Path(__file__).with_name("scripts") / "kubeadm.sh"
@@ -26,25 +25,30 @@ DATA_SCRIPT: Final = KUBEADM_SCRIPT.with_name("etcd-data.sh")
 
 
 class StaticPod(msgspec.Struct, frozen=True):
-    """`data_dir`: None if the member runs on another machine, `host`."""
+    """The pod of one member. `data_dir` is None if the member runs on another machine, `host`."""
 
     manifest: str
     host: str
     data_dir: str | None = None
+    wal_dir: str | None = None
 
-    def words(self, verb: str, argument: str = "") -> list[str]:
-        """Return the command for its own machine."""
-        manifest = Path(self.manifest)
-        variables = [] if manifest == MANIFEST else ["env", f"MANIFEST={manifest}", f"ASIDE={_aside(manifest)}"]
+    def words(self, verb: str, argument: str = "", directories: tuple[str, str | None] | None = None) -> list[str]:
+        """Return the command for its own machine. `directories`: those of a member on another machine."""
+        manifest, (data, wal) = Path(self.manifest), directories or (self.data_dir, self.wal_dir)
+        given = {} if manifest == MANIFEST else {"MANIFEST": str(manifest), "ASIDE": str(_aside(manifest))}
+        variables = [f"{name}={value}" for name, value in (given | {"DATA_DIR": data, "WAL_DIR": wal}).items() if value]
         script = KUBEADM_SCRIPT.name if self.data_dir is None else str(KUBEADM_SCRIPT)
-        return [*variables, "sh", script, verb, *filter(None, [argument])]
+        return [*["env"] * bool(variables), *variables, "sh", script, verb, *filter(None, [argument])]
 
-    def commands(self, verb: str, argument: str, archive: Path | None) -> list[str]:
-        """Return what a person types on this machine. A stop comes first, so it copies the scripts."""
-        login, files = f"root@{self.host}", f"root@[{self.host}]:" if ":" in self.host else f"root@{self.host}:"
-        copy = [shlex.join(["scp", str(KUBEADM_SCRIPT), str(DATA_SCRIPT), files])] if verb == "stop" else []
-        command = shlex.join(["ssh", login, *map(shlex.quote, self.words(verb, argument))])
-        return [*copy, command if archive is None else f"{command} < {shlex.quote(str(archive))}"]
+    @property
+    def copy_command(self) -> str:
+        """What a person types on this machine to copy the scripts to that of the member."""
+        home = f"root@[{self.host}]:" if ":" in self.host else f"root@{self.host}:"
+        return shlex.join(["scp", str(KUBEADM_SCRIPT), str(DATA_SCRIPT), home])
+
+    def over_ssh(self, words: list[str]) -> str:
+        """Return what a person types on this machine to run a command on that of the member."""
+        return shlex.join(["ssh", f"root@{self.host}", *map(shlex.quote, words)])
 
 
 def manifest_of(session: Session) -> Path:
@@ -53,32 +57,47 @@ def manifest_of(session: Session) -> Path:
     return path_of(named, "manifest", config_path().parent, code="config") if named else MANIFEST
 
 
-def options_of_pod(manifest: Path) -> dict[str, str]:
-    """Return the options of this machine's member, also while it is stopped; none if there is none."""
-    return next((options_in(path) for path in (manifest, _aside(manifest)) if os.path.exists(path)), {})  # noqa: PTH110 (raises nothing)
+def own_manifest(path: Path) -> Manifest | None:
+    """Return the manifest of this machine's member, also while it is stopped; None if there is none."""
+    return next((read_manifest(one) for one in (path, _aside(path)) if os.path.exists(one)), None)  # noqa: PTH110 (raises nothing)
 
 
-def static_pod(manifest: Path, name: str, peer_url: str) -> StaticPod:
-    """Return the pod of a member. It is on this machine if `manifest` has its name and peer URL.
+def is_pod_of(manifest: Manifest, name: str, peer_url: str, client_url: str = "") -> bool:
+    """Return whether a manifest has the name of a member, and one of its URLs."""
+    options = manifest.options
+    peers, clients = options.get("initial-advertise-peer-urls", peer_url), options.get("advertise-client-urls", "-")
+    return options.get("name") == name and (peer_url in peers.split(",") or client_url in clients.split(","))
 
-    Raises: CtlError: usage, the manifest cannot be read; refused, as `data_dir_of`.
+
+def static_pod(path: Path, name: str, peer_url: str, client_url: str = "") -> StaticPod:
+    """Return the pod of a member. It is on this machine if the manifest at `path` is the member's.
+
+    Raises:
+        CtlError: usage, the manifest cannot be read; refused, as for `directories_of`.
     """
-    options = options_of_pod(manifest)
-    is_here = options.get("name") == name and peer_url in options.get("initial-advertise-peer-urls", peer_url).split(",")
-    return StaticPod(str(manifest), (host_and_port(peer_url) or (name, 0))[0], data_dir_of(manifest) if is_here else None)
+    manifest, host = own_manifest(path), (host_and_port(peer_url) or (name, 0))[0]
+    if manifest is None or not is_pod_of(manifest, name, peer_url, client_url):
+        return StaticPod(str(path), host)
+    return StaticPod(str(path), host, *directories_of(manifest, os.environ.get("DATA_DIR"), os.environ.get("WAL_DIR")))
 
 
-def data_dir_of(manifest: Path) -> str:
-    """Return the directory of this machine that the pod mounts for its data. Raises: CtlError:
-    refused.
+def directories_of(manifest: Manifest, data: str | None = None, wal: str | None = None) -> tuple[str, str | None]:
+    """Return the directories on its machine that a pod has for its data, and for its log if that is apart.
+
+    Args:
+        data: The directory that the operator has named, if any; likewise `wal`.
+
+    Raises:
+        CtlError: refused, the manifest mounts no hostPath for one of them.
     """
-    try:
-        words = StaticPod(str(manifest), "", "").words("data-dir")
-        return run_words(words, "finding the data directory", SEEN_S, poll, lambda _line: None).strip()
-    except CtlError as error:
-        raise CtlError("refused", error.message, hint="use --driver command or manual") from error
+    data, wal = data or manifest.on_host("data-dir"), wal or manifest.on_host("wal-dir")
+    if data is None or (wal is None and manifest.options.get("wal-dir")):
+        option, variable = ("data-dir", "DATA_DIR") if data is None else ("wal-dir", "WAL_DIR")
+        hint = f"set {variable} to that directory on its machine, or use --driver manual"
+        raise CtlError("refused", f"{manifest.where} mounts no hostPath for --{option}", hint=hint)
+    return data, wal
 
 
 def _aside(manifest: Path) -> Path:
-    """Outside the directory of manifests: the kubelet runs every file in it."""
+    """Return where the manifest of a stopped member is. The kubelet runs every file in its own directory."""
     return manifest.parent.parent / f"{manifest.name}.stopped"

@@ -1,12 +1,13 @@
 #!/bin/sh
 # Exchanges the data of a stopped member of etcd, for: raftctl backup restore
 #
+#   etcd-data.sh check - DATA-DIR [WAL-DIR]                  changes nothing, and reports to raftctl
 #   etcd-data.sh load RETIRED DATA-DIR [WAL-DIR] < ARCHIVE   renames `member` to RETIRED, and unpacks the new one
 #   etcd-data.sh restore RETIRED DATA-DIR [WAL-DIR]          undoes that
 #
 # Nothing is deleted. A repeated load changes nothing: by then the member may have voted.
 set -eu
-usage="usage: $0 load | restore RETIRED DATA-DIR [WAL-DIR]"
+usage="usage: $0 check | load | restore RETIRED DATA-DIR [WAL-DIR]"
 verb=${1:?$usage} retired=${2:?$usage} data=${3:?$usage} wal=${4:-}
 
 # Renames what is there, and never onto something else: move FROM TO
@@ -24,8 +25,44 @@ check_stopped() {
   fi
 }
 
+# Prints the nearest directory that exists.
+nearest() {
+  if [ -e "$1" ]; then echo "$1"; else nearest "$(dirname "$1")"; fi
+}
+
+wal=${wal%/}
+[ "$wal" != "${data%/}/member/wal" ] || wal=
+if [ "$verb" = check ]; then
+  for folder in "$data" ${wal:+"$(dirname "$wal")"}; do
+    if [ ! -w "$(nearest "$folder")" ]; then
+      echo "$folder cannot be changed by $(id -un)" >&2
+      exit 1
+    fi
+  done
+  if [ -n "$wal" ] && mountpoint -q "$wal"; then
+    echo "$wal is a mount point, so it cannot be renamed: use a directory below it for --wal-dir" >&2
+    exit 1
+  fi
+  for tool in tar flock; do
+    command -v "$tool" > /dev/null || echo "raftctl: cannot-load=there is no $tool"
+  done
+  df -Pk "$(nearest "$data")" | awk 'NR == 2 { print "raftctl: free-kib=" $(NF - 2) }'
+  exit 0
+fi
+
+# Makes a lost directory for the user that owns its parent: etcd may not run as root.
+make_directory() {
+  if [ ! -e "$1" ]; then
+    make_directory "$(dirname "$1")"
+    mkdir -m "${2:-755}" "$1"
+    chown --reference="$(dirname "$1")" "$1"
+  fi
+}
+
 umask 077
-mkdir -p "$data"
+new=$data/incoming
+[ "$verb" = load ] || [ -e "$data" ] || exit 0
+make_directory "$data" 700
 exec 9< "$data"
 flock 9 # that of an interrupted run may still be at work
 
@@ -36,11 +73,14 @@ load)
     exit 0
   fi
   check_stopped
-  new=$data/incoming
   if [ ! -e "$data/$retired" ] || [ ! -e "$new" ]; then # else it was interrupted after unpacking
     rm -rf "$new"
     mkdir -p "$new"
-    tar -x -f - -C "$new" member
+    tar -x -f - -C "$new" member || {
+      status=$?
+      rm -rf "$new" # it may have filled the disk
+      exit "$status"
+    }
     chown -R --reference="$data" "$new"
     [ -z "$wal" ] || move "$wal" "$wal.$retired"
     move "$data/member" "$data/$retired"
@@ -52,6 +92,7 @@ load)
   sync "$data" "$data"/member/*/*
   ;;
 restore)
+  rm -rf "$new"
   if [ -e "$data/$retired" ]; then
     check_stopped
     undone=undone-${retired#retired-}

@@ -4,6 +4,7 @@
 #
 #   [contexts.cp.nodes.1]
 #   driver = "command"
+#   check = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member check"
 #   stop = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member stop"
 #   wipe = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member wipe"
 #   start = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member start {initial_cluster}"
@@ -11,16 +12,28 @@
 #   restore = "ssh root@10.0.0.1 /usr/local/sbin/etcd-member restore {retired}"
 #
 # The last two are for raftctl backup restore, and need etcd-data.sh beside this script.
+#
+# This script edits no manifest. `check` and `stop` send the manifest to raftctl in a line of their
+# output, and `start` of an empty member reads the edited one from standard input, after a line with
+# its SHA-256.
+# DATA_DIR and WAL_DIR name the directories on this machine. Without them the script looks them up,
+# and raftctl refuses to go on unless it reads the same from the manifest.
 set -eu
 MANIFEST=${MANIFEST:-/etc/kubernetes/manifests/etcd.yaml}
 ASIDE=${ASIDE:-/etc/kubernetes/etcd.yaml.stopped}
+exchange=$(dirname "$0")/etcd-data.sh
 
-# Prints the directory of this machine that a manifest mounts for etcd's --data-dir.
-data_dir_in() {
-  awk '
-    { gsub(/["\047\r]/, ""); sub(/ +#.*/, "") }
-    /^ *- --data-dir=/ { data = $0; sub(/^[^=]*=/, "", data) }
-    /^ *- --wal-dir=/ { has_wal = 1 }
+fail() {
+  echo "$1" >&2
+  exit 1
+}
+
+# Prints the directory of this machine that the pod mounts for an option; "?" if there is none.
+mounted() {
+  awk -v option="$1" '
+    { gsub(/["\047\r]/, ""); sub(/(^| +)#.*/, "") }
+    tolower($0) ~ "(-|etcd_)" substr(option, 1, length(option) - 4) "[-_]dir" { is_set = 1 }
+    $0 ~ "^ *- +--" option "=" { data = $0; sub(/^[^=]*=/, "", data) }
     /^ *- / { item++; sub(/- /, "") }
     { value = $0; sub(/^[^:]*: */, "", value) }
     $1 == "name:" && !(item in name) { name[item] = value }
@@ -30,73 +43,151 @@ data_dir_in() {
     $1 == "path:" && (item in is_host) { host[item] = value }
     END {
       for (i in mount)
-        if (index(data "/", mount[i] "/") == 1 && (!best || length(mount[i]) > length(mount[best]))) best = i
+        if (data != "" && index(data "/", mount[i] "/") == 1 && (!best || length(mount[i]) > length(mount[best]))) best = i
       for (i in host)
-        if (best && !has_wal && name[i] == name[best]) print host[i] below[best] substr(data, length(mount[best]) + 1)
-    }' "$1"
+        if (best && name[i] == name[best]) found = host[i] below[best] substr(data, length(mount[best]) + 1)
+      print (found != "" ? found : is_set || option == "data-dir" ? "?" : "")
+    }' "$pod"
 }
 
-# Sets DATA_DIR from a manifest, unless it is given.
-find_data_dir() {
-  if [ ! -e "$1" ]; then
-    echo "there is no $1: the member must be stopped first" >&2
-    exit 1
-  fi
-  DATA_DIR=${DATA_DIR:-$(data_dir_in "$1")}
-  if [ -z "$DATA_DIR" ]; then
-    echo "$1 has a --wal-dir, or no hostPath for its --data-dir: set DATA_DIR, or adapt $0" >&2
-    exit 1
+need_directories() {
+  [ "$data" != "?" ] || fail "the hostPath of --data-dir was not found in $pod: set DATA_DIR"
+  [ "$wal" != "?" ] || fail "the hostPath of --wal-dir was not found in $pod: set WAL_DIR"
+}
+
+# Prints the address that follows an option in a file: address_in FILE OPTION
+address_in() {
+  tr '\r\n' '  ' < "$1" | grep -aoiE "$2[^/]*//[^/\"', ]+" | sed 's#.*//##' | tail -n 1
+}
+
+# The kubelet runs every file whose name does not begin with a dot, so a copy would keep etcd running.
+need_no_copy() {
+  for other in "$(dirname "$MANIFEST")"/*; do
+    if [ ! -f "$other" ] || [ "$other" = "$MANIFEST" ] || [ "$other" = "$ASIDE" ]; then
+      continue
+    fi
+    for option in listen.peer.urls advertise.peer.urls advertise.client.urls; do
+      own=$(address_in "$pod" "$option")
+      if [ -n "$own" ] && [ "$own" = "$(address_in "$other" "$option")" ]; then
+        fail "$other also defines this member, and the kubelet runs it: move it out of that directory"
+      fi
+    done
+  done
+}
+
+need_tools() {
+  for tool in flock base64 sha256sum timeout; do
+    command -v "$tool" > /dev/null || fail "there is no $tool on this machine"
+  done
+  for folder in "$(dirname "$MANIFEST")" "$(dirname "$ASIDE")"; do
+    [ -w "$folder" ] || fail "$folder cannot be changed: run this as root"
+  done
+}
+
+need_stopped() {
+  [ "$pod" = "$ASIDE" ] || fail "$MANIFEST is in place: the member must be stopped first"
+  need_directories
+  need_no_copy
+  [ ! -e "$data/member/snap/db" ] || flock --nonblock "$data/member/snap/db" true || fail "etcd is running on $data"
+}
+
+# Prints what raftctl reads. The manifest comes last, so that it marks the end.
+report() {
+  [ -n "${DATA_DIR:-}" ] || echo "raftctl: data-dir=$data"
+  [ -n "${WAL_DIR:-}" ] || echo "raftctl: wal-dir=$wal"
+  echo "raftctl: manifest=$(base64 < "$pod" | tr -d '\n')"
+}
+
+# Renames what is there: retire FROM TO
+retire() {
+  if [ -e "$1" ]; then
+    mv "$1" "$2"
+    echo "moved $1 to $2"
+  else
+    echo "there is no $1"
   fi
 }
 
 case ${1:-} in
-stop)
-  if [ -e "$MANIFEST" ]; then
-    find_data_dir "$MANIFEST" # fails while nothing is changed
-    mv "$MANIFEST" "$ASIDE"
-  elif [ ! -e "$ASIDE" ]; then
-    echo "there is no $MANIFEST" >&2
-    exit 1
+check | stop | data-dir | load | restore | wipe | start) ;;
+*)
+  echo "usage: $0 check | stop | wipe [RETIRED] | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
+  exit 2
+  ;;
+esac
+pod=$MANIFEST
+[ -e "$pod" ] || pod=$ASIDE
+[ -e "$pod" ] || fail "there is no $MANIFEST"
+data=${DATA_DIR:-$(mounted data-dir)}
+wal=${WAL_DIR:-$(mounted wal-dir)}
+
+case $1 in
+check)
+  need_tools
+  need_no_copy
+  if [ ! -e "$exchange" ]; then
+    echo "raftctl: cannot-load=there is no $exchange"
+  elif [ "$data" != "?" ] && [ "$wal" != "?" ]; then
+    sh "$exchange" check - "$data" "$wal"
   fi
-  find_data_dir "$ASIDE"
-  while command -v crictl > /dev/null; do
-    running=$(crictl ps --quiet --name '^etcd$')
-    [ -n "$running" ] || break
+  report
+  ;;
+stop)
+  need_tools
+  need_directories
+  need_no_copy
+  [ "$pod" = "$ASIDE" ] || mv "$MANIFEST" "$ASIDE"
+  pod=$ASIDE
+  echo "the manifest is at $ASIDE; waiting until the kubelet has stopped etcd"
+  # A crictl that is missing or fails ends this wait. The next one does not need it.
+  while [ -n "$(timeout 5 crictl ps --quiet --name '^etcd$' 2> /dev/null || true)" ]; do
     sleep 1
   done
   # etcd holds this lock until it has ended.
-  [ ! -e "$DATA_DIR/member/snap/db" ] || flock "$DATA_DIR/member/snap/db" true
+  [ ! -e "$data/member/snap/db" ] || flock "$data/member/snap/db" true
+  [ "${2:-}" = --quiet ] || report
   ;;
 data-dir)
-  [ -e "$MANIFEST" ] || MANIFEST=$ASIDE
-  find_data_dir "$MANIFEST"
-  echo "$DATA_DIR"
+  need_directories
+  echo "$data"
   ;;
 load | restore)
-  find_data_dir "$ASIDE"
-  exec sh "$(dirname "$0")/etcd-data.sh" "$1" "${2:-}" "$DATA_DIR"
+  # etcd-data.sh looks at the lock itself: a repeated load must pass.
+  [ "$pod" = "$ASIDE" ] || fail "$MANIFEST is in place: the member must be stopped first"
+  need_directories
+  need_no_copy
+  exec sh "$exchange" "$1" "${2:-}" "$data" "$wal"
   ;;
 wipe)
-  find_data_dir "$ASIDE"
-  retired=$DATA_DIR/retired-$(date -u +%Y%m%dT%H%M%SZ)
-  if [ -e "$DATA_DIR/member" ]; then
-    mv "$DATA_DIR/member" "$retired"
-    echo "moved $DATA_DIR/member to $retired"
-  else
-    echo "there is no $DATA_DIR/member"
+  need_stopped
+  retired=${2:-retired-$(date -u +%Y%m%dT%H%M%SZ)}
+  if [ -n "${2:-}" ] && [ -e "$data/$retired" ]; then # what the member has stored since must stay
+    echo "$data was emptied before"
+    exit 0
   fi
+  [ ! -e "$data/member" ] || [ ! -e "$data/$retired" ] || retired=$retired-$$
+  [ -z "$wal" ] || retire "$wal" "$wal.$retired"
+  retire "$data/member" "$data/$retired"
+  [ -z "${2:-}" ] || [ ! -d "$data" ] || mkdir -p "$data/$retired"
   ;;
 start)
-  if [ -e "$ASIDE" ]; then
-    if [ -n "${2:-}" ]; then
-      sed -i '/- --initial-cluster=/d; /- --initial-cluster-state=/d' "$ASIDE"
-      sed -i "s|^\( *\)- etcd\$|&\n\1- --initial-cluster=$2\n\1- --initial-cluster-state=existing|" "$ASIDE"
+  [ "$pod" = "$ASIDE" ] || exit 0
+  need_directories
+  # With a log, etcd ignores --initial-cluster. Without one, that option decides which cluster it is in.
+  if ! ls "${wal:-$data/member/wal}"/*.wal > /dev/null 2>&1; then
+    empty="the member has no data, and stays stopped"
+    [ -n "${2:-}" ] || fail "$empty: rebuild it with raftctl rejoin-node"
+    new=$ASIDE.new
+    trap 'rm -f "$new"' EXIT
+    cp -p "$ASIDE" "$new"
+    # shellcheck disable=SC2016 # the inner shell expands it
+    sum=$(timeout 20 sh -c 'read -r sum && cat > "$1" && echo "$sum"' - "$new") || sum=
+    if [ "$sum  -" != "$(sha256sum < "$new")" ] || ! grep -qF -e "$2" "$new"; then
+      fail "$empty: raftctl rejoin-node sends the manifest for joining on standard input, and it has not arrived"
     fi
-    mv "$ASIDE" "$MANIFEST"
+    sync "$new"
+    mv "$new" "$ASIDE"
   fi
-  ;;
-*)
-  echo "usage: $0 stop | wipe | start INITIAL-CLUSTER | load RETIRED | restore RETIRED" >&2
-  exit 2
+  mv "$ASIDE" "$MANIFEST"
   ;;
 esac

@@ -1,0 +1,178 @@
+"""Reads and edits the manifest of etcd's static pod.
+
+A member that rejoins needs another `--initial-cluster`. If that edit matches nothing, the member starts
+as a cluster of its own, so the reader and the writer must accept the same forms. Both work on the nodes
+that PyYAML composes. The writer replaces only the text of those nodes, which keeps comments and layout,
+and reads its result back.
+Source: Kubernetes' reference of Pod; etcd's server/etcdmain/config.go.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path, PurePosixPath
+from typing import Any, Final, NamedTuple
+
+from raftctl.errors import CtlError, usage
+
+_BYTES_MAX: Final = 1 << 20
+_AN_OPTION: Final = re.compile(r"--?[a-z]")
+_OF_ETCD: Final = re.compile(r"--?(?:name|data-dir|(?:listen|advertise|initial)-[a-z-]+)(?:=|$)")
+"""Options that show where those of etcd stand, and not those of a shell or another wrapper."""
+_PLAIN: Final = re.compile(r"--[\w=,:/.@%+\[\]-]*\w")
+
+
+def options_of(words: Sequence[str]) -> Iterator[tuple[str, str, int]]:
+    """Yield the name and the value of each option of etcd, and the index of the word that has the value.
+
+    An option that another option follows is a switch, as --client-cert-auth. Only Go's flag package knows
+    which options are switches, and the versions of etcd have different ones.
+    """
+    at = 0
+    while at < len(words):
+        name, equals, value = words[at].removeprefix("-").removeprefix("-").partition("=")
+        if words[at].startswith("-") and name:
+            if not equals and at + 1 < len(words) and _AN_OPTION.match(words[at + 1]) is None:
+                at += 1
+                yield name, words[at], at
+            else:
+                yield name, value if equals else "true", at
+        at += 1
+
+
+class _Setting(NamedTuple):
+    """One place where an option is set. `node` is the scalar that has its value."""
+
+    name: str
+    value: str
+    node: Any
+
+
+class Manifest:
+    """The container of etcd in a static pod.
+
+    Args:
+        where: The file, for messages.
+
+    Attributes:
+        options: The options of etcd by name, from `command`, `args` and the variables `ETCD_*`.
+
+    Raises:
+        CtlError: usage, the text is not YAML.
+    """
+
+    def __init__(self, data: bytes, where: str) -> None:
+        import yaml  # noqa: PLC0415 (slow to load, and few commands need it)
+
+        self.where = where
+        try:
+            self._text = data.decode("utf-8-sig")
+            self._spec = _field(next(yaml.compose_all(self._text, yaml.SafeLoader), None), "spec")
+        except (yaml.YAMLError, UnicodeDecodeError, RecursionError) as error:
+            mark = getattr(error, "problem_mark", None)
+            place = f" at line {mark.line + 1}" if mark is not None else ""
+            raise usage(f"{where} is not valid YAML{place}", "name the static pod of etcd, or correct it") from error
+        containers = _items(self._spec, "containers")
+        self._container = next((one for one in containers if _text(one, "name") == "etcd"), next(iter(containers), None))
+        self._words = [node for key in ("command", "args") for node in _items(self._container, key) if _is(node, "scalar")]
+        flags = options_of([node.value for node in self._words])
+        self._settings = [*self._variables(), *(_Setting(name, value, self._words[at]) for name, value, at in flags)]
+        self.options = {setting.name: setting.value for setting in self._settings}
+
+    def _variables(self) -> Iterator[_Setting]:
+        for variable in _items(self._container, "env"):
+            if (name := _text(variable, "name")).startswith("ETCD_") and (value := _text(variable, "value")):
+                yield _Setting(name.removeprefix("ETCD_").lower().replace("_", "-"), value, _field(variable, "value"))
+
+    def on_host(self, option: str) -> str | None:
+        """Return the path on the machine of a directory that an option names; None if no hostPath has it."""
+        path = PurePosixPath(self.options.get(option, ""))
+        mounts = [one for one in _items(self._container, "volumeMounts") if path.is_relative_to(_text(one, "mountPath"))]
+        mount = max(mounts, key=lambda one: len(_text(one, "mountPath")), default=None)
+        for volume in _items(self._spec, "volumes") if path.is_absolute() and "$(" not in str(path) else ():
+            if _text(volume, "name") == _text(mount, "name") and (host := _text(_field(volume, "hostPath"), "path")):
+                return str(PurePosixPath(host, _text(mount, "subPath"), path.relative_to(_text(mount, "mountPath"))))
+        return None
+
+    def joining(self, initial_cluster: str) -> bytes:
+        """Return the manifest with which an empty member joins these members.
+
+        Raises:
+            CtlError: refused, the result would not have that effect.
+        """
+        for option in ("config-file", "discovery", "discovery-srv"):
+            if self.options.get(option):
+                raise self._refusal(f"it has --{option}, which takes the place of --initial-cluster")
+        wanted = {"initial-cluster": initial_cluster, "initial-cluster-state": "existing"}
+        data = self._with(wanted).encode()
+        try:
+            is_right = Manifest(data, self.where).options == self.options | wanted
+        except CtlError:
+            is_right = False
+        if not is_right:
+            raise self._refusal("--initial-cluster cannot be set in it")
+        return data
+
+    def _with(self, wanted: Mapping[str, str]) -> str:
+        """Return the text with these options: replaced where they stand, or added before another option."""
+        text = self._text
+        edits = [
+            (one.node.start_mark.index, one.node.end_mark.index, one.node.value.removesuffix(one.value) + wanted[one.name])
+            for one in self._settings
+            if one.name in wanted
+        ]
+        edits = [(start, end, _scalar(word, plain=self._item_prefix(start) is not None)) for start, end, word in edits]
+        for first in [node.start_mark.index for node in self._words if _OF_ETCD.match(node.value)][:1]:
+            prefix = self._item_prefix(first)
+            gap = ", " if prefix is None else ("\r\n" if "\r\n" in text else "\n") + prefix
+            words = [f"--{name}={value}" for name, value in wanted.items() if name not in self.options]
+            edits.append((first, first, "".join(_scalar(word, plain=prefix is not None) + gap for word in words)))
+        for start, end, new in sorted(edits, reverse=True):
+            text = text[:start] + new + text[end:]
+        return text
+
+    def _item_prefix(self, index: int) -> str | None:
+        """Return the indentation and the dash before an item of a block sequence; None for any other scalar."""
+        before = self._text[self._text.rfind("\n", 0, index) + 1 : index]
+        return before if before.strip() == "-" else None
+
+    def _refusal(self, why: str) -> CtlError:
+        hint = "write the options of etcd as kubeadm does, one list item each; or use --driver manual"
+        return CtlError("refused", f"an empty member could not join with {self.where}: {why}", hint=hint)
+
+
+def read_manifest(path: Path) -> Manifest:
+    """Return the manifest in a file.
+
+    Raises:
+        CtlError: usage, it cannot be read or is not YAML.
+    """
+    try:
+        with path.open("rb") as file:
+            return Manifest(file.read(_BYTES_MAX), str(path))
+    except OSError as error:
+        hint = "run this as root on a control-plane node, or name the manifest after --from-kubeadm"
+        raise usage(f"{path} cannot be read: {error.strerror}", hint) from error
+
+
+def _scalar(word: str, *, plain: bool) -> str:
+    return word if plain and _PLAIN.fullmatch(word) else json.dumps(word, ensure_ascii=False)
+
+
+def _is(node: Any, kind: str) -> bool:
+    return node is not None and node.id == kind
+
+
+def _field(node: Any, key: str) -> Any:
+    pairs = node.value if _is(node, "mapping") else []
+    return next((value for name, value in reversed(pairs) if name.value == key), None)
+
+
+def _items(node: Any, key: str) -> list[Any]:
+    return found.value if _is(found := _field(node, key), "sequence") else []
+
+
+def _text(node: Any, key: str) -> str:
+    return found.value if _is(found := _field(node, key), "scalar") else ""
