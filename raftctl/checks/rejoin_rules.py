@@ -4,6 +4,8 @@ quorum of the others.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 import msgspec
 
 from raftctl.advice import Advice, Command, Hint
@@ -27,7 +29,7 @@ from raftctl.checks.recovery_advice import (
     is_older_copy,
 )
 from raftctl.cluster.models import NodeStatus
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import Absence, Observation
 from raftctl.text import listed, node_list
 
 
@@ -118,6 +120,46 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
             result, verdict=Verdict.FAIL, measured=stop, hint=Advice(Command("drain", up[0], undo=True))
         )
     return result
+
+
+def wipe_rules(observed: Observation, target: int) -> list[Finding]:
+    """Return the rules before a stopped node loses its data: enough other voters have theirs."""
+    return [_holders_without_target(observed, target), no_other_recovering(observed, target)]
+
+
+def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -> Finding:
+    """Stopping the target now does not stop writes.
+
+    Args:
+        planned: The confirmed plan says that writes stop while the target is away.
+    """
+    threshold = f"a quorum without node {target}"
+    if not observed.membership.configs:
+        return finding("quorum-stays", True, "no node answers, so no writes can be stopped", threshold)
+    up = {*observed.up_without(target)}
+    is_spare = all(2 * len(up & {*voters}) > len(voters) for voters in observed.membership.configs)
+    holds = is_spare or planned or not _may_count(observed, target)
+    hint = "" if holds else "bring the other voters back first; raftctl doctor shows how"
+    return finding("quorum-stays", holds, voters_up_without(observed, target), threshold, hint=hint)
+
+
+def _may_count(observed: Observation, node: int) -> bool:
+    """Whether a quorum may rest on this node. If raftctl cannot reach it, the others tell."""
+    if node not in observed.membership.voters:
+        return False
+    if observed.status(node) is not None:
+        absence = observed.absence(node)
+        return absence is None or (absence is Absence.RECOVERING and observed.leader is not None)
+    replication = observed.replication(node)
+    is_followed = any(status.leader == node for status in observed.statuses)
+    return is_followed or (replication is not None and replication.state == "replicate")
+
+
+def voters_have_quorum(observed: Observation, voters: Collection[int]) -> Finding:
+    """Writes go on after a change to these voters: a majority of them is up."""
+    up = [node for node in sorted(voters) if observed.is_up(node)]
+    measured = f"of the voters {listed(sorted(voters))}, {node_list(up, 'is', 'are') if up else 'none is'} up"
+    return finding("quorum-stays", 2 * len(up) > len(voters), measured, "a majority of the new voters is up")
 
 
 def blank_rules(observed: Observation, target: int, lock_holder: LockHolder | None, *, starts: bool) -> list[Finding]:

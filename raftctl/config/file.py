@@ -42,7 +42,7 @@ class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
     load: str | None = None
     """On etcd: command that replaces its data with the tar file on standard input, for a restore."""
     check: str | None = None
-    """On etcd: command that changes nothing, and fails if the other commands would. Each plan runs it."""
+    """Command that changes nothing, and fails if the other commands would. It runs before the first change."""
     time_limit: str | None = None
     """For one of these commands: 5m if it is not set."""
     member: str | None = None

@@ -6,39 +6,46 @@ How to write one (`runbook/builtin/rejoin.py` is an example):
     class Drain(Runbook):      # one class per runbook, in a module of its own
         name = "drain"         # the command; add it to `runbook/registry.py`
         params: DrainParams    # a msgspec.Struct with all parameters, kept in the journal
+        state_type = DrainState  # what it must remember after a crash: see `runbook/state.py`
         command = "raftctl drain 3"  # what to type to finish it without its journal
 
         def plan(self, session, observed, lock_holder):  # only reads: rules, sentences, danger tier
             return Plan(cluster=observed.cluster, what="draining node 3", findings=[…], steps=["…"],
-                        node=3)
+                        node=3, state=DrainState(…))
 
         def steps(self, run):  # the same list in every process
-            return [Step(name="hand-over", title="…", do=self._hand_over, undo=self._take_back), …]
+            return [Step(name="hand-over", title="…", rules=self._may_go, do=self._hand_over), …]
 
 A command creates the runbook and calls `runner.start(session, Drain(params))`, which shows the
 plan, checks the rules, asks for confirmation, takes the lock of the cluster, runs the steps, undoes
 them after a failure, and writes the receipt. `runs resume` and `runs abort` create it again from
 its journal. Rules for steps:
 
-1. Everything that must survive a crash is in `run.facts`, a JSON object that is rebuilt from the
-   journal. `do` returns facts (`summary` is for people); `run.record(...)` adds some in the middle
-   of a step, *before* a change that cannot be detected afterwards. Nothing else is passed between
-   steps: the next step may run in another process.
-2. `precheck` and `verify` only read. If `precheck` raises, the step has not started. `verify`
-   raises unless the effect is observed.
+1. Everything that must survive a crash is in the runbook's `state`, which is rebuilt from the
+   journal. The end of a step saves it. `run.save()` does so in the middle of a step, *before* a
+   change that cannot be detected afterwards. The next step may run in another process.
+2. `precheck`, `rules` and `verify` only read. If `precheck` raises or a rule fails, the step has
+   not started. `verify` raises unless the effect is observed.
 3. `do` may be called again after a crash at any point in it, and any node may lead meanwhile. So it
    states its goal (`steps/goal.py`), or does only what is safe to repeat.
 4. `undo` may be called after any part of `do`, and again after a crash in it. If an undo is no
    longer possible, it raises `point_of_no_return(...)`; then `secure` is called, and the run can
    only be finished.
 5. `why_no_undo` reports the same in advance, if that can be detected. It is called before anything
-is undone.
+   is undone.
 6. Waits use `run.poll(seconds)`: it renews the lock, and raises if the run has lost it.
+7. Any time may pass before a step: a prompt, a wait, a resume next week. So a step that stops,
+   wipes, overwrites or removes declares `rules`, and an undo that does so declares `undo_rules`.
+   They are checked immediately before it, and again by `run.guard()` before each such action
+   within it. Drivers call `run.guard()`, which fails for a step without rules.
+8. An undo puts back what the state has recorded, and never starts what did not run. `try_tools`
+   finds a machine that cannot be reached before the first change. `run.for_each` goes on past a
+   member that fails.
 
-A failure or Ctrl-C undoes the started steps in reverse order. A lost lock or an unwritable journal
-stops the run where it is. Unwritable output is not a failure, as the journal has the record.
+A failure or Ctrl-C undoes the started steps in reverse order. If an undo fails, those on other
+nodes are still done. A lost lock or an unwritable journal stops the run where it is. Unwritable
+output is not a failure, as the journal has the record.
 A process that dies undoes nothing: its journal shows which steps started, and the lock expires.
-The lock has the progress, too, so facts hold no secrets unless their name begins with `process_`.
 Source: docs/decisions/0013-a-run-is-its-journal.md; sagas (Garcia-Molina and Salem 1987).
 """
 
@@ -46,34 +53,38 @@ from __future__ import annotations
 
 import abc
 import hashlib
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress, Stage
 from raftctl import signals
-from raftctl.checks.findings import Finding, LockHolder
+from raftctl.checks.findings import Finding, LockHolder, Verdict, refusal, with_overrides
 from raftctl.client.interface import ClusterClient
-from raftctl.cluster.observation import Observation
-from raftctl.deadline import poll
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.deadline import TRANSIENT_S, Deadline, poll
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Tone
 from raftctl.runbook.journal import Journal
 from raftctl.runbook.lock import ClusterLock
+from raftctl.runbook.state import Facts as Facts  # noqa: PLC0414 (the runbooks of etcd import it from here)
+from raftctl.runbook.state import State, changes, facts_of, shared, state_of
 from raftctl.session import Session
+from raftctl.text import node_list
 
 T = TypeVar("T")
-Facts = dict[str, Any]
+Rules = Callable[["Run", Observation], Sequence[Finding]]
+"""Returns the rules that a step needs now. It only reads, and may be called at any time of the run."""
 AWAITS_OPERATOR: Final = "needs_operator"
 """The error of a step whose person has not acted yet."""
 _STOPS: Final = frozenset({"lock_lost", AWAITS_OPERATOR})
 """Failures after which nothing is undone, because another run or a person may be changing the cluster."""
 _REFUSALS: Final = frozenset({ExitCode.USAGE, ExitCode.REFUSED, ExitCode.AUTH, ExitCode.NOT_FOUND})
 """These exit codes say that nothing was changed."""
-_LOCAL_FACT: Final = "process_"
-"""Begins the names of facts that stay on this machine: they hold commands, and perhaps secrets."""
+_GUARD_EVERY_S: Final = 1.0
+"""How often the rules are checked while a step waits for a person."""
 _MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where"})
 """Parameters that say how a run is done, not what it is for."""
 
@@ -81,7 +92,7 @@ _MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where"})
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The steps of a run as text, and its rules.
 
-    `notes`: remarks below the steps, such as what Ctrl-C does. `facts`: the initial facts.
+    `notes`: remarks below the steps, such as what Ctrl-C does. `state`: the one that the run begins with.
     """
 
     cluster: str
@@ -92,6 +103,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     tier: Tier = Tier.SEVERE
     node: int | None = None
     facts: Facts = {}
+    state: State | None = None
 
 
 def _nothing(_run: Run) -> None:
@@ -99,18 +111,29 @@ def _nothing(_run: Run) -> None:
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):
-    """One step; see the rules above. `undo` None: there is nothing to undo. `nodes`: those that it
-    works on, besides the `node` of its runbook. `why_gone`: says if the node that `undo` would work
-    on is not there any more; see `steps/node_outage.py`. `driver`: the one that it uses on its node, if
-    any. `stops`: it begins by stopping that node.
+    """One step; see the rules above.
+
+    Attributes:
+        do: Does the step, and returns a summary for people.
+        rules: What must hold immediately before `do`.
+        undo: None if there is nothing to undo.
+        undo_rules: What must hold immediately before `undo`.
+        try_tools: Raises if the tools of the step do not work. It is called before the first change.
+        nodes: The nodes that it works on, besides the `node` of its runbook.
+        why_gone: Says if the node that `undo` would work on is gone; see `steps/node_outage.py`.
+        driver: The driver that it uses on its node, if any.
+        stops: Whether it begins by stopping that node.
     """
 
     name: str
     title: str
-    do: Callable[[Run], Facts]
+    do: Callable[[Run], str | Facts]
     precheck: Callable[[Run], None] = _nothing
+    rules: Rules | None = None
     verify: Callable[[Run], None] = _nothing
     undo: Callable[[Run], None] | None = None
+    undo_rules: Rules | None = None
+    try_tools: Callable[[Run], None] = _nothing
     nodes: Sequence[int] = ()
     why_gone: Callable[[Observation], str] | None = None
     driver: str = ""
@@ -127,6 +150,9 @@ class Runbook(abc.ABC):
     """Whether it makes a new cluster in place of the context's. No node need answer then, and it takes
     no lock, which the data that it replaces would have to hold."""
     params: msgspec.Struct
+    state_type: ClassVar[type[State]] = State
+    state: State
+    """What the run knows so far. `Run` sets it."""
     node: int | None = None
     """The node that the whole run works on."""
     command: str = "the same command"
@@ -188,9 +214,9 @@ class Runbook(abc.ABC):
         """
         return f"check with raftctl status; once the cause is fixed, {run.how_to_continue(self, way_back=way_back)}"
 
-    def receipt(self, run: Run) -> Facts:
-        """Return the results of a finished run; by default its facts."""
-        return dict(run.facts)
+    def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (overrides need the run)
+        """Return the results of a finished run; by default its state."""
+        return facts_of(self.state)
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         """Return the receipt for people."""
@@ -219,7 +245,12 @@ class Run:
         self.progress = progress
         self._journal = journal
         self._lock = lock
+        self.is_resumed = bool(progress.begun)
+        """Whether an earlier process has begun the run, and this one has not finished a step yet."""
         self._step = ""
+        self._guarded: tuple[str, Rules | None] = ("", None)
+        runbook.state = state_of(progress.facts, runbook.state_type)
+        self._saved = facts_of(runbook.state)
 
     @property
     def facts(self) -> Facts:
@@ -243,6 +274,8 @@ class Run:
         with signals.deferred():  # journal and memory must not differ
             self._journal.write(event, **plain)
             self.progress.take({"event": event, **plain})
+            if "facts" in plain:  # a record with facts has all that were unsaved
+                self._saved = facts_of(self._runbook.state)
         if event != "step_done":  # the next record follows at once
             self.show_progress()
 
@@ -269,8 +302,19 @@ class Run:
         """Add facts in the middle of a step. They are on disk when this returns, and in the cluster
         if it accepts writes.
         """
-        self.write("facts", step=self._step, facts=facts)
+        self.write("facts", step=self._step, facts=self._unsaved() | facts)
         self._lock.keep()
+
+    def save(self) -> None:
+        """Record the state in the middle of a step. It is on disk when this returns, and in the
+        cluster if the cluster accepts writes.
+        """
+        if facts := self._unsaved():
+            self.write("facts", step=self._step, facts=facts)
+            self._lock.keep()
+
+    def _unsaved(self) -> Facts:
+        return changes(self._saved, facts_of(self._runbook.state))
 
     def note(self, message: str) -> None:
         """Write a remark to the journal, and show it."""
@@ -279,19 +323,93 @@ class Run:
 
     # -- waiting -----------------------------------------------------------------------------------
 
-    def poll(self, seconds: float, every_s: float = 0.1) -> Callable[[], bool]:
+    def poll(self, seconds: float, every_s: float = 0.1, *, guarded: bool = False) -> Callable[[], bool]:
         """Return a function that waits a moment, renews the lock, and returns whether there is time
-        for another try.
+        for another try. It raises CtlError: `lock_lost`, or as `guard`.
 
-        It raises CtlError: lock_lost.
+        Args:
+            guarded: A person was asked to stop, wipe or overwrite something, and may do so at any
+                moment of the wait. The request is withdrawn if the rules of the step fail.
         """
-        again = poll(seconds, every_s)
+        again, due = poll(seconds, every_s), Deadline(_GUARD_EVERY_S)
 
         def again_with_lock() -> bool:
-            self._lock.keep()
+            if self._lock.is_taken:
+                self._lock.keep()
+            if guarded and due.is_over:
+                try:
+                    self.guard()
+                except CtlError:
+                    self.output.say("do not carry out the request above: it is no longer safe")
+                    raise
+                due.restart()
             return again()
 
         return again_with_lock
+
+    # -- rules -------------------------------------------------------------------------------------
+
+    def judge(self, rules: Rules) -> list[Finding]:
+        """Poll the cluster, and return the result of some rules after `--override`.
+
+        A failing rule is checked again for a few seconds, with the full timeout for each node: an
+        election or a slow node makes rules fail for a moment.
+        """
+        again, is_first = self.poll(TRANSIENT_S, every_s=0.2), True
+        while True:
+            found = rules(self, self.client.observe(full_timeout_for=() if is_first else ALL_NODES))
+            found = with_overrides(found, [one.rule for one in found if one.overridable and one.rule in self.overrides])
+            if not any(one.verdict.refuses for one in found) or not (is_first or again()):
+                return found
+            is_first = False
+
+    def guard(self) -> None:
+        """Check the rules of the present step or undo. Call it before each dangerous action.
+
+        Raises:
+            CtlError: `refused`.
+        """
+        what, rules = self._guarded
+        assert rules is not None, f"{what} stops, wipes, overwrites or removes, so it must declare its rules"
+        findings = self.judge(rules)
+        if (error := refusal(findings, what)) is not None:
+            reasons = "; ".join(str(one) for one in findings if one.verdict.refuses)  # earlier steps may have changed things
+            raise CtlError(
+                error.code,
+                f"{what} is refused: {reasons}",
+                hint=error.hint,
+                rule_ids=error.rule_ids,
+                measured=error.measured,
+            )
+        for one in findings:
+            if one.rule == "quorum-stays" and one.verdict is not Verdict.OK and str(one) not in self.output.warnings:
+                self.output.warn(str(one))
+
+    def _enter(self, step: Step, *, undo: bool = False) -> None:
+        """Make a step or its undo the present one, and check its rules."""
+        self._step = step.name
+        self._guarded = (f"undoing '{step.title}'", step.undo_rules) if undo else (f"the step '{step.title}'", step.rules)
+        if self._guarded[1] is not None:
+            self.guard()
+
+    def for_each(self, nodes: Iterable[int], act: Callable[[int], object]) -> None:
+        """Call `act` for each node, also after it has failed for one.
+
+        Raises:
+            CtlError: The first failure, with the nodes that are left.
+        """
+        failed: dict[int, CtlError] = {}
+        for node in nodes:
+            try:
+                act(node)
+            except CtlError as error:
+                if error.code == "lock_lost":
+                    raise
+                failed[node] = error
+        if failed:
+            first = next(iter(failed.values()))
+            reasons = "; ".join(f"node {node}: {error.message}" for node, error in failed.items())
+            raise CtlError(first.code, f"{node_list([*failed], 'is', 'are')} left to do: {reasons}", hint=first.hint)
 
     # -- forward -----------------------------------------------------------------------------------
 
@@ -315,13 +433,17 @@ class Run:
         self._lock.keep()
         self._step = step.name
         step.precheck(self)
+        self._enter(step)
         self.write("step_begun", step=step.name)
         self._lock.keep()
         self.output.note(self.output.tone(title, Tone.STRONG))  # only now, so that `status` is never behind
-        facts = step.do(self)
+        self.session.changes.has_changed |= step.driver not in {"", "http"}  # no request shows what it does
+        result = step.do(self)
         step.verify(self)
-        summary = str(facts.pop("summary", ""))
-        self.write("step_done", step=step.name, facts=facts, summary=summary)
+        facts = {} if isinstance(result, str) else result
+        summary = result if isinstance(result, str) else str(facts.pop("summary", ""))
+        self.write("step_done", step=step.name, facts=self._unsaved() | facts, summary=summary)
+        self.is_resumed = False
         if summary:
             self.output.note(f"      {summary}")
 
@@ -352,24 +474,51 @@ class Run:
             return self._past_point_of_no_return(runbook, error, reason)
         if not to_undo and not gone and error.exit_code is ExitCode.ATTENTION:
             return self.needs_attention(runbook, error)  # its steps stay: the run can be continued or given up
+        try:
+            if to_undo and not self.progress.undoing:
+                self._enter(to_undo[0], undo=True)  # if it is refused, the run can still go either way
+        except CtlError as trouble:
+            return self.needs_attention(
+                runbook, CtlError("needs_attention", f"{what} ({error.message}), and {trouble.message}")
+            )
         if steps:
             self.write("undoing", why=error.message)
-        for step in to_undo:
+        failed = self._undo_all(to_undo)
+        if final := next((trouble for _step, trouble in failed if trouble.code == "point_of_no_return"), None):
+            return self._past_point_of_no_return(runbook, error, final.message)
+        if failed:
+            left = "; ".join(f"undoing '{step.title}' also failed: {trouble.message}" for step, trouble in failed)
+            return self.needs_attention(runbook, CtlError("needs_attention", f"{what} ({error.message}), and {left}"))
+        return self._undone(what, error, [step.title for step in to_undo], sorted({*gone.values()}))
+
+    def _undo_all(self, steps: Sequence[Step]) -> list[tuple[Step, CtlError]]:
+        """Undo steps, and return those that failed.
+
+        The earlier steps on the nodes of a failed undo depend on it, and are left. An undo after a
+        failure is not recorded as done, as that would also clear the later step; it is repeated.
+        """
+        failed: list[tuple[Step, CtlError]] = []
+        for step in steps:
+            if not all(self._are_independent(step, other) for other, _trouble in failed):
+                continue
             assert step.undo is not None
-            self._step = step.name
             self.output.note(f"undoing: {step.title}")
             self.write("undo_begun", step=step.name)
             try:
                 self._lock.keep()
+                self._enter(step, undo=True)
                 step.undo(self)
             except CtlError as trouble:
                 self.write("undo_failed", step=step.name, code=trouble.code, message=trouble.message)
-                if trouble.code == "point_of_no_return":
-                    return self._past_point_of_no_return(runbook, error, trouble.message)
-                message = f"{what} ({error.message}), and undoing '{step.title}' also failed: {trouble.message}"
-                return self.needs_attention(runbook, CtlError("needs_attention", message))
-            self.write("undo_done", step=step.name)
-        return self._undone(what, error, [step.title for step in to_undo], sorted({*gone.values()}))
+                failed.append((step, trouble))
+                if trouble.code in _STOPS or trouble.code == "point_of_no_return":
+                    break
+            else:
+                self.write("note" if failed else "undo_done", step=step.name, **({"message": "undone"} if failed else {}))
+        return failed
+
+    def _are_independent(self, one: Step, other: Step) -> bool:
+        return self._runbook.node is None and bool(one.nodes and other.nodes) and {*one.nodes}.isdisjoint(other.nodes)
 
     def _gone(self, steps: Sequence[Step]) -> dict[str, str]:
         """Return, by step, why its node is not there any more. Such an undo would fail for ever."""
@@ -427,12 +576,6 @@ class Run:
     def ended(self, error: CtlError) -> CtlError:
         self.write("run_ended", outcome=error.code, exit_code=int(error.exit_code), message=error.message)
         return error
-
-
-def shared(progress: RunProgress) -> RunProgress:
-    """Return a copy without the facts that stay on this machine."""
-    facts = {name: value for name, value in progress.facts.items() if not name.startswith(_LOCAL_FACT)}
-    return msgspec.json.decode(msgspec.json.encode(msgspec.structs.replace(progress, facts=facts)), type=RunProgress)
 
 
 def point_of_no_return(reason: str) -> CtlError:

@@ -155,6 +155,8 @@ class ClusterLock:
         self._finishes = finishes
         self._stage: Stage | None = None
         self._is_news = False
+        self.is_taken = False
+        """Whether `take` has returned. Without a quorum the lock is not held even then."""
         self._unclear: CtlError | None = None
         """The error of the last write if its outcome is unknown."""
 
@@ -175,6 +177,7 @@ class ClusterLock:
         except CtlError as error:
             if error.code != "writes_refused" and (not resuming or error.code not in _CLUSTER_UNWRITABLE):
                 raise
+        self.is_taken = True
 
     @property
     def is_held(self) -> bool:

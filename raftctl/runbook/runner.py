@@ -22,7 +22,7 @@ from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import STARTED_WITHIN_S, TRANSIENT_S, poll
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ExitCode
 from raftctl.output.tables import Table, Tone
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import Plan, Run, Runbook
@@ -30,6 +30,7 @@ from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, naming_
 from raftctl.runbook.lock import ClusterLock, NoLock
 from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, write_receipt
 from raftctl.runbook.registry import runbook_of
+from raftctl.runbook.state import facts_of
 from raftctl.runbook.takeover import Takeover, current_run, plan_run
 from raftctl.session import Session
 from raftctl.text import listed, printable
@@ -66,13 +67,14 @@ def start(session: Session, runbook: Runbook) -> None:
     session.changes.run = journal.run_id
     try:
         lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name, earlier.lock.holder if earlier else None)
-        run = Run(session, runbook, journal, lock, RunProgress(), session.flags.override)
+        facts = plan.facts | (facts_of(plan.state) if plan.state is not None else {})
+        run = Run(session, runbook, journal, lock, RunProgress(dict(facts)), session.flags.override)
         began = _began(session, runbook, plan, findings) | {"cluster_id": observed.cluster_id, "run": journal.run_id}
-        run.progress.facts |= plan.facts
-        run.write("run_begun", **began, facts=plan.facts, steps=[step.name for step in runbook.steps(run)])
+        run.write("run_begun", **began, facts=facts, steps=[step.name for step in runbook.steps(run)])
         if earlier is not None:
             _inherit(run, earlier)
         try:
+            _try_tools(runbook, run)
             lock.take(force="no-lock" in session.flags.override, resuming=earlier is not None)
         except (CtlError, KeyboardInterrupt) as trouble:
             lock.release_leftover()
@@ -304,6 +306,9 @@ def _go_on(session: Session, run_id: str, *, undo: bool) -> None:
         lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name)
         run = Run(session, runbook, journal, lock, progress, overrides)
         _check_steps(runbook, run, file)
+        if not undo and not progress.undoing:
+            _check_next_step(runbook, run)
+            _try_tools(runbook, run)
         run.show_progress()
         lock.take(force="no-lock" in session.flags.override, resuming=True)
         run.write("run_resumed", operator=operator_and_host(), version=__version__, undo=undo or progress.undoing)
@@ -313,6 +318,43 @@ def _go_on(session: Session, run_id: str, *, undo: bool) -> None:
             _execute(session, runbook, run, journal, lock)
     finally:
         journal.close()
+
+
+def _check_next_step(runbook: Runbook, run: Run) -> None:
+    """Refuse to resume a run whose next step would be refused, so that it can be resumed later.
+
+    A run that keeps a node stopped is not left so: it is resumed, and the refusal undoes it.
+
+    Raises:
+        CtlError: `refused`.
+    """
+    step = next((step for step in runbook.steps(run) if step.name not in run.progress.done), None)
+    if step is None or step.rules is None:
+        return
+    observed = run.client.observe()
+    nodes = [*step.nodes, *([] if runbook.node is None else [runbook.node])]
+    if run.progress.begun and not all(map(observed.runs, nodes)):
+        return
+    if (error := refusal(run.judge(step.rules), f"resuming run {run.run_id}")) is not None:
+        error.hint = f"once the rules hold, {run.how_to_continue(runbook, way_back=True)}"
+        raise error
+
+
+def _try_tools(runbook: Runbook, run: Run) -> None:
+    """Try the tools of all remaining steps before the first change.
+
+    Raises:
+        CtlError: `refused`.
+    """
+    for step in runbook.steps(run):
+        try:
+            if step.name not in run.progress.done and not run.progress.undoing:
+                step.try_tools(run)
+        except CtlError as error:
+            if error.exit_code is not ExitCode.ATTENTION:
+                raise
+            message = f"the step '{step.title}' would fail, so nothing was changed: {error.message}"
+            raise CtlError("refused", message, hint=error.hint, rule_ids=["tools-work"]) from error
 
 
 def _is_over(session: Session, runbook: Runbook, journal: Journal, file: RunFile, *, undo: bool) -> None:

@@ -23,9 +23,10 @@ from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.framework import Plan, Run, Runbook, Step, shared
+from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.journal import has_journal
 from raftctl.runbook.lock import HeldLock, NoLock, is_over, read_lock
+from raftctl.runbook.state import shared
 from raftctl.session import Session
 from raftctl.text import printable
 

@@ -21,7 +21,7 @@ import httpx
 
 from raft_engine.errors import TransportError
 from raft_engine.management.app import ManagementApp
-from raft_engine.server import node
+from raft_engine.management.http import server
 from raft_engine.transport import listener
 from raftctl.client import transport
 from tests.operator.kernel import Loop, kernel, sleep, wait_for, wake_all
@@ -363,7 +363,7 @@ def _no_socket(*_):
 
 def install():
     Loop.network = network
-    listener.Acceptor, node.ManagementServer, httpx.HTTPTransport = Acceptor, Endpoint, Seam
+    listener.Acceptor, server.ManagementServer, httpx.HTTPTransport = Acceptor, Endpoint, Seam
     transport.ssl = SimpleNamespace(SSLContext=lambda _protocol: None, PROTOCOL_TLS_CLIENT=None)  # unused, and slow to make
     httpx._urls.urlparse = functools.cache(httpx._urls.urlparse)
     in_background = transport.in_background

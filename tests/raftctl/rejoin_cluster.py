@@ -153,7 +153,10 @@ class RejoinCluster(FakeCluster):
 
     def _stop_raft(self, node: int, _body: Json) -> httpx.Response:
         running = self.nodes[node]["state"] != "shutdown"
+        had_quorum = self._has_quorum()
         self.nodes[node]["state"] = "shutdown"
+        if had_quorum and not self._has_quorum() and len(self.voters) % 2:
+            self.sins.append(f"node {node} was stopped although the quorum needed it")
         if running:
             self._stopped_at[node] = self.end
         return self.done(node, "stop_raft", "the engine is stopped", changed=running)
@@ -195,9 +198,13 @@ class RejoinCluster(FakeCluster):
             self.sins.append(f"node {node} was wiped again while it was empty")
         self.wipes += 1
         name = f"retired-20260101T00000{self.wipes}Z"
-        self.retired[node][name] = {"last_log": status["last_log"], "until": until}
+        self.retired[node][name] = {"last_log": status["last_log"], "until": until, "reason": body.get("reason", "")}
         status |= {"last_log": None, "applied": None, "committed": None, "recovering": {"until": until, "reason": "wiped"}}
         return httpx.Response(200, json={"retired_to": name})
+
+    def _retired(self, node: int, _body: Json) -> httpx.Response:
+        items = [{"name": name, "reason": held["reason"]} for name, held in self.retired[node].items()]
+        return httpx.Response(200, json={"items": items})
 
     def _restore(self, node: int, body: Json) -> httpx.Response:
         status = self.nodes[node]

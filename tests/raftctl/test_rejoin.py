@@ -307,14 +307,13 @@ def test_a_node_that_ran_between_its_stop_and_its_wipe_is_not_wiped(cluster, raf
     assert WELL == cluster.state_of(3)
 
 
-def test_a_node_that_was_started_while_the_wipe_was_on_its_way_is_gone_on_with_and_proved(cluster, raftctl):
+def test_a_node_that_was_started_while_the_wipe_was_on_its_way_is_not_said_to_have_rejoined(cluster, raftctl):
     def lost(_request: httpx.Request) -> httpx.Response:
         cluster._act(3, "/v1/node/start-raft", {})
         raise httpx.ReadError("reset")
 
     cluster.answers("/v1/node/wipe", lost)
-    result = raftctl(LINE)
-    assert "has recovered, or was never wiped" in result.err
+    assert "has rejoined" not in raftctl(LINE, code=8).out
     assert cluster.wipes == 0
     assert WELL == cluster.state_of(3)
 

@@ -86,7 +86,7 @@ def test_a_wipe_command_that_prints_nothing_is_gone_on_with(cluster: RejoinClust
     wipe = cluster._wipe_process
     monkeypatch.setattr(cluster, "_wipe_process", lambda node, values: wipe(node, values)[:0])
     receipt = raftctl("rejoin-node 3 --yes --confirm demo -o json").data
-    assert "" == receipt["retired_to"]
+    assert [*cluster.retired[3]] == [receipt["retired_to"]]
     assert_rebuilt(cluster)
 
 

@@ -14,15 +14,17 @@ from typing import Any
 
 import msgspec
 
-from raftctl.checks.findings import LockHolder
+from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.member_rules import no_lock
+from raftctl.checks.rejoin_rules import quorum_stays
 from raftctl.checks.trigger_rules import check_member
-from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.observation import Observation
 from raftctl.output.prompt import Tier
-from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.goal import reach
-from raftctl.runbook.steps.leadership import hand_over
-from raftctl.runbook.steps.node_outage import away_rules, check_rules, target_member, why_gone
+from raftctl.runbook.steps.leadership import HandOver, hand_over
+from raftctl.runbook.steps.node_outage import away_rules, preflight, target_member, why_gone
 from raftctl.session import Session
 
 _WAIT_S = 10.0
@@ -35,10 +37,19 @@ class DrainParams(msgspec.Struct, frozen=True, kw_only=True):
     undo: bool = False
 
 
+class DrainState(State, kw_only=True):
+    """`campaigned`: whether the node did before the run. `handed_to`: the node that took over from it."""
+
+    campaigned: bool = True
+    handed_to: int | None = None
+
+
 class Drain(Runbook):
     """The runbook for one node, or its reversal."""
 
     name = "drain"
+    state_type = DrainState
+    state: DrainState
 
     def __init__(self, params: DrainParams) -> None:
         self.params: DrainParams = params
@@ -64,20 +75,21 @@ class Drain(Runbook):
             ]
             what = f"draining node {node} of cluster {observed.cluster}"
         campaigned = status is None or status.runtime_config.enable_elect
-        facts = {"cluster": observed.cluster, "campaigned": campaigned}
+        state = DrainState(cluster=observed.cluster, campaigned=campaigned)
         return Plan(
-            cluster=observed.cluster, what=what, findings=findings, steps=steps, tier=Tier.MODERATE, node=node, facts=facts
+            cluster=observed.cluster, what=what, findings=findings, steps=steps, tier=Tier.MODERATE, node=node, state=state
         )
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the parameters are sufficient)
         node = self._node
         if self.params.undo:
-            return [Step(name="campaign", title=f"Let node {node} campaign again", do=self._enable_elections)]
+            return [Step(name="campaign", title=f"Let node {node} campaign again", do=partial(undrain, node=node))]
         return [
-            Step(name="preflight", title="Check all rules again", do=self._preflight),
+            preflight(lambda _run, observed: away_rules(observed, node, None)),
             Step(
                 name="mute",
                 title=f"Keep node {node} from campaigning",
+                rules=self._may_go,
                 do=self._disable_elections,
                 undo=self._enable_elections_again,
                 why_gone=partial(why_gone, node),
@@ -85,49 +97,29 @@ class Drain(Runbook):
             Step(
                 name="hand-over",
                 title=f"Transfer leadership away from node {node}",
+                rules=self._may_go,
                 do=self._hand_over,
             ),
         ]
 
-    def _preflight(self, run: Run) -> Facts:
-        observed = run.session.observe(full_timeout_for=ALL_NODES)
-        return check_rules(run, away_rules(observed, self._node, None), f"drain {self._node}")
+    def _may_go(self, _run: Run, observed: Observation) -> list[Finding]:
+        """The operator stops a drained node next."""
+        return [quorum_stays(observed, self._node)]
 
-    def _disable_elections(self, run: Run) -> Facts:
-        self._set(run, campaigns=False)
-        return {"summary": f"node {self._node} does not campaign"}
+    def _disable_elections(self, run: Run) -> str:
+        _set(run, self._node, campaigns=False)
+        return f"node {self._node} does not campaign"
 
     def _enable_elections_again(self, run: Run) -> None:
-        if run.facts["campaigned"]:
-            self._set(run, campaigns=True)
+        if self.state.campaigned:
+            undrain(run, self._node)
 
-    def _enable_elections(self, run: Run) -> Facts:
-        self._set(run, campaigns=True)
-        return {"summary": f"node {self._node} campaigns again when there is no leader"}
+    def _hand_over(self, run: Run) -> str:
+        self.state.handed_to, summary = drain(run, self._node)
+        return summary
 
-    def _set(self, run: Run, *, campaigns: bool) -> None:
-        node = self._node
-
-        def is_set(observed: Observation) -> bool:
-            status = observed.status(node)
-            return status is not None and not status.stopped and status.runtime_config.enable_elect is campaigns
-
-        def switch(_observed: Observation) -> None:
-            run.client.set_runtime_config(node, {"enable_elect": campaigns}, wait_s=_WAIT_S)
-
-        reach(
-            run, is_set, switch, f"node {node} still does not have enable_elect = {str(campaigns).lower()}", told_by=(node,)
-        )
-
-    def _hand_over(self, run: Run) -> Facts:
-        """A restart before or during the transfer switches its elections on again."""
-        self._set(run, campaigns=False)
-        facts = hand_over(run, self._node)
-        self._set(run, campaigns=False)
-        return facts
-
-    def receipt(self, run: Run) -> Facts:
-        return {"undo": self.params.undo, "handed_to": run.facts.get("handed_to")}
+    def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
+        return {"undo": self.params.undo, "handed_to": self.state.handed_to}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         node = data["node"]
@@ -138,3 +130,28 @@ class Drain(Runbook):
             f"Node {node} of cluster {data['cluster']} is drained: {to}; it does not campaign until it is started again.",
             f"  undo:      raftctl drain {node} --undo",
         ]
+
+
+def drain(run: Run, node: int) -> HandOver:
+    """Return when a node neither leads nor campaigns. A restart during the transfer switches its elections on again."""
+    _set(run, node, campaigns=False)
+    result = hand_over(run, node)
+    _set(run, node, campaigns=False)
+    return result
+
+
+def undrain(run: Run, node: int) -> str:
+    """Return when a node campaigns again."""
+    _set(run, node, campaigns=True)
+    return f"node {node} campaigns again when there is no leader"
+
+
+def _set(run: Run, node: int, *, campaigns: bool) -> None:
+    def is_set(observed: Observation) -> bool:
+        status = observed.status(node)
+        return status is not None and not status.stopped and status.runtime_config.enable_elect is campaigns
+
+    def switch(_observed: Observation) -> None:
+        run.client.set_runtime_config(node, {"enable_elect": campaigns}, wait_s=_WAIT_S)
+
+    reach(run, is_set, switch, f"node {node} still does not have enable_elect = {str(campaigns).lower()}", told_by=(node,))

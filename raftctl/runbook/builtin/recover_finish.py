@@ -17,16 +17,17 @@ import msgspec
 
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding
 from raftctl.checks.member_rules import no_lock, one_leader
+from raftctl.checks.rejoin_rules import voters_have_quorum
 from raftctl.cluster.models import Address, NodeStatus
-from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
-from raftctl.runbook.steps.digest_proof import prove_equal
+from raftctl.runbook.steps.digest_proof import Proof, prove_equal
 from raftctl.runbook.steps.goal import is_settled, reach, same_members
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner
-from raftctl.runbook.steps.node_outage import check_rules
 from raftctl.session import Session
 from raftctl.text import are, human_seconds, node_list, printable
 
@@ -43,10 +44,20 @@ class GrowParams(msgspec.Struct, frozen=True, kw_only=True):
     timeout_s: float
 
 
+class GrowState(State, kw_only=True):
+    """The results, for the receipt."""
+
+    voters: list[int] = msgspec.field(default=[])
+    catch_up_s: float | None = None
+    proofs: dict[int, Proof] = msgspec.field(default={})
+
+
 class FinishRecovery(Runbook):
     """The runbook for one new cluster."""
 
     name = "recover-finish"
+    state_type = GrowState
+    state: GrowState
     awaits = frozenset({"all-running", "one-leader"})
     command = "the same raftctl recover finish, or raftctl backup restore"
 
@@ -84,16 +95,26 @@ class FinishRecovery(Runbook):
             tier=Tier.MODERATE,
             node=self.params.first,
             steps=steps if others else ["nothing to add: the cluster has one voter; name others with --add ID=RAFT,URL"],
-            facts={"cluster": observed.cluster},
+            state=GrowState(cluster=observed.cluster),
         )
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (always the same)
         others = self.others
         return [
-            Step(name="preflight", title="Check all rules again", do=self._preflight),
+            Step(
+                name="preflight",
+                title="Check all rules again",
+                rules=lambda run, observed: self._rules(run.session, observed),
+                do=self._preflight,
+            ),
             Step(name="add", title=f"Add {node_list(others, 'as a learner', 'as learners')}", do=self._add, nodes=others),
             Step(name="catch-up", title="Wait until each has received all data", do=self._catch_up, nodes=others),
-            Step(name="promote", title="Make them voters in one joint change", do=self._promote),
+            Step(
+                name="promote",
+                title="Make them voters in one joint change",
+                rules=lambda _run, observed: [voters_have_quorum(observed, self._voters(observed))],
+                do=self._promote,
+            ),
             Step(name="prove", title="Compare the data with the leader", do=self._prove),
         ]
 
@@ -164,48 +185,44 @@ class FinishRecovery(Runbook):
             if isinstance(status := answers[url], NodeStatus) and status.node_id == node
         }
 
-    def _preflight(self, run: Run) -> Facts:
-        observed = self._observe(run)
-        facts = check_rules(run, self._rules(run.session, observed), "finishing the recovery")
-        run.session.pin_context(observed)
-        return facts
-
-    def _observe(self, run: Run) -> Observation:
-        return run.session.observe(full_timeout_for=ALL_NODES)
+    def _preflight(self, run: Run) -> str:
+        run.session.pin_context(run.session.observe())
+        return "all rules hold"
 
     # -- steps -------------------------------------------------------------------------------------
 
-    def _add(self, run: Run) -> Facts:
+    def _add(self, run: Run) -> str:
         for node in self.others:
             add_learner(run, node, self.params.members[node])
-        return {"summary": node_list(self.others, "is a member", "are members")}
+        return node_list(self.others, "is a member", "are members")
 
-    def _catch_up(self, run: Run) -> Facts:
+    def _catch_up(self, run: Run) -> str:
         begun = time.monotonic()
         for node in self.others:
             why_not = wait_for_learner(run, node, self.params.timeout_s)
             if why_not:
                 raise CtlError("needs_attention", why_not)
-        seconds = round(time.monotonic() - begun, 3)
-        return {"catch_up_s": seconds, "summary": f"all have caught up in {human_seconds(seconds)}"}
+        seconds = self.state.catch_up_s = round(time.monotonic() - begun, 3)
+        return f"all have caught up in {human_seconds(seconds)}"
 
-    def _promote(self, run: Run) -> Facts:
+    def _promote(self, run: Run) -> str:
         def are_voters(observed: Observation) -> bool:
             return is_settled(observed) and self._voters(observed) == sorted(observed.membership.voters)
 
         def promote(observed: Observation) -> None:
             expect = same_members(observed)
             if is_settled(observed):
+                run.guard()
                 run.client.set_voters(self._voters(observed), retain=True, expect=expect, wait_s=BARRIER_WAIT_S)
 
-        voters = self._voters(reach(run, are_voters, promote, f"not all of {node_list(self.others)} are voters"))
-        return {"voters": voters, "summary": are("voter", voters)}
+        voters = self.state.voters = self._voters(
+            reach(run, are_voters, promote, f"not all of {node_list(self.others)} are voters")
+        )
+        return are("voter", voters)
 
-    def _prove(self, run: Run) -> Facts:
-        proofs = {}
-        for node in self._others_than_leader(run):
-            proofs[str(node)] = prove_equal(run, node)["proof"]
-        return {"proofs": proofs, "summary": f"equal on {len(proofs) + 1} nodes"}
+    def _prove(self, run: Run) -> str:
+        proofs = self.state.proofs = {node: prove_equal(run, node) for node in self._others_than_leader(run)}
+        return f"equal on {len(proofs) + 1} nodes"
 
     def _others_than_leader(self, run: Run) -> list[int]:
         """Return the named nodes and the other voters that are up."""
@@ -215,12 +232,12 @@ class FinishRecovery(Runbook):
 
     # -- the receipt -------------------------------------------------------------------------------
 
-    def receipt(self, run: Run) -> Facts:
+    def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         return {
             "cluster_id": self.params.cluster_id,
-            "voters": run.facts.get("voters") or sorted({self.params.first, *self.params.members}),
-            "catch_up_s": run.facts.get("catch_up_s"),
-            "proofs": run.facts.get("proofs", {}),
+            "voters": self.state.voters or sorted({self.params.first, *self.params.members}),
+            "catch_up_s": self.state.catch_up_s,
+            "proofs": self.state.proofs,
         }
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:

@@ -9,7 +9,8 @@ Undo: before the wipe, the permission is revoked and the node started. After it,
 holds entries beyond the barrier, the node is stopped, gets its old data back, and is started. What
 it acknowledged in between is at or below the barrier, which enough other voters hold, and the
 leader ignores it. Later the run can only be finished. After a crash: see `runbook/steps/wipe.py`; every
-other step checks first, or is safe to repeat.
+other step checks first, or is safe to repeat. A node that was started again before the wipe is
+stopped again, under all rules of the plan, and gets a new barrier.
 Source: docs/rejoin.md; spec/RejoinKept.tla.
 """
 
@@ -17,26 +18,25 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Mapping, Sequence
-from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.checks.findings import LockHolder, Verdict, refusal, with_overrides
+from raftctl.checks.findings import Finding, LockHolder, Verdict
 from raftctl.checks.member_rules import tolerance_left
-from raftctl.checks.rejoin_rules import rejoin_rules
-from raftctl.cluster.models import BarrierReply, EngineRun, Expect, LogId, NodeStatus, index_of
-from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.deadline import poll
+from raftctl.checks.rejoin_rules import quorum_stays, rejoin_rules, wipe_rules
+from raftctl.cluster.models import BarrierReply, Expect, LogId, NodeStatus, RetiredList, index_of
+from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
 from raftctl.runbook.drivers.selection import check_driver, driver_of, undoes_wipes, with_driver
-from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.state import Facts
 from raftctl.runbook.steps import wipe
-from raftctl.runbook.steps.catch_up import watch_catch_up
-from raftctl.runbook.steps.digest_proof import prove_equal
+from raftctl.runbook.steps.catch_up import CatchUp, watch_catch_up
+from raftctl.runbook.steps.digest_proof import Proof, prove_equal
 from raftctl.runbook.steps.goal import leader_wait_s, retry_on_leader_change
 from raftctl.runbook.steps.leadership import (
     ARM_TTL_S,
@@ -46,12 +46,10 @@ from raftctl.runbook.steps.leadership import (
     hand_over,
     leader_without,
 )
-from raftctl.runbook.steps.node_outage import why_gone
+from raftctl.runbook.steps.node_outage import preflight, why_gone
 from raftctl.session import Session
 from raftctl.text import human_bytes, human_seconds, node_list
 
-HEARD_S: Final = 3.0
-"""Right after a transfer some voters may not know the new leader yet."""
 FOLLOW_S: Final = 30.0
 """For the leader to resume replication to a restarted node."""
 
@@ -67,10 +65,36 @@ class RejoinParams(msgspec.Struct, frozen=True, kw_only=True):
     blank: bool = False
 
 
+class RejoinState(wipe.WipeState, kw_only=True):
+    """What a rejoin remembers.
+
+    Attributes:
+        incarnation: That of the node when the plan was made.
+        transfers: Whether the node led then.
+        ran: Whether its engine ran then.
+        stops_writes: Whether the plan says that writes stop while the node is away.
+        leader: The node that wrote the barrier and granted the permission, in `term`.
+    """
+
+    driver: str = ""
+    incarnation: str = ""
+    reason: str = ""
+    transfers: bool = False
+    ran: bool = True
+    stops_writes: bool = False
+    leader: int | None = None
+    term: int | None = None
+    barrier: BarrierReply | None = None
+    catch_up: CatchUp | None = None
+    proof: Proof | None = None
+
+
 class Rejoin(Runbook):
     """The runbook for one node."""
 
     name = "rejoin-node"
+    state_type = RejoinState
+    state: RejoinState
 
     def __init__(self, params: RejoinParams) -> None:
         self.params: RejoinParams = params
@@ -113,33 +137,36 @@ class Rejoin(Runbook):
                 "start it, wait until it has caught up, and compare its data with the leader",
             ],
             notes=[f"until {no_return}, a failure or Ctrl-C undoes everything; afterwards the run can only be finished"],
-            facts={
-                "cluster": observed.cluster,
-                "driver": self.params.driver,
-                "incarnation": status.incarnation if status is not None else "",
-                "reason": session.flags.reason or "",
-                "transfers": transfers,
-                "stops_writes": left < 0,
-            },
+            state=RejoinState(
+                cluster=observed.cluster,
+                driver=self.params.driver,
+                incarnation=status.incarnation if status is not None else "",
+                reason=session.flags.reason or "",
+                transfers=transfers,
+                ran=status is None or not status.stopped,
+                stops_writes=left < 0,
+                retired_before=_retired_before(session, status),
+            ),
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:
-        node, driver = self._target, self.params.driver
-        gone = partial(self._why_gone, run)
+    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+        node, driver, state, gone = self._target, self.params.driver, self.state, self._why_gone
         first = Step(
             name="transfer",
             title=f"Transfer leadership from node {node} to another voter",
-            do=lambda run: hand_over(run, node),
+            do=lambda run: hand_over(run, node).summary,
         )
         return [
-            *([first] if run.facts["transfers"] else []),
-            Step(name="preflight", title="Check all rules again", do=self._preflight),
+            *([first] if state.transfers else []),
+            preflight(lambda _run, observed: rejoin_rules(observed, node, None)),
             Step(
                 name="stop",
                 title=f"Stop the engine of node {node} ({driver})",
                 driver=driver,
                 stops=True,
-                precheck=lambda run: self._check_identity(run, status_if_up(run.client, node), may_be_silent=True),
+                try_tools=lambda run: self._driver(run).check(),
+                precheck=lambda run: self._check_identity(status_if_up(run.client, node)),
+                rules=self._rules_to_stop,
                 do=self._stop,
                 verify=self._is_silent,
                 undo=self._start_again,
@@ -148,6 +175,7 @@ class Rejoin(Runbook):
             Step(
                 name="protect",
                 title=f"Write a barrier, and permit node {node} to rejoin with less data",
+                rules=self._rules_to_stop,
                 do=self._protect,
                 undo=self._revoke_permission,
             ),
@@ -155,9 +183,11 @@ class Rejoin(Runbook):
                 name="wipe",
                 title=f"Wipe node {node}, keeping its vote",
                 driver=driver,
-                do=self._wipe,
-                verify=lambda run: wipe.check_wiped(run, node),
-                undo=lambda run: wipe.take_back(run, node, self._driver(run)),
+                rules=self._rules_to_wipe,
+                do=lambda run: wipe.wipe(run, state, node, self._driver(run), lambda: self._order(run)),
+                verify=lambda run: wipe.check_wiped(run, state, node),
+                undo=self._restore,
+                undo_rules=self._rules_to_undo,
                 why_gone=gone,
             ),
             Step(
@@ -167,19 +197,16 @@ class Rejoin(Runbook):
                 do=self._start,
                 verify=self._is_up,
                 undo=self._stop_again,
+                undo_rules=self._rules_to_undo,
                 why_gone=gone,
             ),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
-            Step(
-                name="prove",
-                title="Compare the data with the leader",
-                do=lambda run: prove_equal(run, node),
-            ),
+            Step(name="prove", title="Compare the data with the leader", do=self._prove),
             Step(name="disarm", title="Revoke the permission if it was not used", do=self._disarm_if_unused),
         ]
 
     def has_stopped_writes(self, run: Run) -> bool:
-        return bool(run.facts.get("stops_writes")) and "stop" in run.progress.done and "start" not in run.progress.done
+        return self.state.stops_writes and "stop" in run.progress.done and "start" not in run.progress.done
 
     def attention_hint(self, run: Run, *, way_back: bool) -> str:
         if run.progress.undoing:
@@ -189,48 +216,60 @@ class Rejoin(Runbook):
             f"what was done: raftctl runs show {run.run_id}"
         )
 
-    def _why_gone(self, run: Run, observed: Observation) -> str:
-        return why_gone(self._target, observed, incarnation=run.facts["incarnation"])
+    def _why_gone(self, observed: Observation) -> str:
+        return why_gone(self._target, observed, incarnation=self.state.incarnation)
 
     def _driver(self, run: Run) -> Driver:
-        return driver_of(run, self._target, self.params.driver, str(run.facts["cluster"]), self.params.timeout_s, wipes=True)
+        return driver_of(run, self._target, self.params.driver, self.state.cluster, self.params.timeout_s, wipes=True)
+
+    # -- the rules of the steps --------------------------------------------------------------------
+
+    def _rules_to_stop(self, _run: Run, observed: Observation) -> list[Finding]:
+        """A running node is stopped only if a new run could stop it, however long ago this one began."""
+        node = self._target
+        rules = rejoin_rules(observed, node, None) if observed.runs(node) else []
+        stays = quorum_stays(observed, node, planned=self.state.stops_writes)
+        return [stays, *(one for one in rules if one.rule != "no-lock")]  # the lock and the permission are this run's
+
+    def _rules_to_wipe(self, run: Run, observed: Observation) -> list[Finding]:
+        node, order = self._target, self.state.wipe_order
+        status = observed.status(node)
+        if (
+            status
+            and order
+            and (wipe.recovers(status, order) or (not status.stopped and wipe.is_seen(run, self.state, node)))
+        ):
+            return []  # it is wiped already
+        return self._rules_to_stop(run, observed) if observed.runs(node) else wipe_rules(observed, node)
+
+    def _rules_to_undo(self, _run: Run, observed: Observation) -> list[Finding]:
+        """Only a node that may have been wiped is stopped by an undo."""
+        if self.state.wipe_order is None:
+            return []
+        return [quorum_stays(observed, self._target, planned=self.state.stops_writes)]
 
     # -- before the wipe ---------------------------------------------------------------------------
 
-    def _preflight(self, run: Run) -> Facts:
-        """The cluster may have changed since the plan was made."""
-        again = poll(HEARD_S)
-        while True:
-            observed = run.session.observe(full_timeout_for=ALL_NODES)
-            findings = with_overrides(rejoin_rules(observed, self._target, None), run.overrides)
-            error = refusal(findings, f"rejoin-node {self._target}")
-            if error is None or not again():
-                break
-        if error is not None:
-            raise error
-        self._check_identity(run, observed.status(self._target))
-        self._driver(run)  # fails now if its settings are missing
-        return {"summary": "all rules hold"}
-
-    def _check_identity(self, run: Run, status: NodeStatus | None, *, may_be_silent: bool = False) -> None:
-        planned = str(run.facts["incarnation"])
-        if status is None and may_be_silent:
-            return
-        incarnation = status.incarnation if status is not None else "unknown"
-        if incarnation != planned:
-            message = f"node {self._target} now has incarnation {incarnation[:8]}, but the plan was made for {planned[:8]}"
+    def _check_identity(self, status: NodeStatus | None) -> None:
+        planned = self.state.incarnation
+        if status is not None and status.incarnation != planned:
+            message = (
+                f"node {self._target} now has incarnation {status.incarnation[:8]}, but the plan was made for {planned[:8]}"
+            )
             raise CtlError("refused", message, rule_ids=["identity"], hint="make a new plan: run the command again")
 
-    def _stop(self, run: Run) -> Facts:
+    def _stop(self, run: Run) -> str:
         """Record the run of the engine that ends here: the wipe applies to it alone."""
         status = status_if_up(run.client, self._target)
-        self._check_identity(run, status, may_be_silent=True)
+        self._check_identity(status)
         if status is not None and status.leads and not status.stopped:  # it was elected since the plan
             hand_over(run, self._target)
         if status is not None:
-            run.record(life=status.engine_run)
+            self.state.engine_run = status.engine_run
+            self.state.ran |= not status.stopped
+            run.save()
         self._driver(run).stop()
-        return {"summary": f"the engine of node {self._target} is stopped"}
+        return f"the engine of node {self._target} is stopped"
 
     def _is_silent(self, run: Run) -> None:
         status = status_if_up(run.client, self._target)
@@ -238,8 +277,10 @@ class Rejoin(Runbook):
             raise CtlError("not_observed", f"the engine of node {self._target} is running, although it was stopped")
 
     def _start_again(self, run: Run) -> None:
+        if not self.state.ran and not self.state.ran_wiped and status_if_up(run.client, self._target) is not None:
+            return  # its engine was stopped before the run, too
         self._driver(run).start()
-        if run.facts.get("ran_wiped"):
+        if self.state.ran_wiped:
             self._until_followed(run)
             disarm(run, self._target)
 
@@ -256,34 +297,29 @@ class Rejoin(Runbook):
             if not again():
                 raise CtlError("not_observed", f"node {self._target} runs with its old data, but no leader replicates to it")
 
-    def _protect(self, run: Run) -> Facts:
+    def _protect(self, run: Run) -> str:
         """Barrier and permission must come from one leader in one term; both are repeated if the
         leader changes.
         """
 
-        def attempt() -> Facts:
+        def attempt() -> str:
             observed = run.client.observe()
             status = observed.status(self._target)
-            if status is not None and not status.stopped:
+            if status is not None and (not status.stopped or status.engine_run != self.state.engine_run):
                 run.note(f"node {self._target} was started; it is stopped again before the barrier")
                 self._stop(run)
             leader = leader_without(observed, self._target)
             barrier = barrier_without(run, observed, leader, self._target)
             expect = Expect(term=leader.term, leader=leader.node_id)
             run.client.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
-            text = f"the barrier, {barrier.log_id}, is on {node_list(barrier.acked_by)}; node {self._target} may rejoin with less data"
-            return {
-                "leader": leader.node_id,
-                "term": leader.term,
-                "barrier": msgspec.to_builtins(barrier),
-                "summary": text,
-            }
+            self.state.leader, self.state.term, self.state.barrier = leader.node_id, leader.term, barrier
+            return f"the barrier, {barrier.log_id}, is on {node_list(barrier.acked_by)}; node {self._target} may rejoin with less data"
 
         return retry_on_leader_change(run, attempt)
 
     def _revoke_permission(self, run: Run) -> None:
-        if run.facts.get("ran_wiped") and not self._why_gone(run, run.client.observe()):
-            if run.facts.get("stops_writes"):
+        if self.state.ran_wiped and not self._why_gone(observed := run.client.observe()):
+            if self.state.stops_writes or tolerance_left(observed, self._target) < 0:
                 self._driver(run).start()  # no leader is elected without it; it lacks the barrier, and cannot win
             allow_revert(run, self._target)  # it lost what it acknowledged since, so the leader must ignore that
         else:
@@ -291,90 +327,100 @@ class Rejoin(Runbook):
 
     # -- the wipe ----------------------------------------------------------------------------------
 
-    def _wipe(self, run: Run) -> Facts:
-        return wipe.wipe(run, self._target, self._driver(run), lambda: self._order(run))
-
     def _order(self, run: Run) -> WipeOrder:
         self._protect_until_now(run)
         return WipeOrder(
-            recover_until=self._barrier(run),
-            engine_run=run.fact("life", EngineRun),
-            reason=str(run.facts["reason"]) or f"wiped by rejoin-node in run {run.run_id}",
+            recover_until=self._barrier,
+            engine_run=self.state.engine_run,
+            reason=self.state.reason or f"wiped by rejoin-node in run {run.run_id}",
         )
 
-    def _barrier(self, run: Run) -> LogId:
-        barrier = run.fact("barrier", BarrierReply)
-        assert barrier is not None, "the barrier exists before the wipe"
-        return barrier.log_id
+    @property
+    def _barrier(self) -> LogId:
+        assert self.state.barrier is not None, "the barrier exists before the wipe"
+        return self.state.barrier.log_id
 
     def _protect_until_now(self, run: Run) -> None:
-        """Check that leader and term are unchanged; otherwise repeat barrier and permission."""
+        """Repeat barrier and permission unless leader and term are unchanged, and the node has not run."""
         again = run.poll(leader_wait_s(run), every_s=0.2)
-        while not self._is_protected(run):
-            run.note("the leader changed; barrier and permission are repeated")
+        while why := self._why_unprotected(run):
+            run.note(f"{why}; barrier and permission are repeated")
             if not again():
-                raise CtlError("refused", "the leader keeps changing; nothing was wiped", rule_ids=["one-leader"])
-            facts = self._protect(run)
-            facts.pop("summary")
-            run.record(**facts)
+                raise CtlError("refused", f"{why} again and again; nothing was wiped", rule_ids=["one-leader"])
+            self._protect(run)
+            run.save()
 
-    def _is_protected(self, run: Run) -> bool:
+    def _why_unprotected(self, run: Run) -> str:
         observed = run.client.observe()
-        leader = observed.leader
-        if leader is None or (leader.node_id, leader.term) != (run.facts["leader"], run.facts["term"]):
-            return False
-        status = observed.status(self._target)
-        if status is not None:
-            self._check_identity(run, status)
-            if not status.stopped:
-                raise CtlError("refused", f"node {self._target} is running, although it was stopped; nothing was wiped")
+        leader, status = observed.leader, observed.status(self._target)
+        self._check_identity(status)
+        if status is not None and (not status.stopped or status.engine_run != self.state.engine_run):
+            return f"node {self._target} was started"
+        if leader is None or (leader.node_id, leader.term) != (self.state.leader, self.state.term):
+            return "the leader changed"
         replication = observed.replication(self._target)
-        return replication is not None and replication.revert_armed
+        return "" if replication is not None and replication.revert_armed else "the permission ended"
+
+    def _restore(self, run: Run) -> None:
+        may_wipe = not any(one.verdict.refuses for one in wipe_rules(run.client.observe(), self._target))
+        wipe.take_back(run, self.state, self._target, self._driver(run), may_wipe=may_wipe)
 
     # -- after it ----------------------------------------------------------------------------------
 
-    def _start(self, run: Run) -> Facts:
-        run.record(ran_wiped=True)
+    def _start(self, run: Run) -> str:
+        self.state.ran_wiped = True
+        run.save()
         self._driver(run).start()
-        return {"summary": f"it neither campaigns nor serves reads until its log holds {self._barrier(run)}"}
+        return f"it neither campaigns nor serves reads until its log holds {self._barrier}"
 
     def _is_up(self, run: Run) -> None:
         if run.client.status(self._target).stopped:
             raise CtlError("not_observed", f"the engine of node {self._target} is stopped, although it was started")
+        wipe.check_seen(run, self.state, self._target)
 
     def _stop_again(self, run: Run) -> None:
-        self._driver(run).stop()
+        if self.state.wipe_order is not None:
+            self._driver(run).stop()
 
-    def _catch_up(self, run: Run) -> Facts:
-        caught_up = watch_catch_up(
-            run, self._target, str(run.facts["incarnation"]), self._barrier(run), self.params.timeout_s
-        )
-        text = f"caught up to entry {caught_up.matching} in {human_seconds(caught_up.seconds)}"
-        return {"catch_up": msgspec.to_builtins(caught_up), "summary": text}
+    def _catch_up(self, run: Run) -> str:
+        state = self.state
+        state.catch_up = watch_catch_up(run, self._target, state.incarnation, self._barrier, self.params.timeout_s)
+        state.recovered = f"node {self._target} has recovered: its log extends beyond the barrier, {self._barrier}"
+        return f"caught up to entry {state.catch_up.matching} in {human_seconds(state.catch_up.seconds)}"
 
-    def _disarm_if_unused(self, run: Run) -> Facts:
-        unused = disarm(run, self._target)
-        return {
-            "permission_unused": unused,
-            "summary": "it was not used, and is revoked" if unused else "it was used or has expired",
-        }
+    def _prove(self, run: Run) -> str:
+        wipe.check_seen(run, self.state, self._target)  # an earlier version may have begun the run
+        self.state.proof = prove_equal(run, self._target)
+        return str(self.state.proof)
+
+    def _disarm_if_unused(self, run: Run) -> str:
+        return "it was not used, and is revoked" if disarm(run, self._target) else "it was used or has expired"
 
     def why_no_undo(self, run: Run) -> str | None:
         """After the wipe an undo is possible until the node holds entries beyond the barrier."""
-        return wipe.why_not_taken_back(run, self._target) if run.has_begun("wipe") else None
+        return wipe.why_not_taken_back(run, self.state, self._target) if run.has_begun("wipe") else None
 
     def secure(self, run: Run) -> None:
-        if wipe.order_of(run) is not None:
+        if self.state.wipe_order is not None:
             self._driver(run).start()
 
     # -- the receipt -------------------------------------------------------------------------------
 
     def receipt(self, run: Run) -> Facts:
-        kept = ("incarnation", "driver", "barrier", "retired_to", "catch_up", "proof")
-        return {name: run.facts.get(name) for name in kept}
+        facts = super().receipt(run)
+        return {name: facts[name] for name in ("incarnation", "driver", "barrier", "retired_to", "catch_up", "proof")}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         return [*proof_lines(data), *_barrier_lines(data)]
+
+
+def _retired_before(session: Session, status: NodeStatus | None) -> list[str] | None:
+    """Return the retired data of a node that no wipe of this run will name; None if it is not known."""
+    listing = None if status is None else session.client.retired([status.node_id])[status.node_id]
+    if status is None or not isinstance(listing, RetiredList):
+        return None
+    names = [one.name for one in listing.items]
+    return names[:-1] if status.recovering is not None and status.last_log is None else names  # that wipe is continued
 
 
 def with_own_driver(session: Session, params: RejoinParams, progress: RunProgress) -> RunProgress:
@@ -391,7 +437,7 @@ def proof_lines(data: Mapping[str, Any]) -> list[str]:
     """Return the proof as text, for both kinds of rejoin."""
     proof, catch_up = data["proof"], data["catch_up"]
     shipped = f", snapshot of {human_bytes(catch_up['snapshot_bytes'])}" if catch_up["snapshot_bytes"] else ""
-    other = proof.get("compared_with", proof["leader"])
+    other = proof.get("compared_with") or proof["leader"]
     whose, where = ("the leader's", f"leader {other}") if other == proof["leader"] else (f"node {other}'s", f"node {other}")
     return [
         f"Node {data['node']} of cluster {data['cluster']} has rejoined, and its data equals {whose}.",

@@ -12,27 +12,29 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.checks.findings import LockHolder
+from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.member_rules import tolerance_left
-from raftctl.checks.rejoin_rules import blank_rules
+from raftctl.checks.rejoin_rules import blank_rules, quorum_stays
 from raftctl.cluster.models import Expect, index_of
-from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines, with_own_driver
-from raftctl.runbook.drivers.interface import status_if_up
+from raftctl.runbook.drivers.interface import Driver, status_if_up
 from raftctl.runbook.drivers.selection import driver_of, with_driver
-from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.state import Facts, State, state_of
 from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, Watch, progress_text
-from raftctl.runbook.steps.digest_proof import prove_equal
+from raftctl.runbook.steps.digest_proof import Proof, prove_equal
 from raftctl.runbook.steps.goal import is_settled, retry_on_leader_change
 from raftctl.runbook.steps.leadership import ARM_TTL_S, disarm, leader_without
-from raftctl.runbook.steps.node_outage import check_rules, why_gone
+from raftctl.runbook.steps.node_outage import why_gone
 from raftctl.session import Session
 from raftctl.text import human_seconds
 from raftctl.views.catch_up import show_catch_up
@@ -42,10 +44,30 @@ ADMIT_S: Final = 60.0
 _POLL_EVERY_S: Final = 0.2
 
 
+class BlankState(State, kw_only=True):
+    """What a rejoin with a new incarnation remembers.
+
+    Attributes:
+        starts: Whether the node was down when the plan was made, so that the run starts it.
+        incarnation: The one that will be admitted; empty until it was seen.
+        allowed_again: How often a new leader was granted the permission.
+    """
+
+    driver: str = ""
+    starts: bool = False
+    old_incarnations: list[str] = msgspec.field(default=[], name="old_lives")
+    incarnation: str = ""
+    allowed_again: int = 0
+    catch_up: CatchUp | None = None
+    proof: Proof | None = None
+
+
 class RejoinBlank(Runbook):
     """The runbook for one node."""
 
     name = "rejoin-node"
+    state_type = BlankState
+    state: BlankState
 
     def __init__(self, params: RejoinParams) -> None:
         self.params: RejoinParams = params
@@ -56,7 +78,9 @@ class RejoinBlank(Runbook):
         return with_own_driver(session, self.params, progress)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
-        is_admitted = progress.facts.get("incarnation") in observed.membership.incarnations.get(self._target, ())
+        is_admitted = state_of(progress.facts, BlankState).incarnation in observed.membership.incarnations.get(
+            self._target, ()
+        )
         return {"blank-target", "config-settled"} if is_admitted else ()
 
     def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
@@ -81,24 +105,33 @@ class RejoinBlank(Runbook):
             notes=[
                 "until the node is admitted, a failure or Ctrl-C undoes everything; afterwards the run can only be finished"
             ],
-            facts={
-                "cluster": observed.cluster,
-                "driver": self.params.driver,
-                "starts": starts,
-                "old_lives": list(observed.membership.incarnations.get(node, ())),
-            },
+            state=BlankState(
+                cluster=observed.cluster,
+                driver=self.params.driver,
+                starts=starts,
+                old_incarnations=list(observed.membership.incarnations.get(node, ())),
+            ),
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:
+    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
         node, driver = self._target, self.params.driver
-        first = Step(name="start", title=f"Start node {node} ({driver})", do=self._start, driver=driver)
+        first = Step(
+            name="start",
+            title=f"Start node {node} ({driver})",
+            driver=driver,
+            try_tools=lambda run: self._driver(run).check(),
+            do=self._start,
+            undo=lambda run: self._driver(run).stop(),
+            undo_rules=lambda _run, observed: [quorum_stays(observed, node)],
+            why_gone=partial(why_gone, node),
+        )
         return [
-            *([first] if run.facts["starts"] else []),
-            Step(name="preflight", title="Check all rules again", do=self._preflight),
+            *([first] if self.state.starts else []),
+            Step(name="preflight", title="Check all rules again", rules=self._rules, do=self._preflight),
             Step(name="allow", title=f"Permit the leader to admit node {node}", do=self._allow, undo=self._take_back),
             Step(name="admit", title="Wait until it is a learner", do=self._admit),
             Step(name="replace", title="Wait until it has caught up and votes again", do=self._replace),
-            Step(name="prove", title="Compare the data with the leader", do=lambda run: prove_equal(run, node)),
+            Step(name="prove", title="Compare the data with the leader", do=self._prove),
             Step(name="disarm", title="Revoke the permission if it was not used", do=self._disarm_if_unused),
         ]
 
@@ -110,75 +143,73 @@ class RejoinBlank(Runbook):
             f"raftctl runs resume {run.run_id}; what was done: raftctl runs show {run.run_id}"
         )
 
-    def _start(self, run: Run) -> Facts:
-        limit_s = self.params.timeout_s
-        driver_of(run, self._target, self.params.driver, str(run.facts["cluster"]), limit_s).start()
-        return {"summary": f"node {self._target} answers"}
+    def _driver(self, run: Run) -> Driver:
+        return driver_of(run, self._target, self.params.driver, self.state.cluster, self.params.timeout_s)
 
-    def _preflight(self, run: Run) -> Facts:
+    def _start(self, run: Run) -> str:
+        self._driver(run).start()
+        return f"node {self._target} answers"
+
+    def _rules(self, run: Run, observed: Observation) -> list[Finding]:
+        return blank_rules(observed, self._target, None, starts=self.state.starts and "start" not in run.progress.done)
+
+    def _preflight(self, run: Run) -> str:
         """Only the incarnation seen here will be admitted."""
-        observed = run.session.observe(full_timeout_for=ALL_NODES)
-        check_rules(run, blank_rules(observed, self._target, None, starts=False), f"rejoin-node {self._target} --blank")
-        status = observed.status(self._target)
-        assert status is not None, "a rule requires that it answers"
-        return {
-            "incarnation": status.incarnation,
-            "summary": f"all rules hold; the new incarnation is {status.incarnation[:8]}",
-        }
+        self.state.incarnation = retry_on_leader_change(run, lambda: run.client.status(self._target)).incarnation
+        return f"all rules hold; the new incarnation is {self.state.incarnation[:8]}"
 
     # -- the permission ----------------------------------------------------------------------------
 
-    def _allow(self, run: Run) -> Facts:
-        def attempt() -> Facts:
+    def _allow(self, run: Run) -> str:
+        def attempt() -> str:
             observed = run.client.observe()
-            if self._is_admitted(run, observed):
-                return {"summary": "the leader has already admitted it"}
+            if self._is_admitted(observed):
+                return "the leader has already admitted it"
             self._check_incarnation(run)
             leader = leader_without(observed, self._target)
             expect = Expect(term=leader.term, leader=leader.node_id)
             run.client.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
-            return {"summary": f"node {leader.node_id}, leader of term {leader.term}, may admit it once"}
+            return f"node {leader.node_id}, leader of term {leader.term}, may admit it once"
 
         return retry_on_leader_change(run, attempt)
 
     def _take_back(self, run: Run) -> None:
         disarm(run, self._target)
 
-    def _admit(self, run: Run) -> Facts:
+    def _admit(self, run: Run) -> str:
         """The permission ends with the leader, so a new leader is granted another one."""
         again = run.poll(ADMIT_S, every_s=_POLL_EVERY_S)
-        times = 0
-        while not self._is_admitted(run, observed := run.client.observe()):
+        while not self._is_admitted(observed := run.client.observe()):
             replication = observed.replication(self._target)
             if replication is not None and not replication.revert_armed:
-                times += 1
+                self.state.allowed_again += 1
                 run.note(f"the leader of term {observed.term} has no permission; it is granted again")
                 self._allow(run)
             if not again():
                 self._check_incarnation(run)
                 raise CtlError("not_observed", f"no leader admitted node {self._target} within {human_seconds(ADMIT_S)}")
-        return {"allowed_again": times, "summary": f"the configuration contains the new incarnation of node {self._target}"}
+        return f"the configuration contains the new incarnation of node {self._target}"
 
-    def _is_admitted(self, run: Run, observed: Observation) -> bool:
-        return run.facts["incarnation"] in observed.membership.incarnations.get(self._target, ())
+    def _is_admitted(self, observed: Observation) -> bool:
+        return self.state.incarnation in observed.membership.incarnations.get(self._target, ())
 
     def _check_incarnation(self, run: Run) -> None:
         """Raises: CtlError: refused, the incarnation has changed again."""
         status = status_if_up(run.client, self._target)
-        if status is not None and status.incarnation != run.facts["incarnation"]:
+        if status is not None and status.incarnation != self.state.incarnation:
             message = (
                 f"node {self._target} now has incarnation {status.incarnation[:8]}, "
-                f"but the run was started for {str(run.facts['incarnation'])[:8]}"
+                f"but the run was started for {self.state.incarnation[:8]}"
             )
             raise CtlError("refused", message, rule_ids=["blank-target"], hint="make a new plan: run the command again")
 
     # -- catch-up ----------------------------------------------------------------------------------
 
-    def _replace(self, run: Run) -> Facts:
+    def _replace(self, run: Run) -> str:
         again = run.poll(self.params.timeout_s, every_s=_POLL_EVERY_S)
         watch = Watch()
         with run.output.progress() as bar:
-            while not self._is_replaced(run, observed := run.client.observe(full_timeout_for=[self._target])):
+            while not self._is_replaced(observed := run.client.observe(full_timeout_for=[self._target])):
                 self._check_incarnation(run)
                 watch.note(observed, self._target, index_of(observed.membership.log_id))
                 show_catch_up(bar, observed, self._target)
@@ -193,32 +224,32 @@ class RejoinBlank(Runbook):
         status = observed.status(self._target)
         applied = index_of(status.applied) if status is not None else 0
         seconds = round(time.monotonic() - watch.begun, 3)
-        caught_up = CatchUp(seconds, applied, observed.lag(self._target) or 0, watch.snapshot_bytes, 0)
+        self.state.catch_up = CatchUp(seconds, applied, observed.lag(self._target) or 0, watch.snapshot_bytes, 0)
         role = "votes again" if observed.role(self._target) == "voter" else "has caught up, and was demoted meanwhile"
-        return {
-            "catch_up": msgspec.to_builtins(caught_up),
-            "summary": f"node {self._target} {role}, after {human_seconds(seconds)}",
-        }
+        return f"node {self._target} {role}, after {human_seconds(seconds)}"
 
-    def _is_replaced(self, run: Run, observed: Observation) -> bool:
+    def _is_replaced(self, observed: Observation) -> bool:
         """The committed configuration names only the new incarnation, and the node follows and
         knows that it was admitted.
         """
         incarnations = observed.membership.incarnations.get(self._target, ())
-        is_only = list(incarnations) == [run.facts["incarnation"]]
+        is_only = list(incarnations) == [self.state.incarnation]
         status = observed.status(self._target)
         knows_it = status is None or all(alarm.code != "not_admitted" for alarm in status.alarms)
         return is_only and is_settled(observed) and observed.has_caught_up(self._target, LAG_SMALL) and knows_it
 
-    def _disarm_if_unused(self, run: Run) -> Facts:
-        unused = disarm(run, self._target)
-        return {"permission_unused": unused, "summary": "it is revoked" if unused else "it was used"}
+    def _prove(self, run: Run) -> str:
+        self.state.proof = prove_equal(run, self._target)
+        return str(self.state.proof)
+
+    def _disarm_if_unused(self, run: Run) -> str:
+        return "it is revoked" if disarm(run, self._target) else "it was used"
 
     def why_no_undo(self, run: Run) -> str | None:
-        if "incarnation" not in run.facts:
+        if not self.state.incarnation:
             return None
         observed = run.client.observe()
-        if self._is_admitted(run, observed) and not why_gone(self._target, observed, incarnation=run.facts["incarnation"]):
+        if self._is_admitted(observed) and not why_gone(self._target, observed, incarnation=self.state.incarnation):
             return f"the configuration contains the new incarnation of node {self._target}, and every leader finishes the change"
         return None
 
@@ -226,7 +257,8 @@ class RejoinBlank(Runbook):
 
     def receipt(self, run: Run) -> Facts:
         kept = ("incarnation", "old_lives", "driver", "allowed_again", "catch_up", "proof")
-        return {name: run.facts.get(name) for name in kept} | {"old_incarnations": run.facts.get("old_lives"), "blank": True}
+        facts = super().receipt(run)
+        return {name: facts[name] for name in kept} | {"old_incarnations": self.state.old_incarnations, "blank": True}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         old = ", ".join(incarnation[:8] for incarnation in data["old_lives"])

@@ -26,17 +26,19 @@ from raftctl.checks.member_rules import (
     others_healthy,
     quorum_without_target,
 )
+from raftctl.checks.rejoin_rules import voters_have_quorum
 from raftctl.checks.trigger_rules import check_member
 from raftctl.cluster.models import Address
-from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step, point_of_no_return
+from raftctl.runbook.framework import Plan, Run, Runbook, Step, point_of_no_return
+from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
-from raftctl.runbook.steps.digest_proof import prove_equal
+from raftctl.runbook.steps.digest_proof import Proof, prove_equal
 from raftctl.runbook.steps.goal import is_settled, reach, same_members
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner, hand_over
-from raftctl.runbook.steps.node_outage import check_rules
+from raftctl.runbook.steps.node_outage import preflight
 from raftctl.session import Session
 from raftctl.text import are, for_shell, human_bytes, human_seconds, listed, node_list
 
@@ -50,10 +52,20 @@ class ReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
     timeout_s: float
 
 
+class ReplaceState(State, kw_only=True):
+    """`was_learner`: whether the new node was a learner before the run."""
+
+    was_learner: bool = False
+    catch_up_s: float | None = None
+    proof: Proof | None = None
+
+
 class ReplaceNode(Runbook):
     """The runbook for one replacement."""
 
     name = "replace-node"
+    state_type = ReplaceState
+    state: ReplaceState
 
     def __init__(self, params: ReplaceParams) -> None:
         self.params: ReplaceParams = params
@@ -88,23 +100,28 @@ class ReplaceNode(Runbook):
             notes=[
                 "until the joint change is committed, a failure or Ctrl-C removes the new node again; afterwards there is no undo"
             ],
-            facts={"cluster": observed.cluster, "was_learner": new in observed.membership.learners},
+            state=ReplaceState(cluster=observed.cluster, was_learner=new in observed.membership.learners),
         )
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (always the same)
         old, new = self.params.old, self.params.new
         return [
-            Step(name="preflight", title="Check all rules again", do=self._preflight),
+            preflight(lambda _run, observed: self._rules(observed, None)),
             Step(name="add", title=f"Add node {new} as a learner", do=self._add, undo=self._remove_new_node, nodes=[new]),
             Step(name="catch-up", title=f"Wait until node {new} has caught up", do=self._catch_up, nodes=[new]),
-            Step(name="hand-over", title=f"Transfer leadership away from node {old}", do=lambda run: hand_over(run, old)),
+            Step(
+                name="hand-over",
+                title=f"Transfer leadership away from node {old}",
+                do=lambda run: hand_over(run, old).summary,
+            ),
             Step(
                 name="replace",
                 title=f"Replace node {old} with node {new} in one joint change",
+                rules=self._rules_to_replace,
                 do=self._replace,
                 undo=self._not_replaced,
             ),
-            Step(name="prove", title="Compare the data with the leader", do=lambda run: prove_equal(run, new)),
+            Step(name="prove", title="Compare the data with the leader", do=self._prove),
         ]
 
     def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
@@ -142,15 +159,10 @@ class ReplaceNode(Runbook):
 
     # -- before the change -------------------------------------------------------------------------
 
-    def _preflight(self, run: Run) -> Facts:
-        return check_rules(
-            run, self._rules(run.session.observe(full_timeout_for=ALL_NODES), None), f"replace-node {self.params.old}"
-        )
-
-    def _add(self, run: Run) -> Facts:
+    def _add(self, run: Run) -> str:
         new = self.params.new
         add_learner(run, new, self.params.address)
-        return {"summary": f"node {new} is a learner"}
+        return f"node {new} is a learner"
 
     def _remove_new_node(self, run: Run) -> None:
         """Remove the new node, unless it was a learner before the run."""
@@ -162,22 +174,26 @@ class ReplaceNode(Runbook):
             if new in observed.membership.learners:
                 run.client.remove_member(new, expect=same_members(observed), wait_s=BARRIER_WAIT_S)
 
-        if not run.facts["was_learner"]:
+        if not self.state.was_learner:
             reach(run, lambda seen: is_settled(seen) and seen.role(new) == "-", remove, f"node {new} is still a learner")
 
-    def _catch_up(self, run: Run) -> Facts:
+    def _catch_up(self, run: Run) -> str:
         new = self.params.new
         begun = time.monotonic()
         why_not = wait_for_learner(run, new, self.params.timeout_s)
         if why_not:
             hint = f"is its process running with an empty data directory, and reachable at {self.params.address.raft}?"
             raise CtlError("not_observed", why_not, hint=hint)
-        seconds = round(time.monotonic() - begun, 3)
-        return {"catch_up_s": seconds, "summary": f"node {new} has caught up in {human_seconds(seconds)}"}
+        seconds = self.state.catch_up_s = round(time.monotonic() - begun, 3)
+        return f"node {new} has caught up in {human_seconds(seconds)}"
 
     # -- the change --------------------------------------------------------------------------------
 
-    def _replace(self, run: Run) -> Facts:
+    def _rules_to_replace(self, _run: Run, observed: Observation) -> list[Finding]:
+        old, new, voters = self.params.old, self.params.new, observed.membership.voters
+        return [] if new in voters else [voters_have_quorum(observed, {*voters, new} - {old})]
+
+    def _replace(self, run: Run) -> str:
         old, new = self.params.old, self.params.new
 
         def is_replaced(observed: Observation) -> bool:
@@ -192,11 +208,16 @@ class ReplaceNode(Runbook):
             elif observed.role(old) == "learner" and observed.role(new) == "voter":
                 run.client.remove_member(old, expect=expect, wait_s=BARRIER_WAIT_S)
             else:
+                run.guard()
                 wanted = sorted({*observed.membership.voters, new} - {old})
                 run.client.set_voters(wanted, retain=False, expect=expect, wait_s=BARRIER_WAIT_S)
 
         reach(run, is_replaced, replace, f"node {old} is not replaced")
-        return {"summary": f"node {new} votes instead of node {old}"}
+        return f"node {new} votes instead of node {old}"
+
+    def _prove(self, run: Run) -> str:
+        self.state.proof = prove_equal(run, self.params.new)
+        return str(self.state.proof)
 
     def _not_replaced(self, run: Run) -> None:
         if reason := self.why_no_undo(run):
@@ -209,12 +230,12 @@ class ReplaceNode(Runbook):
 
     # -- the receipt -------------------------------------------------------------------------------
 
-    def receipt(self, run: Run) -> Facts:
+    def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         return {
             "new": self.params.new,
             "address": msgspec.to_builtins(self.params.address),
-            "catch_up_s": run.facts.get("catch_up_s"),
-            "proof": run.facts.get("proof"),
+            "catch_up_s": self.state.catch_up_s,
+            "proof": self.state.proof,
         }
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:

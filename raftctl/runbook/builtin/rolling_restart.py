@@ -13,13 +13,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import config_settled, no_lock, no_other_recovering, one_leader
+from raftctl.checks.rejoin_rules import quorum_stays
 from raftctl.checks.trigger_rules import check_member
 from raftctl.cluster.models import EngineRun
 from raftctl.cluster.observation import Observation
@@ -27,7 +28,8 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.drivers.interface import Driver, status_if_up
 from raftctl.runbook.drivers.selection import check_driver, driver_of, with_driver
-from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.leadership import hand_over, wait_for_writes
 from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy, why_gone
 from raftctl.session import Session
@@ -47,10 +49,31 @@ class RestartParams(msgspec.Struct, frozen=True, kw_only=True):
     timeout_s: float
 
 
+class RestartState(State, kw_only=True):
+    """What a restart remembers.
+
+    Attributes:
+        order: The nodes to restart.
+        stops_writes: Whether the plan says that writes stop; None in a journal of version 0.3.
+        engine_runs: The run of each node's engine before its restart, once that has begun.
+    """
+
+    order: list[int] = msgspec.field(default=[])
+    stops_writes: bool | None = None
+    engine_runs: dict[int, EngineRun] = msgspec.field(default={}, name="life_")
+
+    def quorum_stays(self, observed: Observation, node: int) -> Finding:
+        """Return the rule for stopping a node. Fewer than three voters have no quorum without one."""
+        is_planned = len(observed.membership.voters) < 3 if self.stops_writes is None else self.stops_writes
+        return quorum_stays(observed, node, planned=is_planned)
+
+
 class RollingRestart(Runbook):
     """The runbook for all nodes, or some."""
 
     name = "rolling-restart"
+    state_type: ClassVar[type[State]] = RestartState
+    state: RestartState
 
     def __init__(self, params: RestartParams) -> None:
         self.params: RestartParams = params
@@ -68,7 +91,6 @@ class RollingRestart(Runbook):
         order = restart_order(observed, self.params.only)
         for node in order:
             check_driver(session, node, self.params.drivers.get(node, "http"))
-        leader = observed.leader
         inside = [node for node in order if self.params.drivers.get(node, "http") == "http"]
         steps = [_sentence(node, self.params.drivers.get(node, "http"), observed) for node in order]
         return Plan(
@@ -81,12 +103,11 @@ class RollingRestart(Runbook):
                 "a failure or Ctrl-C starts the stopped node, and leaves the others as they are",
             ],
             tier=Tier.MODERATE,
-            facts={"cluster": observed.cluster, "order": order, "leader": leader.node_id if leader is not None else None},
+            state=RestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3),
         )
 
-    def steps(self, run: Run) -> Sequence[Step]:
-        order: list[int] = run.facts["order"]
-        return [self.step_of(node) for node in order]
+    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+        return [self.step_of(node) for node in self.state.order]
 
     def step_of(self, node: int) -> Step:
         """Restart one node; also a step of other runbooks."""
@@ -97,6 +118,8 @@ class RollingRestart(Runbook):
             driver=driver,
             stops=True,
             precheck=partial(self._wait_until_safe_to_stop, node=node),
+            try_tools=partial(self._try_tools, node=node),
+            rules=lambda _run, observed: [self.state.quorum_stays(observed, node)],
             do=partial(self._restart, node=node),
             undo=partial(self._ensure_running, node=node),
             nodes=[node],
@@ -139,21 +162,23 @@ class RollingRestart(Runbook):
 
     def _driver(self, run: Run, node: int) -> Driver:
         name = self.params.drivers.get(node, "http")
-        return driver_of(run, node, name, str(run.facts["cluster"]), self.params.timeout_s)
+        return driver_of(run, node, name, self.state.cluster, self.params.timeout_s)
+
+    def _try_tools(self, run: Run, *, node: int) -> None:
+        self._driver(run, node).check()
 
     def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
         """Wait until the cluster is healthy, as the last node has only just returned."""
-        if f"life_{node}" in run.facts:
+        if node in self.state.engine_runs:
             return  # its restart had already started
-        self._driver(run, node)  # fails now if its settings are missing
         wait_until_healthy(run, self.params.timeout_s)
 
-    def _restart(self, run: Run, *, node: int) -> Facts:
-        before = run.fact(f"life_{node}", EngineRun)
+    def _restart(self, run: Run, *, node: int) -> str | Facts:
+        before = self.state.engine_runs.get(node)
         now = status_if_up(run.client, node)
         if before is None:
-            before = run.client.status(node).engine_run
-            run.record(**{f"life_{node}": before})
+            before = self.state.engine_runs[node] = run.client.status(node).engine_run
+            run.save()
         if now is not None and not now.stopped and now.engine_run == before:
             hand_over(run, node, self.params.timeout_s)
             wait_for_writes(run, node, self.params.timeout_s)  # a resumed run may find leadership already transferred
@@ -169,13 +194,10 @@ class RollingRestart(Runbook):
         if left := _with_alarm(observed, [node], "settings_invalid", "settings_need_process"):
             hint = "correct node.toml, or restart the process: --driver command, local or manual"
             raise CtlError("not_observed", f"the engine was restarted with its earlier settings: {left[0]}", hint=hint)
-        return {
-            "summary": f"node {node} follows again; {_what_restarted(before, status.engine_run)}",
-            f"restarted_{node}": True,
-        }
+        return f"node {node} follows again; {_what_restarted(before, status.engine_run)}"
 
     def _ensure_running(self, run: Run, *, node: int) -> None:
-        if f"life_{node}" not in run.facts:
+        if node not in self.state.engine_runs:
             return
         status = status_if_up(run.client, node)
         if status is None or status.stopped:
@@ -185,8 +207,8 @@ class RollingRestart(Runbook):
         return f"check that every node runs (raftctl status); then {run.how_to_continue(self, way_back=way_back)}"
 
     def receipt(self, run: Run) -> Facts:
-        order: list[int] = run.facts["order"]
-        return {"order": order, "restarted": [node for node in order if run.facts.get(f"restarted_{node}")]}
+        order = self.state.order
+        return {"order": order, "restarted": [node for node in order if f"restart-{node}" in run.progress.done]}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         parts = [f"Restarted {node_list(data['restarted'])} of cluster {data['cluster']}. All members follow."]

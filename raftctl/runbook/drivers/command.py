@@ -50,6 +50,7 @@ _EXAMPLES: Final = {
     "wipe": "ssh HOST sudo -u raft raft-engine wipe --config FILE --recover-until {recover_until}",
     "start": "ssh HOST sudo systemctl start raft-engine",
     "restore": "ssh HOST sudo -u raft raft-engine restore --config FILE --retired {retired}",
+    "check": "ssh HOST sudo true",
 }
 _TAIL_LINES: Final = 5
 _POLL_EVERY_S: Final = 0.1
@@ -88,13 +89,18 @@ def check_templates(entry: NodeEntry, node: int, *, wipes: bool) -> dict[str, st
     programs: dict[str, str] = {}
     for verb, example in _EXAMPLES.items():
         template = getattr(entry, verb)
-        if template is None and verb != "restore" and (wipes or verb != "wipe"):
+        if template is None and verb not in {"restore", "check"} and (wipes or verb != "wipe"):
             message = f"the driver command needs contexts.NAME.nodes.{node}.{verb}"
             raise CtlError("config", message, hint=f"for example: {verb} = {example!r}")
         if template is not None:
             where = f"{verb} of node {node}"
             programs[where] = words_of(template, dict.fromkeys(_NAMES, "x"), where)[0]
     return programs
+
+
+def time_limit_s(entry: NodeEntry) -> float:
+    """Return the time limit for one command of a node."""
+    return parse_duration(entry.time_limit, "time-limit") if entry.time_limit else TIME_LIMIT_S
 
 
 def warn_of_templates(output: Output, entry: NodeEntry, node: int) -> None:
@@ -179,11 +185,15 @@ class CommandDriver:
         self._entry = entry
         self._poll = poll
         self._report = report
-        self._limit_s = parse_duration(entry.time_limit, "time-limit") if entry.time_limit else TIME_LIMIT_S
+        self._limit_s = time_limit_s(entry)
         self.undoes_wipes = entry.restore is not None
         check_templates(entry, node, wipes=wipes)
         if any("{cluster}" in (getattr(entry, verb) or "") for verb in _EXAMPLES):
             check_harmless(cluster, "the cluster's name", f"commands of node {node}")
+
+    def check(self) -> None:
+        if self._entry.check is not None:
+            self._run("check", self._entry.check)
 
     def stop(self) -> None:
         self._run("stop", self._entry.stop)

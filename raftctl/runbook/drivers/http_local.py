@@ -45,6 +45,9 @@ class HttpDriver:
         self._report = report
         self._retry_s = retry_s
 
+    def check(self) -> None:
+        """The plan has reached the endpoint, and has checked the caller's role."""
+
     def stop(self) -> None:
         self._until(lambda: self._client.stop_raft(self._node), lambda status: status.stopped, "stop")
 
@@ -127,6 +130,9 @@ class LocalDriver:
         self._node = node
         self._poll = poll
         self._sandbox.check_has(node)
+
+    def check(self) -> None:
+        """The constructor has found the node in the local cluster."""
 
     def stop(self) -> None:
         self._sandbox.stop(self._node)

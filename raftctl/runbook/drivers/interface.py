@@ -55,6 +55,9 @@ class Driver(Protocol):
     undoes_wipes: bool
     names_retired: bool
 
+    def check(self) -> None:
+        """Try the way to the node's machine, and change nothing."""
+
     def stop(self) -> None:
         """Return when the engine is stopped."""
 

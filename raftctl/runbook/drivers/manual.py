@@ -25,18 +25,30 @@ lost.
 
 
 class ManualDriver:
-    """Asks a person. `report` shows the instruction."""
+    """Asks a person. `report` shows the instruction. `guarded_poll` also checks the rules of the step."""
 
     name = "manual"
     undoes_wipes = True
     names_retired = False
 
-    def __init__(self, client: ClusterClient, node: int, poll: Poll, report: Callable[[str], None], limit_s: float) -> None:
+    def __init__(
+        self,
+        client: ClusterClient,
+        node: int,
+        poll: Poll,
+        report: Callable[[str], None],
+        limit_s: float,
+        guarded_poll: Poll | None = None,
+    ) -> None:
         self._client = client
         self._node = node
         self._poll = poll
+        self._guarded_poll = guarded_poll or poll
         self._report = report
         self._limit_s = limit_s
+
+    def check(self) -> None:
+        """A person has tools of their own."""
 
     def stop(self) -> None:
         down = is_down(self._client, self._node)
@@ -66,11 +78,6 @@ class ManualDriver:
             return order.engine_run is not None and status.boot_count > order.engine_run.boot_count
 
         self._ask(f"wipe node {self._node}, then start it: {command}", seen, is_so=seen())
-        status = status_if_up(self._client, self._node)
-        if status is None or status.recovering is None:
-            self._report(
-                f"node {self._node} is running and not recovering: it caught up already, or was never wiped; check its log"
-            )
         return "retired-… in its data directory, as raft-engine wipe printed"
 
     def restore(self, retired: str) -> None:
@@ -83,12 +90,12 @@ class ManualDriver:
 
     def start(self) -> None:
         up = is_up(self._client, self._node)
-        self._ask(f"start the process of node {self._node}", up, is_so=up())
+        self._ask(f"start the process of node {self._node}", up, is_so=up(), is_harmless=True)
 
-    def _ask(self, what: str, seen: Callable[[], bool], *, is_so: bool = False) -> None:
+    def _ask(self, what: str, seen: Callable[[], bool], *, is_so: bool = False, is_harmless: bool = False) -> None:
         if not is_so:
             self._report(f"please {what}; waiting for at most {human_seconds(self._limit_s)}")
-        again = self._poll(self._limit_s)
+        again = (self._poll if is_harmless else self._guarded_poll)(self._limit_s)
         while not seen():
             if not again():
                 raise CtlError("not_observed", f"not observed within {human_seconds(self._limit_s)}: {what}")

@@ -6,7 +6,8 @@ import grp
 import os
 import pwd
 import shlex
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 from raftctl.config.file import DRIVERS
@@ -15,7 +16,7 @@ from raftctl.errors import CtlError, usage
 from raftctl.local_cluster import Sandbox, sandbox_of, sandbox_path
 from raftctl.runbook.drivers.command import CommandDriver, check_templates, warn_of_templates
 from raftctl.runbook.drivers.http_local import HttpDriver, LocalDriver
-from raftctl.runbook.drivers.interface import START_STOP_S, Driver
+from raftctl.runbook.drivers.interface import START_STOP_S, Driver, WipeOrder
 from raftctl.runbook.drivers.manual import ManualDriver
 from raftctl.runbook.framework import Run
 from raftctl.runbook.shell_syntax import check_program
@@ -101,9 +102,41 @@ def driver_of(run: Run, node: int, name: str, cluster: str, limit_s: float, *, w
     Args:
         limit_s: how long to wait for a person.
         wipes: whether the node is going to be wiped.
-    Raises: CtlError: the context lacks settings for this driver.
-    """
 
+    Raises:
+        CtlError: The context lacks settings for this driver.
+    """
+    return _Guarded(_unguarded(run, node, name, cluster, limit_s, wipes=wipes), run.guard)
+
+
+class _Guarded:
+    """A driver that checks the rules of the step before it stops, wipes or restores its node."""
+
+    def __init__(self, driver: Driver, guard: Callable[[], None]) -> None:
+        self.name, self.undoes_wipes, self.names_retired = driver.name, driver.undoes_wipes, driver.names_retired
+        self._driver = driver
+        self._guard = guard
+
+    def check(self) -> None:
+        self._driver.check()
+
+    def stop(self) -> None:
+        self._guard()
+        self._driver.stop()
+
+    def wipe(self, order: WipeOrder) -> str:
+        self._guard()
+        return self._driver.wipe(order)
+
+    def restore(self, retired: str) -> None:
+        self._guard()
+        self._driver.restore(retired)
+
+    def start(self) -> None:
+        self._driver.start()
+
+
+def _unguarded(run: Run, node: int, name: str, cluster: str, limit_s: float, *, wipes: bool) -> Driver:
     def report(line: str) -> None:
         run.output.note(f"      | {line}")
 
@@ -114,7 +147,7 @@ def driver_of(run: Run, node: int, name: str, cluster: str, limit_s: float, *, w
             check_commands_are_ours()
             return CommandDriver(run.client, node, cluster, run.session.settings.node(node), run.poll, report, wipes=wipes)
         case "manual":
-            return ManualDriver(run.client, node, run.poll, run.output.say, limit_s)
+            return ManualDriver(run.client, node, run.poll, run.output.say, limit_s, partial(run.poll, guarded=True))
         case _:
             retry_s = min(START_STOP_S, run.session.settings.timeout_s(START_STOP_S))
             return HttpDriver(run.client, node, cluster, run.poll, report, retry_s)

@@ -81,6 +81,9 @@ class EtcdRestart(RollingRestart):
             facts=facts,
         )
 
+    def _try_tools(self, run: Run, *, node: int) -> None:
+        self._member(run, node)
+
     def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
         if f"stopping_{node}" not in run.facts:
             self._wait_until_all_follow(run)

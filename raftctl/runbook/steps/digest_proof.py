@@ -18,7 +18,7 @@ import msgspec
 from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
-from raftctl.runbook.framework import Facts, Run
+from raftctl.runbook.framework import Run
 from raftctl.runbook.steps.goal import LEADER_CHANGED
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S
 
@@ -41,10 +41,13 @@ class Proof(msgspec.Struct, frozen=True):
     digest: str
     algorithm: str
     leader: int
-    compared_with: int
+    compared_with: int | None = None
+
+    def __str__(self) -> str:
+        return f"equal at entry {self.index}: {self.algorithm} {self.digest[:16]}…"
 
 
-def prove_equal(run: Run, target: int) -> Facts:
+def prove_equal(run: Run, target: int) -> Proof:
     """Compare the state machine of the target with that of the leader, or of another voter if
     the target leads.
 
@@ -54,8 +57,7 @@ def prove_equal(run: Run, target: int) -> Facts:
     for attempt in range(MARKS_MAX + 1):
         proof = _compare(run, target) if attempt else _compare_installed(run, target)
         if proof is not None:
-            summary = f"equal at entry {proof.index}: {proof.algorithm} {proof.digest[:16]}…"
-            return {"proof": msgspec.to_builtins(proof), "marks": attempt, "summary": summary}
+            return proof
         if attempt:
             again()
     message = f"node {target} has caught up, but returned no digest at any of {MARKS_MAX} marks, so nothing is proved"

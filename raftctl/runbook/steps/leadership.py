@@ -5,13 +5,13 @@ Source: docs/rejoin.md.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftctl.checks.trigger_rules import best_successor
 from raftctl.cluster.models import Address, BarrierReply, Expect, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
-from raftctl.runbook.framework import Facts, Run
+from raftctl.runbook.framework import Run
 from raftctl.runbook.steps.goal import is_settled, leader_of, reach, retry_on_leader_change, same_members
 from raftctl.text import node_list
 
@@ -30,7 +30,14 @@ def leader_without(observed: Observation, target: int) -> NodeStatus:
     return leader
 
 
-def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> Facts:
+class HandOver(NamedTuple):
+    """The result of `hand_over`. `to`: the new leader; None if the target did not lead."""
+
+    to: int | None
+    summary: str
+
+
+def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandOver:
     """Return when another node than the target leads. Drained voters get leadership only if there
     is no other.
 
@@ -62,9 +69,9 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> Facts
 
     now = leader_of(reach(run, another_leads, transfer, f"node {target} still leads"))
     if not has_led:
-        return {"summary": f"node {target} does not lead"}
+        return HandOver(None, f"node {target} does not lead")
     wait_for_writes(run, target, timeout_s)
-    return {"handed_to": now.node_id, "summary": f"node {now.node_id} leads term {now.term}"}
+    return HandOver(now.node_id, f"node {now.node_id} leads term {now.term}")
 
 
 def wait_for_writes(run: Run, node: int, timeout_s: float) -> None:

@@ -4,10 +4,9 @@ is healthy again.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
-from raftctl.checks.findings import Finding, LockHolder, finding, refusal, with_overrides
+from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
     config_settled,
     no_lock,
@@ -18,7 +17,7 @@ from raftctl.checks.member_rules import (
 )
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
-from raftctl.runbook.framework import Facts, Run
+from raftctl.runbook.framework import Rules, Run, Step
 from raftctl.runbook.steps.catch_up import LAG_SMALL
 from raftctl.runbook.steps.goal import is_settled
 from raftctl.text import are, human_seconds
@@ -39,16 +38,9 @@ def away_rules(observed: Observation, node: int, lock_holder: LockHolder | None)
     ]
 
 
-def check_rules(run: Run, findings: Sequence[Finding], what: str) -> Facts:
-    """Check the rules again when a run starts: the cluster may have changed since the plan was
-    made.
-
-    Raises: CtlError: `refused`.
-    """
-    error = refusal(with_overrides(findings, run.overrides), what)
-    if error is not None:
-        raise error
-    return {"summary": "all rules hold"}
+def preflight(rules: Rules) -> Step:
+    """Return the step that checks the rules of the plan again: time has passed at the prompt."""
+    return Step(name="preflight", title="Check all rules again", rules=rules, do=lambda _run: "all rules hold")
 
 
 def target_member(observed: Observation, node: int) -> Finding:

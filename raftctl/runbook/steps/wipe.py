@@ -6,65 +6,153 @@ the same reply twice.
 2. The order names the run of the engine that was stopped before the barrier. If it arrives late,
    after the engine has run again, it does nothing.
 3. After a lost reply the wipe may have happened. While the engine has not run since, the order is
-   repeated to learn where the old data is. Once it has run, that can no longer be found out, and
-   the run can only be finished.
+   repeated to learn where the old data is. Once it has run, the node is asked for its retired data.
 4. A wipe can be undone until the log of the node extends beyond the barrier. The node itself
 decides.
+5. No reply and no exit status proves a wipe, and neither does equal data. Only the node does: it
+   recovers up to the barrier of the order, or lists retired data that it did not have before.
 Source: docs/rejoin.md.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
+from http import HTTPStatus
+from pathlib import PurePosixPath
+from typing import Final
 
-from raftctl.cluster.models import LogId, NodeStatus
+import msgspec
+
+from raftctl.cluster.models import EngineRun, LogId, NodeStatus, Retired, RetiredList
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
-from raftctl.runbook.framework import Facts, Run, point_of_no_return
+from raftctl.runbook.framework import Run, point_of_no_return
+from raftctl.runbook.state import State
+from raftctl.runbook.steps.goal import retry_on_leader_change
+
+_RETIRED: Final = re.compile(r"retired-[0-9TZ-]+")
 
 
-def order_of(run: Run) -> WipeOrder | None:
-    """Return the order from the journal."""
-    return run.fact("wipe_order", WipeOrder)
+class WipeState(State, kw_only=True):
+    """What a run knows of its wipe.
 
-
-def wipe(run: Run, target: int, driver: Driver, prepare: Callable[[], WipeOrder]) -> Facts:
-    """Send the order; `prepare` creates it if there is none yet."""
-    order = order_of(run)
-    is_first = order is None
-    if order is None:
-        order = prepare()
-        run.record(wipe_order=order)
-    try:
-        retired = driver.wipe(order)
-    except CtlError as error:
-        if is_first and not error.outcome_unknown and error.code != "command_failed":
-            run.record(wipe_order=None)  # refused: nothing was wiped
-            raise
-        retired = _check_started_since(run, target, order, error)
-    return {"retired_to": retired, "summary": f"old data kept in {retired}" if retired else "the reply was lost"}
-
-
-def _check_started_since(run: Run, target: int, order: WipeOrder, error: CtlError) -> str:
-    """The reply to the order was lost, and now it is refused: return if the node was started since.
-
-    Raises: CtlError: `error`, if it was not.
+    Attributes:
+        engine_run: The run of the engine that was stopped before the barrier.
+        retired_before: The retired data that the node had before; None if that is not known.
+        wipe_order: The order, once it may have been sent.
+        retired_to: Where the old data is; empty if that is not known.
+        ran_wiped: Whether the node may have run since the order.
+        wipe_seen: Whether the running node has shown that it was wiped.
+        restore_asked: The retired data that an undo has asked to restore.
+        recovered: Why the node has gone too far for an undo, once that was seen.
     """
+
+    engine_run: EngineRun | None = msgspec.field(default=None, name="life")
+    retired_before: list[str] | None = None
+    wipe_order: WipeOrder | None = None
+    retired_to: str = ""
+    ran_wiped: bool = False
+    wipe_seen: bool = False
+    restore_asked: str | None = None
+    recovered: str | None = None
+
+
+def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Callable[[], WipeOrder]) -> str:
+    """Send the order; `prepare` stops the node and creates the order if there is no valid one."""
+    if state.wipe_order is not None and _has_run_since(run, target, state.wipe_order):
+        if is_seen(run, state, target):
+            run.note(f"node {target} was started meanwhile, after the wipe")
+            return _summary(state)
+        run.note(f"node {target} was started meanwhile, and was not wiped")
+        state.wipe_order = None
+    is_first = state.wipe_order is None
+    order = state.wipe_order = state.wipe_order or prepare()
+    run.save()
+    try:
+        state.retired_to = driver.wipe(order)
+    except CtlError as error:
+        if is_first and not error.outcome_unknown and error.code != "command_failed" and driver.names_retired:
+            state.wipe_order = None  # refused: nothing was wiped
+            run.save()
+            raise
+        if error.code == "lock_lost" or not (_has_run_since(run, target, order) and is_seen(run, state, target)):
+            raise
+    if not driver.names_retired:
+        is_seen(run, state, target)  # a person has wiped and started it, so it can name the place
+    return _summary(state)
+
+
+def _summary(state: WipeState) -> str:
+    return f"old data kept in {state.retired_to}" if state.retired_to else "the driver did not say where the old data is"
+
+
+def _has_run_since(run: Run, target: int, order: WipeOrder) -> bool:
     status = status_if_up(run.client, target)
-    if status is None or status.stopped or status.engine_run == order.engine_run:
-        raise error
-    ran = "it is recovering from that wipe" if recovers(status, order) else "it has recovered, or was never wiped"
-    run.note(f"node {target} was started meanwhile: {ran}; the run continues, and compares the data at the end")
-    return str(run.facts.get("retired_to") or "")
+    return status is not None and (not status.stopped or order.engine_run not in {None, status.engine_run})
 
 
-def check_wiped(run: Run, target: int) -> None:
+def retired_since(state: WipeState, listing: RetiredList) -> list[Retired]:
+    """Return the retired data that is not older than the run.
+
+    Journals of version 0.3 have no `retired_before`, so the name or the reason must tell.
+    """
+    if state.retired_before is not None:
+        return [one for one in listing.items if one.name not in state.retired_before]
+    reason = state.wipe_order.reason if state.wipe_order is not None else None
+    return [one for one in listing.items if one.name == PurePosixPath(state.retired_to).name or one.reason == reason]
+
+
+def is_seen(run: Run, state: WipeState, target: int) -> bool:
+    """Return whether the node shows that the order was carried out, and note where the old data is.
+
+    Raises:
+        CtlError: The node does not answer.
+    """
+
+    def ask() -> tuple[NodeStatus, RetiredList | None]:
+        status, listing = run.client.status(target), run.client.retired([target])[target]
+        if isinstance(listing, CtlError) and listing.status != HTTPStatus.NOT_FOUND:
+            raise listing
+        return status, None if isinstance(listing, CtlError) else listing
+
+    if state.wipe_order is None:
+        return False
+    status, listing = retry_on_leader_change(run, ask)
+    name = PurePosixPath(state.retired_to).name
+    is_named = _RETIRED.fullmatch(name) is not None
+    if listing is None:  # a node of version 0.2 has no list, so the output of the wipe must do
+        return is_named or recovers(status, state.wipe_order)
+    found = [one.name for one in retired_since(state, listing) if one.name == name or not is_named]
+    if found and not is_named:
+        state.retired_to = found[-1]
+    return bool(found) or recovers(status, state.wipe_order)
+
+
+def check_seen(run: Run, state: WipeState, target: int) -> None:
+    """Check on the running node that it was wiped.
+
+    Raises:
+        CtlError: `not_observed`, it still has its old data. An undo then leaves its data alone.
+    """
+    state.wipe_seen = state.wipe_seen or is_seen(run, state, target)
+    if not state.wipe_seen:
+        state.wipe_order, state.retired_to, state.ran_wiped = None, "", False
+        run.save()
+        hint = f"check that the wipe of the driver works on the data directory of node {target}"
+        raise CtlError("not_observed", f"node {target} runs, but shows no sign of a wipe", hint=hint)
+
+
+def check_wiped(run: Run, state: WipeState, target: int) -> None:
     """Raises: CtlError: `not_observed`: the node is stopped and not recovering, so it was not
     wiped. A dead process proves nothing.
     """
-    order = order_of(run)
+    order = state.wipe_order
     status = status_if_up(run.client, target)
-    if status is not None and status.stopped and order is not None and not recovers(status, order):
+    if status is None or order is None or _has_run_since(run, target, order):
+        return
+    if not recovers(status, order):
+        state.retired_to = ""
         raise CtlError("not_observed", f"node {target} reported a wipe, but its status does not show it")
 
 
@@ -75,95 +163,94 @@ def recovers(status: NodeStatus, order: WipeOrder) -> bool:
 # -- undo ------------------------------------------------------------------------------------------
 
 
-def why_not_taken_back(run: Run, target: int) -> str | None:
-    """Return why the wipe can no longer be undone, None if no reason is known."""
-    order = order_of(run)
-    if order is None or run.facts.get("restore_asked"):
-        return None  # nothing was wiped, or the undo was already requested: the node decides
-    if not run.facts.get("retired_to") and (reason := _why_untraceable(run, target, order)) is not None:
-        return reason
-    status = status_if_up(run.client, target)
-    if status is None:
-        return None  # the node is down, so its files decide
-    if status.engine_run == order.engine_run:
-        return None  # its engine has not run since
-    if status.recovering is None:
-        return f"node {target} has recovered: its log extends beyond the barrier, {order.recover_until}"
-    if _place(status.last_log) > _place(order.recover_until):
-        return f"node {target} has acknowledged entries beyond the barrier, {order.recover_until}"
-    return None
+def why_not_taken_back(run: Run, state: WipeState, target: int) -> str | None:
+    """Return why the wipe can no longer be undone, None if no reason is known.
 
-
-def take_back(run: Run, target: int, driver: Driver) -> None:
-    """Restore the old data, if there was a wipe. Leaves the engine stopped, unless a person started
-    it.
-
-    Raises: CtlError: `point_of_no_return`.
+    A reason is remembered, as a node that goes down afterwards cannot show it again.
     """
-    order = order_of(run)
+    order = state.wipe_order
+    if order is None or state.restore_asked:
+        return None  # nothing was wiped, or the undo was already requested: the node decides
+    status = status_if_up(run.client, target)
+    if state.recovered or status is None or not _has_run_since(run, target, order):
+        return state.recovered
+    if not is_seen(run, state, target):
+        state.wipe_order, state.retired_to, state.ran_wiped = None, "", False
+    elif status.recovering is None:
+        state.recovered = f"node {target} has recovered: its log extends beyond the barrier, {order.recover_until}"
+    elif _place(status.last_log) > _place(order.recover_until):
+        state.recovered = f"node {target} has acknowledged entries beyond the barrier, {order.recover_until}"
+    run.save()
+    return state.recovered
+
+
+def take_back(run: Run, state: WipeState, target: int, driver: Driver, *, may_wipe: bool) -> None:
+    """Restore the old data, if there was a wipe. Leave the engine stopped, unless a person started it.
+
+    Args:
+        may_wipe: Whether the rules of a wipe hold, so that the order may be repeated.
+
+    Raises:
+        CtlError: `point_of_no_return`.
+    """
+    order = state.wipe_order
     if order is None:
         return
-    retired = str(run.facts.get("retired_to") or "")
-    if not retired and (reason := _why_untraceable(run, target, order)) is not None:
-        raise point_of_no_return(reason)
     driver.stop()  # earlier requests to the node have no effect afterwards
-    retired = retired or _find_retired(run, target, driver, order)
-    if retired:
-        _restore_data(run, target, driver, order, retired)
+    if state.retired_to or _find_retired(run, state, target, driver, may_wipe=may_wipe):
+        _restore_data(run, state, target, driver, order)
 
 
-def _why_untraceable(run: Run, target: int, order: WipeOrder) -> str | None:
-    """Return why the old data cannot be found, None if it can: after a lost reply, only before the
-    engine runs again.
+def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, may_wipe: bool) -> bool:
+    """Return whether the stopped node was wiped, and record where its old data is.
+
+    Raises:
+        CtlError: `point_of_no_return`, the node was wiped and the place of the old data is unknown.
     """
+    assert state.wipe_order is not None
     status = status_if_up(run.client, target)
-    ran = run.facts.get("ran_wiped") or (status is not None and status.engine_run != order.engine_run)
-    return f"node {target} has run since the wipe, whose reply was lost" if ran else None
-
-
-def _find_retired(run: Run, target: int, driver: Driver, order: WipeOrder) -> str:
-    """Return where the old data is, if the node has not run since the wipe; empty: nothing was
-    wiped.
-
-    Raises: CtlError: `point_of_no_return`, the node was wiped and the place of the old data is
-    unknown.
-    """
-    status = status_if_up(run.client, target)
-    if status is not None and not recovers(status, order):
-        return ""
-    # It was wiped, or its process is down. Repeating the order is safe, and returns the place.
-    retired = ""
-    if driver.names_retired:
+    is_down = status is None
+    may_repeat = may_wipe and driver.undoes_wipes if status is None else recovers(status, state.wipe_order)
+    if may_repeat and driver.names_retired and not state.ran_wiped:
+        # A started node might catch up too far for an undo. A repeated order returns the place.
         try:
-            retired = driver.wipe(order)
+            state.retired_to = driver.wipe(state.wipe_order)
         except CtlError as error:
             if error.code != "command_failed":
                 raise
             run.note(error.message)
-    if retired:
-        run.record(retired_to=retired)
-        return retired
-    driver.start()
-    if recovers(run.client.status(target), order):
-        raise point_of_no_return(f"node {target} was wiped, and the reply with the place of its old data was lost")
-    return ""
+    if not state.retired_to:
+        if is_down:
+            driver.start()
+        if not is_seen(run, state, target):
+            return False
+        state.ran_wiped |= is_down
+        if not state.retired_to:
+            raise point_of_no_return(f"node {target} was wiped, and the reply with the place of its old data was lost")
+        if is_down and driver.undoes_wipes:
+            run.save()
+            driver.stop()
+    run.save()
+    return True
 
 
-def _restore_data(run: Run, target: int, driver: Driver, order: WipeOrder, retired: str) -> None:
+def _restore_data(run: Run, state: WipeState, target: int, driver: Driver, order: WipeOrder) -> None:
     if not driver.undoes_wipes:
         raise point_of_no_return(f"the context has no command to restore the data of node {target}")
-    was_asked = run.facts.get("restore_asked") == retired
-    run.record(restore_asked=retired)
+    was_asked = state.restore_asked == state.retired_to
+    state.restore_asked = state.retired_to
+    run.save()
     try:
-        driver.restore(retired)
+        driver.restore(state.retired_to)
     except CtlError as error:
-        if error.outcome_unknown or error.code == "unreachable":
+        if error.outcome_unknown or error.code in {"unreachable", "lock_lost"} or "quorum-stays" in error.rule_ids:
             raise
         driver.start()
         # Refused: the node has newer entries; or an earlier request succeeded and its reply was
         # lost. The node decides.
         if not was_asked or recovers(run.client.status(target), order):
-            run.record(restore_asked=None)
+            state.restore_asked = None
+            run.save()
             raise point_of_no_return(f"node {target} refuses to restore its old data: {error.message}") from error
 
 

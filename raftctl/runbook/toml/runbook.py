@@ -17,19 +17,20 @@ import msgspec
 from raft_engine.common.run_record import RunProgress
 from raftctl.actions import triggers
 from raftctl.actions.action import Action
-from raftctl.checks.findings import LockHolder, refusal
+from raftctl.checks.findings import Finding, LockHolder, Verdict, refusal
 from raftctl.checks.member_rules import config_settled, no_lock, one_leader
 from raftctl.cluster.observation import Observation
 from raftctl.config.durations import parse_duration
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.builtin.drain import Drain, DrainParams
-from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RollingRestart
+from raftctl.runbook.builtin.drain import drain, undrain
+from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RestartState, RollingRestart
 from raftctl.runbook.drivers.command import is_down, is_up, run_words
 from raftctl.runbook.drivers.selection import check_driver
-from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Plan, Rules, Run, Runbook, Step
 from raftctl.runbook.shell_syntax import check_program
 from raftctl.runbook.shell_values import check_harmless, fill_parameters
+from raftctl.runbook.state import Facts
 from raftctl.runbook.steps.goal import retry_on_leader_change
 from raftctl.runbook.steps.node_outage import all_healthy, not_healthy, wait_until_healthy, why_gone
 from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, filled, nodes_of, parse, place_of
@@ -55,10 +56,19 @@ class FileParams(msgspec.Struct, frozen=True, kw_only=True):
     timeout_s: float = _TIMEOUT_S
 
 
+class FileState(RestartState, kw_only=True):
+    """`file`: its name, path and digest. `nodes`: those of each step of the file."""
+
+    file: dict[str, str] = msgspec.field(default={})
+    nodes: list[list[int]] = msgspec.field(default=[])
+
+
 class FileRunbook(Runbook):
     """The runbook in a file."""
 
     name = "runbook"
+    state_type = FileState
+    state: FileState
 
     def __init__(self, params: FileParams) -> None:
         self.params: FileParams = params
@@ -96,11 +106,12 @@ class FileRunbook(Runbook):
             ],
             steps=[self._sentence(step, on, values) for step, on in zip(self._file.steps, nodes, strict=True)],
             tier=Tier.MODERATE if Tier.MODERATE in tiers else Tier.MILD,
-            facts={
-                "cluster": observed.cluster,
-                "file": {"name": self._file.name, "path": self.params.where, "sha256": digest_of(self.params.text)},
-                "nodes": nodes,
-            },
+            state=FileState(
+                cluster=observed.cluster,
+                file={"name": self._file.name, "path": self.params.where, "sha256": digest_of(self.params.text)},
+                nodes=nodes,
+                stops_writes=len(observed.membership.voters) < 3,
+            ),
         )
 
     def _check(
@@ -153,15 +164,12 @@ class FileRunbook(Runbook):
                 upto = f" up to {filled(str(step.upto), values)}" if step.upto is not None else ""
                 return f"{label}{step.do}{upto}{on}"
 
-    def steps(self, run: Run) -> Sequence[Step]:
+    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
         found: list[Step] = []
-        nodes: list[list[int]] = run.facts["nodes"]
-        for number, (entry, on) in enumerate(zip(self._file.steps, nodes, strict=True), start=1):
+        for number, (entry, on) in enumerate(zip(self._file.steps, self.state.nodes, strict=True), start=1):
             each: list[int | None] = list(on) if entry.nodes is not None else [None]
             found += [self._step(number, entry, node) for node in each]
-        return found or [
-            Step(name="nothing", title="Nothing to do", do=lambda _run: {"summary": "no step applies to any node"})
-        ]
+        return found or [Step(name="nothing", title="Nothing to do", do=lambda _run: "no step applies to any node")]
 
     def _step(self, number: int, entry: StepEntry, node: int | None) -> Step:
         title = entry.name or entry.do
@@ -169,6 +177,8 @@ class FileRunbook(Runbook):
             name=f"{number}-{entry.do}" + (f"-{node}" if node is not None else ""),
             title=title + (f" (node {node})" if node is not None else ""),
             do=partial(self._do, entry=entry, node=node, number=number),
+            rules=self._rules_of(entry, node),
+            try_tools=lambda run: self._restart_step(entry, node or 0).try_tools(run) if entry.do == "restart" else None,
             undo=self._undo_of(entry, node),
             nodes=[] if node is None else [node],
             why_gone=partial(why_gone, node or 0) if entry.do in {"drain", "restart"} else None,
@@ -176,13 +186,32 @@ class FileRunbook(Runbook):
             stops=entry.do == "restart",
         )
 
+    def _rules_of(self, entry: StepEntry, node: int | None) -> Rules | None:
+        """Return the rules of a step that may stop its node.
+
+        A file may stop the cluster on purpose, and raftctl does not know what a command does. So
+        such a step is refused only if it is the first of a resumed run, when the cluster may be
+        another than its author had in mind.
+        """
+        if node is None or not (entry.do in {"restart", "command"} or (entry.do, entry.until) == ("manual", "down")):
+            return None
+
+        def rules(run: Run, observed: Observation) -> list[Finding]:
+            stays = self.state.quorum_stays(observed, node)
+            if entry.do == "restart" or not stays.verdict.refuses:
+                return [stays]
+            verdict = Verdict.FAIL if run.is_resumed else Verdict.WARN
+            return [msgspec.structs.replace(stays, verdict=verdict, overridable=True, hint="")]
+
+        return rules
+
     def commands(self, cluster: str) -> list[str]:
         values = self._values(cluster)
         return [filled(template, values) for step in self._file.steps for template in (step.run, step.undo) if template]
 
     # -- doing -------------------------------------------------------------------------------------
 
-    def _do(self, run: Run, *, entry: StepEntry, node: int | None, number: int) -> Facts:
+    def _do(self, run: Run, *, entry: StepEntry, node: int | None, number: int) -> str:
         match entry.do:
             case "wait":
                 return self._wait(run, entry)
@@ -192,12 +221,14 @@ class FileRunbook(Runbook):
                 return self._manual(run, entry, node)
             case "restart":
                 return self._restart(run, entry, node or 0)
-            case "drain" | "undrain":
-                return _campaigns(run, node or 0, campaigns=entry.do == "undrain")
+            case "drain":
+                return drain(run, node or 0).summary
+            case "undrain":
+                return undrain(run, node or 0)
             case _:
                 return self._trigger(run, entry, node, number)
 
-    def _trigger(self, run: Run, entry: StepEntry, node: int | None, number: int) -> Facts:
+    def _trigger(self, run: Run, entry: StepEntry, node: int | None, number: int) -> str:
         """Run a trigger with its rules, and wait for its effect."""
 
         def send() -> Action:
@@ -213,7 +244,7 @@ class FileRunbook(Runbook):
         while (seen := action.seen(run.client.observe())) is None:
             if not again():
                 raise CtlError("not_observed", f"{action.what} was requested, but not observed")
-        return {"summary": seen}
+        return seen
 
     def _action(self, run: Run, entry: StepEntry, node: int | None, number: int) -> Action:
         observed = run.session.observe()
@@ -230,29 +261,29 @@ class FileRunbook(Runbook):
                 upto = entry_of(entry, self._values(observed.cluster), f"step {number}")
                 return triggers.purge_log(run.session, observed, node or 0, upto, strict=False)
 
-    def _wait(self, run: Run, entry: StepEntry) -> Facts:
+    def _wait(self, run: Run, entry: StepEntry) -> str:
         limit_s = self._limit_s(entry)
         if entry.until == "healthy":
             wait_until_healthy(run, limit_s)
-            return {"summary": "every member runs and follows"}
+            return "every member runs and follows"
         again = run.poll(limit_s)
         while (leader := run.client.observe().leader) is None:
             if not again():
                 raise CtlError("not_observed", f"no node leads after {human_seconds(limit_s)}")
-        return {"summary": f"node {leader.node_id} leads term {leader.term}"}
+        return f"node {leader.node_id} leads term {leader.term}"
 
-    def _command(self, run: Run, template: str, entry: StepEntry, node: int | None) -> Facts:
-        values = {**self._values(str(run.facts["cluster"])), "node": "" if node is None else node}
+    def _command(self, run: Run, template: str, entry: StepEntry, node: int | None) -> str:
+        values = {**self._values(self.state.cluster), "node": "" if node is None else node}
         where = f"step {entry.name or entry.do}"
 
         def report(line: str) -> None:
             run.output.note(f"      | {line}")
 
         run_words(_words(template, values, where), where, self._limit_s(entry), run.poll, report)
-        return {"summary": "exit status 0"}
+        return "exit status 0"
 
-    def _manual(self, run: Run, entry: StepEntry, node: int | None) -> Facts:
-        values = {**self._values(str(run.facts["cluster"])), "node": "" if node is None else node}
+    def _manual(self, run: Run, entry: StepEntry, node: int | None) -> str:
+        values = {**self._values(self.state.cluster), "node": "" if node is None else node}
         instruction = filled(entry.say or "", values)
         limit_s = self._limit_s(entry)
         seen: Callable[[], bool]
@@ -266,27 +297,29 @@ class FileRunbook(Runbook):
             case _:
                 seen = lambda: not not_healthy(run.client.observe())  # noqa: E731
         run.output.say(f"please {instruction}; waiting until {entry.until} (at most {human_seconds(limit_s)})")
-        again = run.poll(limit_s)
+        again = run.poll(limit_s, guarded=entry.until == "down" and node is not None)
         while not seen():
             if not again():
                 raise CtlError("not_observed", f"not {entry.until} within {human_seconds(limit_s)}: {instruction}")
-        return {"summary": f"{entry.until}"}
+        return f"{entry.until}"
 
-    def _restart(self, run: Run, entry: StepEntry, node: int) -> Facts:
+    def _restart(self, run: Run, entry: StepEntry, node: int) -> str:
         step = self._restart_step(entry, node)
         step.precheck(run)
-        return step.do(run)
+        return str(step.do(run))
 
     def _restart_step(self, entry: StepEntry, node: int) -> Step:
         params = RestartParams(only=[node], drivers={node: self._driver(entry, node)}, timeout_s=self._limit_s(entry))
-        return RollingRestart(params).step_of(node)
+        restart = RollingRestart(params)
+        restart.state = self.state
+        return restart.step_of(node)
 
     def _undo_of(self, entry: StepEntry, node: int | None) -> Callable[[Run], None] | None:
         if entry.do == "command" and entry.undo:
             template = entry.undo
             return lambda run: _forget(self._command(run, template, entry, node))
         if entry.do == "drain":
-            return lambda run: _forget(_campaigns(run, node or 0, campaigns=True))
+            return lambda run: _forget(undrain(run, node or 0))
         if entry.do == "restart":
             return lambda run: _undo(self._restart_step(entry, node or 0), run)
         return None
@@ -297,7 +330,7 @@ class FileRunbook(Runbook):
     # -- the receipt -------------------------------------------------------------------------------
 
     def receipt(self, run: Run) -> Facts:
-        return {"file": run.facts["file"], "values": self.params.values, "steps": list(run.progress.done)}
+        return {"file": self.state.file, "values": self.params.values, "steps": list(run.progress.done)}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         file = data["file"]
@@ -312,18 +345,10 @@ def _words(template: str, values: Mapping[str, object], where: str) -> list[str]
     return fill_parameters(shlex.split(template), values, where)
 
 
-def _campaigns(run: Run, node: int, *, campaigns: bool) -> Facts:
-    """Drain a node, or undo that, like `raftctl drain`."""
-    steps = {step.name: step for step in Drain(DrainParams(node=node, undo=campaigns)).steps(run)}
-    if campaigns:
-        return steps["campaign"].do(run)
-    return {"summary": steps["hand-over"].do(run)["summary"]}
-
-
 def _undo(step: Step, run: Run) -> None:
     assert step.undo is not None
     step.undo(run)
 
 
-def _forget(_facts: Facts) -> None:
+def _forget(_summary: str) -> None:
     """An undo returns nothing."""

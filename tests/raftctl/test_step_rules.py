@@ -1,0 +1,153 @@
+"""The cluster changes between two steps of a run: each dangerous step checks its rules again."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftctl.errors import CtlError
+from raftctl.output.render import Output
+from raftctl.runbook.drivers.command import CommandDriver
+from tests.raftctl.fake_cluster import REFUSED
+from tests.raftctl.killing import the_run
+from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
+from tests.raftctl.rejoin_cluster import WELL, CommandError, RejoinCluster
+
+CLUSTER = RejoinCluster
+YES = "--yes --confirm demo"
+REJOIN = f"rejoin-node 3 {YES}"
+
+
+def dies(cluster, node):
+    cluster.down[node] = REFUSED
+    cluster.target(node)["state"] = "unreachable"
+
+
+def returns(cluster, node):
+    del cluster.down[node]
+    cluster.target(node)["state"] = "replicate"
+
+
+@pytest.fixture
+def commands(cluster, raftctl, killer, monkeypatch):
+    """Node 3 has the driver command. A verb in the result is replaced by that function."""
+    entry = 'driver = "command"\nstop = "true"\nwipe = "true"\nstart = "true"\nrestore = "true"\ncheck = "true"\n'
+    raftctl.config.write_text(f"{raftctl.config.read_text()}[contexts.demo.nodes.3]\n{entry}")
+    instead = {"check": lambda: ""}
+
+    def run(_driver, verb, _template, more=None):
+        try:
+            return killer.around(verb, instead.get(verb, lambda: cluster.command(verb, 3, more or {})))
+        except CommandError as error:
+            raise CtlError("command_failed", f"{verb} failed: {error}") from error
+
+    monkeypatch.setattr(CommandDriver, "_run", run)
+    return instead
+
+
+@pytest.mark.parametrize("point", ["before node/stop-raft", "before barrier", "before node/wipe"])
+def test_a_resumed_rejoin_waits_while_the_quorum_needs_its_node(cluster, killer, point):
+    assert killer.kills(REJOIN, point)
+    cluster._start_raft(3, {})
+    dies(cluster, 2)
+    assert "quorum-stays" in killer.go_on("resume", code=5).error["rule_ids"]
+    assert the_run().outcome == "unfinished"
+    returns(cluster, 2)
+    killer.go_on("resume")
+    assert (cluster.state_of(3), cluster.wipes) == (WELL, 1)
+
+
+def test_an_undo_does_not_stop_a_node_that_was_never_wiped(cluster, killer):
+    assert killer.kills(REJOIN, "before node/wipe")
+    cluster._start_raft(3, {})
+    dies(cluster, 2)
+    killer.go_on("abort")
+    assert cluster.paths.count("/v1/node/stop-raft") == 1
+
+
+def test_an_undo_does_not_stop_a_recovering_node_that_the_quorum_needs(cluster, killer):
+    cluster.restores_for[3] = 1000
+    assert killer.kills(REJOIN, "after node/start-raft")
+    dies(cluster, 2)
+    assert "quorum-stays" in killer.go_on("abort", code=9).error["message"]
+    returns(cluster, 2)
+    cluster.restores_for[3] = 0
+    killer.go_on("resume")
+
+
+def test_a_stopped_node_is_started_instead_of_wiped_after_another_voter_was_lost(cluster, killer, commands):
+    assert killer.kills(REJOIN, "before wipe")
+    dies(cluster, 3)
+    cluster.lose(2)
+    killer.go_on("resume", code=8)
+    assert (cluster.wipes, cluster.all_run()) == (0, True)
+
+
+def test_a_node_that_was_started_before_its_wipe_is_wiped_after_all(cluster, killer, commands):
+    assert killer.kills(REJOIN, "before wipe")
+    cluster.command("start", 3, {})
+    assert killer.go_on("resume").data["retired_to"].endswith(next(iter(cluster.retired[3])))
+
+
+def test_a_node_that_was_started_after_its_wipe_names_its_old_data(cluster, killer, commands):
+    assert killer.kills(REJOIN, "after wipe")
+    cluster.command("start", 3, {})
+    assert [killer.go_on("resume").data["retired_to"]] == [*cluster.retired[3]]
+
+
+@pytest.mark.parametrize("output", ["", "data/retired-20260101T000001Z"])
+def test_a_wipe_command_that_does_nothing_is_no_rejoin(cluster, raftctl, commands, output):
+    raftctl(REJOIN)
+    commands["wipe"] = lambda: output
+    assert "shows no sign of a wipe" in raftctl(f"{REJOIN} -o json", code=8).error["message"]
+    assert (cluster.state_of(3), cluster.wipes) == (WELL, 1)
+
+
+def test_a_machine_that_cannot_be_reached_refuses_the_run_before_any_change(cluster, raftctl, commands):
+    def fails():
+        raise CommandError("no route to host")
+
+    commands["check"] = fails
+    assert raftctl(f"{REJOIN} -o json", code=5).error["rule_ids"] == ["tools-work"]
+    assert cluster.mutations == []
+
+
+def test_a_node_that_a_refused_blank_rejoin_has_started_is_stopped_again(cluster, raftctl, commands):
+    cluster.command("stop", 3, {})
+    assert "nothing was changed" not in raftctl(f"{REJOIN} --blank -o json", code=8).error["message"]
+    assert 3 in cluster.down
+
+
+def test_an_undo_does_not_start_an_engine_that_did_not_run(cluster, killer):
+    cluster._stop_raft(3, {})
+    assert killer.kills(REJOIN, "before node/wipe")
+    killer.go_on("abort")
+    assert cluster.nodes[3]["state"] == "shutdown"
+
+
+def test_a_request_to_a_person_is_withdrawn_when_another_voter_dies(cluster, raftctl, clock, monkeypatch):
+    said = []
+
+    def say(_output, text):
+        said.append(text)
+        dies(cluster, 2)
+
+    monkeypatch.setattr(Output, "say", say)
+    raftctl(f"{REJOIN} --driver manual", code=8)
+    assert [text.split(" the ")[0] for text in said] == ["please stop", "do not carry out"]
+
+
+@pytest.mark.parametrize(
+    ("line", "point", "node", "request_path"),
+    [
+        ("rolling-restart", "before node/stop-raft", 3, "/v1/node/stop-raft"),
+        ("drain 2", "before runtime-config", 3, "/v1/runtime-config"),
+        (f"replace-node 3 --with {NEW}", "before membership/voters", 4, "/v1/membership/voters"),
+    ],
+)
+def test_other_runbooks_wait_for_a_quorum_too(raftctl, killer, line, point, node, request_path):
+    with OperationsCluster().serving() as cluster:
+        assert killer.kills(f"{line} {YES}", point)
+        for one in {node, 2} if node == 4 else {node}:
+            dies(cluster, one)
+        assert killer.go_on("resume", code=5).error["rule_ids"] == ["quorum-stays"]
+        assert request_path not in cluster.paths
