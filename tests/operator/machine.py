@@ -161,7 +161,7 @@ class Machine:
     def values(self):
         """Return the clients' keys and values in its state machine."""
         if self.application:
-            return dict(self.node._machine.inner.values)
+            return dict(self.node._host._machine.inner.values)
         rows = self.node.store.scan(b"", b"", 10_000)[0]
         return {key.decode(): value.decode() for key, value, _revision in rows if not key.startswith(b"raftctl/")}
 
