@@ -20,7 +20,7 @@ from raft_engine.core.events import (
     TransferLeaderRequested,
 )
 from raft_engine.errors import RaftError, refused, revert_refused, transfer_refused
-from raft_engine.types.ids import LogIndex, NodeId, Ticket
+from raft_engine.types.ids import NOBODY, LogIndex, NodeId, Ticket
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Outcome, Refusal, TriggerOutcome
 
 WAIT_S = 5.0
@@ -115,14 +115,15 @@ class Trigger:
         )
 
     async def transfer_leader(
-        self, to: int, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED
+        self, to: int | None = None, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED
     ) -> TriggerOutcome:
         """Transfer leadership to another voter and wait until it leads.
 
         This node continues to lead unless the target takes over within an election timeout.
 
         Args:
-            to: The id of the target.
+            to: The id of the target. With None the leader chooses one that keeps up, and is neither
+                drained nor damaged if possible.
             wait_s: How long to wait for the new leader.
             expect: The state that the node must be in; otherwise nothing is done.
 
@@ -133,8 +134,9 @@ class Trigger:
             TransferLeaderError: This node is not the leader, or the target is unknown, not a voter,
                 unreachable, lagging or not elected; `code` says which.
         """
+        target = NOBODY if to is None else NodeId(to)
         return await self._trigger(
-            lambda ticket: TransferLeaderRequested(ticket, NodeId(to), wait_s * 1000, expect), wait_s, transfer_refused
+            lambda ticket: TransferLeaderRequested(ticket, target, wait_s * 1000, expect), wait_s, transfer_refused
         )
 
     async def step_down(self, *, wait_s: float = WAIT_S, expect: Expectation = NOTHING_EXPECTED) -> TriggerOutcome:

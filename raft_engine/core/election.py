@@ -128,7 +128,7 @@ def on_leader_lost(state: RaftState, peer: PeerId, now: Millis) -> None:
     May be called repeatedly. It has no effect once the leader is heard again: the node then waits
     for a random timeout as before.
     """
-    if state.leader is not None or state.known_leader != peer.node_id:
+    if state.leader is not None or state.known_leader != peer.node_id or state.damage is not None:
         return
     soon = max(now, state.promised_until) + _turn(state) * state.config.heartbeat_interval_ms
     state.election_deadline = min(state.election_deadline, soon)

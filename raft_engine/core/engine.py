@@ -22,6 +22,7 @@ from raft_engine.core import (
     barrier,
     committing,
     configuring,
+    damage,
     election,
     following,
     heartbeating,
@@ -45,6 +46,7 @@ from raft_engine.core.events import (
     BarrierRequested,
     ClientWritesRequested,
     CopyConfirmed,
+    DamageChanged,
     ElectRequested,
     Event,
     Excluded,
@@ -232,6 +234,9 @@ class Engine:
             self_exclusion.on_copy_confirmed(state, event, now, out)
         elif isinstance(event, RuntimeFlagsChanged):
             state.flags = event.flags
+            state.update_fitness()
+        elif isinstance(event, DamageChanged):
+            damage.on_damage_changed(state, event.damage, now, out)
         elif isinstance(event, ShutdownRequested):
             self._shut_down(event.reason)
         else:
@@ -321,7 +326,7 @@ class Engine:
             if leader.barriers:
                 barrier.check(state, out)
             if leader.transfer is not None:
-                leadership_transfer.hand_over(state, out)
+                leadership_transfer.hand_over(state, now, out)
             if leader.changes or not leader.is_settled:
                 membership_change.on_progress(state, now, out)
         if state.purge_upto != state.purge_submitted:

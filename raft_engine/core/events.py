@@ -11,6 +11,7 @@ from typing import final
 
 import msgspec
 
+from raft_engine.types.damage import Damage
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import Incarnation, IoId, LogIndex, Millis, NodeId, PeerId, Ticket
 from raft_engine.types.log_id import LogId
@@ -136,6 +137,12 @@ class SnapshotSendFailed(msgspec.Struct, frozen=True):
     reason: str
 
 
+class DamageChanged(msgspec.Struct, frozen=True):
+    """The state machine is known to be damaged, or is sound again if `damage` is None."""
+
+    damage: Damage | None
+
+
 # --- from callers ---------------------------------------------------------------------------------
 
 
@@ -212,6 +219,8 @@ class PurgeLogRequested(msgspec.Struct, frozen=True):
 
 @final
 class TransferLeaderRequested(msgspec.Struct, frozen=True):
+    """A request to transfer leadership. If `to` is `NOBODY`, the leader chooses the target."""
+
     ticket: Ticket
     to: NodeId
     wait_ms: Millis
@@ -311,6 +320,7 @@ LocalEvent = (
     | SnapshotInstalled
     | SnapshotOpened
     | SnapshotSendFailed
+    | DamageChanged
     | ClientWritesRequested
     | WriteRequested
     | ReadsRequested

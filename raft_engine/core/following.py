@@ -67,7 +67,7 @@ def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, 
     if not request.wants_answer:
         return
     accepted = AppendResponse(
-        state.vote, request.session, request.check, request.round, True, matching, BEFORE_LOG, state.log.last
+        state.vote, request.session, request.check, request.round, True, matching, BEFORE_LOG, state.log.last, state.fitness
     )
     _answer(state, sender, accepted, out)
 

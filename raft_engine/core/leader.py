@@ -66,6 +66,8 @@ class Transfer:
     to: PeerId
     deadline: Millis
     requested: bool = False
+    is_named: bool = True
+    """Whether an operator chose the target. Otherwise `succession` did."""
 
 
 @dataclass(slots=True)
@@ -100,6 +102,8 @@ class LeaderState:
     lease_given_up: bool = False
     """A node was asked to campaign without regard to leases. It may do so at any time in this term,
     so this leader serves no read by lease."""
+    has_no_successor: bool = False
+    """This leader is damaged, and no fitter voter is ready to take over."""
     removed_at: Millis | None = None
     """When this leader first found that a committed configuration has removed it as a voter."""
     held_writes: list[ClientWrite] = field(default_factory=list)

@@ -2,7 +2,7 @@
 
 Rules:
 1. The target must be another voter, remain one, be reachable and not fenced, and be close enough to
-   catch up within an election timeout.
+   catch up within an election timeout. If no operator names it, `succession` chooses it.
 2. While the target catches up and campaigns, writes are held, not refused, and no read is served by
    lease.
 3. The target campaigns only when it holds every entry of the leader.
@@ -23,11 +23,12 @@ from raft_engine.core.election import campaign, why_not_campaign
 from raft_engine.core.events import TransferLeaderRequested
 from raft_engine.core.leader import LeaderState, Transfer
 from raft_engine.core.outbox import Outbox
-from raft_engine.core.progress import Mode, Progress
+from raft_engine.core.progress import Progress
 from raft_engine.core.replication import on_writes_requested
 from raft_engine.core.state import RaftState, TransferWaiter
+from raft_engine.core.succession import best_successor, is_ready, keeps_up
 from raft_engine.core.voting import fail_reads, forward_held_writes
-from raft_engine.types.ids import Millis, NodeId, PeerId
+from raft_engine.types.ids import NOBODY, Millis, NodeId, PeerId
 from raft_engine.types.messages import TransferRequest, TransferResponse
 from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 
@@ -35,30 +36,41 @@ from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 
 
 def on_transfer_requested(state: RaftState, event: TransferLeaderRequested, now: Millis, out: Outbox) -> None:
-    """Start a transfer to `event.to` for an operator."""
+    """Start a transfer for a caller."""
     leader = state.leader
     if leader is None:
         out.respond(event.ticket, state.refuse_not_leader())
         return
-    progress = next((item for item in leader.progress.values() if item.peer.node_id == event.to), None)
-    refusal = _why_not_transfer(state, leader, progress, event.to)
+    is_named = event.to != NOBODY
+    if is_named:
+        progress = next((item for item in leader.progress.values() if item.peer.node_id == event.to), None)
+    else:
+        progress = best_successor(state, leader, now)
+    to = event.to if progress is None else progress.peer.node_id
+    refusal = _why_not_transfer(state, leader, progress, to)
     if refusal is not None:
         out.respond(event.ticket, refusal)
         return
     assert progress is not None
-    timeout = state.config.election_timeout_max_ms
-    leader.transfer = Transfer(progress.peer, now + timeout)
-    state.transfer_waiter = TransferWaiter(event.ticket, event.to, state.term, now + event.wait_ms)
-    out.report("transfer_started", f"to node {event.to}", event.to)
-    hand_over(state, out)
+    state.transfer_waiter = TransferWaiter(event.ticket, to, state.term, now + event.wait_ms)
+    begin_transfer(state, leader, progress, now, out, is_named=is_named)
     if event.wait_ms <= 0:
         expire_waiter(state, now, out)
+
+
+def begin_transfer(state: RaftState, leader: LeaderState, to: Progress, now: Millis, out: Outbox, *, is_named: bool) -> None:
+    """Hold new writes, and ask the target to campaign if it holds every entry."""
+    leader.transfer = Transfer(to.peer, now + state.config.election_timeout_max_ms, is_named=is_named)
+    out.report("transfer_started", f"to node {to.peer.node_id}", to.peer.node_id)
+    hand_over(state, now, out)
 
 
 def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress | None, to: NodeId) -> Refusal | None:
     me = state.me.node_id
     if to == me:
         return Refusal(RefusalCode.IS_LEADER, f"node {to} leads already", me)
+    if to == NOBODY:
+        return Refusal(RefusalCode.NODE_NOT_FOUND, f"{state.membership} has no other voter that could take over", me)
     if not state.membership.names(to):
         return Refusal(RefusalCode.NODE_NOT_FOUND, f"node {to} is not in {state.membership}", me)
     if progress is None or state.membership.configs[-1].get(to) != progress.peer.incarnation:
@@ -71,8 +83,8 @@ def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress 
         return Refusal(
             RefusalCode.TARGET_UNREACHABLE, f"node {to} cannot be reached: {progress.failure or 'no connection'}", me
         )
-    lag = state.log.last.index - progress.matching
-    if progress.mode is not Mode.REPLICATE or lag > state.config.replication_lag_threshold:
+    if not keeps_up(state, progress):
+        lag = state.log.last.index - progress.matching
         detail = (
             f"node {to} is {lag} entries behind ({progress.mode.value}); "
             f"the limit is {state.config.replication_lag_threshold} and replication must flow"
@@ -81,13 +93,19 @@ def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress 
     return None
 
 
-def hand_over(state: RaftState, out: Outbox) -> None:
+def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
     """Ask the target to campaign once it holds every entry."""
     leader = state.leader
     transfer = leader.transfer if leader is not None else None
     if leader is None or transfer is None or transfer.requested:
         return
     progress = leader.progress.get(transfer.to)
+    best = None if transfer.is_named else best_successor(state, leader, now)
+    if progress is not None and best is not None and best.fitness < progress.fitness and is_ready(state, best, now):
+        # While it caught up, the target has reported that it is drained or damaged.
+        progress, transfer.to = best, best.peer
+        if state.transfer_waiter is not None:
+            state.transfer_waiter.to = best.peer.node_id
     if progress is not None and progress.matching == state.log.last.index:
         transfer.requested = True
         leader.lease_given_up = True
@@ -132,6 +150,9 @@ def _give_up(
 ) -> None:
     leader = state.leader
     assert leader is not None
+    assert leader.transfer is not None
+    if leader.transfer.to in leader.progress:
+        leader.progress[leader.transfer.to].transfer_failed_at = now
     leader.transfer = None
     out.report("transfer_failed", why, warning=True)
     waiter, state.transfer_waiter = state.transfer_waiter, None

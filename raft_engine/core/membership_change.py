@@ -16,18 +16,18 @@ Source: dissertation 4.1, 4.2.2, 4.3; openraft `engine/handler/`, `membership/`;
 
 from __future__ import annotations
 
-from raft_engine.core.commands import SendMessage
 from raft_engine.core.events import MembershipChangeRequested, StepDownRequested
 from raft_engine.core.leader import LeaderState, PendingChange, Transfer
+from raft_engine.core.leadership_transfer import hand_over
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.progress import Mode, Progress
 from raft_engine.core.replication import append_as_leader, has_quorum_contact, quorum_silence
 from raft_engine.core.state import RaftState
+from raft_engine.core.succession import best_successor
 from raft_engine.core.voting import step_down
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import Incarnation, Millis, NodeId, PeerId
 from raft_engine.types.membership import Membership, NodeAddress, encode_membership
-from raft_engine.types.messages import TransferRequest
 from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 
 VoterSet = dict[NodeId, Incarnation]
@@ -254,7 +254,7 @@ def _effective(state: RaftState) -> dict[str, object]:
 
 
 def _hand_over_if_removed(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
-    """Let the most up-to-date voter take over from this leader, whose removal as a voter is
+    """Let the best successor take over from this leader, whose removal as a voter is
     committed.
 
     Writes are held while that voter catches up, as in any transfer: under a steady load it never
@@ -267,14 +267,11 @@ def _hand_over_if_removed(state: RaftState, leader: LeaderState, now: Millis, ou
         return
     transfer = leader.transfer
     if transfer is None:
-        voters = [item for item in leader.progress.values() if state.membership.is_voter(item.peer) and item.counts]
-        best = max(voters, key=lambda item: (item.connected, item.matching, -item.peer.node_id), default=None)
+        best = best_successor(state, leader, now)
         if best is None or not (best.connected or best.matching == state.log.last.index):
             return
-        leader.transfer = transfer = Transfer(best.peer, now + state.config.election_timeout_max_ms)
-        if best.matching == state.log.last.index:
-            transfer.requested = True
-            out.push(SendMessage(best.peer, TransferRequest(leader.vote, state.log.last)))
+        leader.transfer = transfer = Transfer(best.peer, now + state.config.election_timeout_max_ms, is_named=False)
+        hand_over(state, now, out)
     if transfer.requested:
         to = transfer.to.node_id
         step_down(state, f"node {state.me.node_id} was removed; node {to} is asked to lead", now, out)

@@ -82,6 +82,9 @@ class Progress:
     snapshot: SnapshotMeta | None = None
     snapshot_offset: int = 0
     snapshot_sent_at: Millis | None = None
+    fitness: int = 0
+    """The `Fitness` in its last answer."""
+    transfer_failed_at: Millis = NEVER
 
     @property
     def counts(self) -> bool:

@@ -9,7 +9,7 @@ Rules:
    node was asked to take over.
 4. A follower asks its leader for the index and waits until it has applied it. The answer serves
    every read that was waiting when the follower asked; later ones share the next request.
-5. A recovering or excluded node serves no read.
+5. A node that is recovering, excluded or out of service (`damage`) serves no read.
 Reads share rounds: those that arrive during a round wait for the next.
 Source: dissertation 6.4; openraft `raft/linearizable_read/`; etcd `read_only.go`.
 """
@@ -42,6 +42,9 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
             detail = f"node {state.me.node_id} is excluded: {state.excluded[state.me]}"
         recovering = Refusal(RefusalCode.RECOVERING, detail, state.known_leader, hint="ask another node")
         out.respond_reads(event.tickets, recovering)
+        return
+    if state.damage is not None and (damaged := state.why_out_of_service()) is not None:
+        out.respond_reads(event.tickets, damaged)
         return
     leader = state.leader
     handed_over = state.handed_over is not None and not event.lease

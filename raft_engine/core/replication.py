@@ -113,7 +113,9 @@ def _why_not_write(state: RaftState, leader: LeaderState, now: Millis) -> Refusa
     if not has_quorum_contact(state, leader, now):
         silent = quorum_silence(leader, now)
         return Refusal(RefusalCode.NO_QUORUM, f"no quorum answered node {state.me.node_id} for {silent:.0f} ms")
-    return None
+    damaged = None if state.damage is None else state.why_out_of_service()
+    # With this code, every client tries again, and so reaches the next leader.
+    return None if damaged is None else Refusal(RefusalCode.NO_LEADER, damaged.detail)
 
 
 def append_as_leader(state: RaftState, kind: EntryKind, payloads: Sequence[bytes], now: Millis, out: Outbox) -> int:
@@ -263,13 +265,17 @@ def ship_snapshot(state: RaftState, leader: LeaderState, progress: Progress, now
     assert state.snapshot.last_log_id.index >= state.purge_upto.index
     progress.ship(state.next_session(), state.snapshot)
     out.report("snapshot_transfer_started", f"{state.snapshot.last_log_id}", progress.peer.node_id)
-    send_chunk(leader, progress, now, out)
+    send_chunk(state, leader, progress, now, out)
 
 
-def send_chunk(leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
-    """Send the chunk at the offset of the target."""
+def send_chunk(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
+    """Send the chunk at the offset of the target, unless this node is damaged. The transfer then
+    starts over after each timeout.
+    """
     assert progress.snapshot is not None
     progress.snapshot_sent_at = now
+    if state.damage is not None:
+        return
     out.push(
         SendSnapshotChunk(
             progress.peer, leader.vote, progress.session, leader.round, progress.snapshot, progress.snapshot_offset
@@ -303,6 +309,7 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
         raise RolledBack(_led_by_another_run(state, progress, response.last))
     note_contact(leader, progress, response.round, now)
     if response.accepted:
+        progress.fitness = response.fitness
         is_news = progress.mode is not Mode.REVERTED and progress.accept(response.matching.index)
         if is_news and progress.matching > state.committed:
             advance_commit(state, leader, out)
@@ -466,7 +473,7 @@ def restart(state: RaftState, leader: LeaderState, progress: Progress, now: Mill
     void_session(state, progress)
     if progress.mode is Mode.SNAPSHOT:
         progress.snapshot_offset = 0
-        send_chunk(leader, progress, now, out)
+        send_chunk(state, leader, progress, now, out)
     else:
         send(state, leader, progress, now, out)
 

@@ -23,7 +23,7 @@ _STATES = {
 
 def metrics(state: RaftState, now: Millis) -> RaftMetrics:
     """Return a consistent snapshot of the metrics as of `now`."""
-    leader = state.leader
+    leader, damaged = state.leader, state.why_out_of_service()
     return RaftMetrics(
         me=state.me,
         state=state.server_state(),
@@ -44,6 +44,7 @@ def metrics(state: RaftState, now: Millis) -> RaftMetrics:
         replication=None if leader is None else _replication(state, leader, now),
         alarms=tuple(_alarms(state, now)),
         runtime_flags=state.flags,
+        out_of_service="" if damaged is None else damaged.detail,
     )
 
 

@@ -34,7 +34,7 @@ def on_chunk_response(state: RaftState, sender: PeerId, response: SnapshotChunkR
             # time (RFC 1123, 4.2.3.1).
             return
         progress.snapshot_offset = response.next_offset
-        send_chunk(leader, progress, now, out)
+        send_chunk(state, leader, progress, now, out)
         return
     out.report("snapshot_transfer_finished", f"{response.last_log_id}", sender.node_id)
     upto = progress.snapshot.last_log_id.index
@@ -53,7 +53,7 @@ def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox)
         return
     if point.is_point and point.last_log_id <= event.meta.last_log_id:
         progress.ship(state.next_session(), event.meta)
-        send_chunk(leader, progress, now, out)
+        send_chunk(state, leader, progress, now, out)
 
 
 def on_send_failed(state: RaftState, event: SnapshotSendFailed, now: Millis, out: Outbox) -> None:

@@ -13,7 +13,10 @@ Rules:
    wait for the pause.
 6. A point takes almost no time, but the purge after it makes a lagging follower need the whole
    state. So the pause after it follows its size, and a large state keeps a long log.
-7. A single voter whose snapshot is a point, as after a restore, builds a full one after that pause.
+7. With fewer than three voters no node can be rejoined, so each needs a full snapshot as the second
+   copy of its state. After the removal of a voter it replaces its point at once. After a restore it
+   waits a moment, and for the whole pause if learners show that the cluster is growing.
+8. A damaged node of such a cluster builds no snapshot, which would replace the good copy.
 Source: dissertation 5.1; openraft `engine/handler/snapshot_handler/`, `core/raft_core.rs`
 (`trigger_snapshot_by_policy`).
 """
@@ -33,6 +36,8 @@ PAUSE_PER_BUILD = 19
 time."""
 POINT_BYTES_PER_MS = 10_000
 """A point counts as a build at this speed, which is about that of a full snapshot beside writes."""
+GROWTH_WAIT_MS = 10_000
+"""How long a restored node waits for the first learner."""
 
 
 def on_snapshot_requested(state: RaftState, event: SnapshotRequested, now: Millis, out: Outbox) -> None:
@@ -44,6 +49,10 @@ def on_snapshot_requested(state: RaftState, event: SnapshotRequested, now: Milli
         return
     if state.snapshot.last_log_id.index >= need:
         out.respond(event.ticket, _outcome(state, changed=False))
+        return
+    if _keeps_its_snapshot(state):
+        detail = f"the state of node {state.me.node_id} may be damaged, and its snapshot and log are needed to rebuild it"
+        out.respond(event.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint="see: raftctl doctor"))
         return
     state.snapshot_waiters.append(SnapshotWaiter(event.ticket, need, now + event.wait_ms))
     _build(state, now, out)
@@ -67,13 +76,19 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
 
 def on_start(state: RaftState, now: Millis) -> None:
     """Begin with the pause that follows a point."""
+    state.snapshot_begun_at = now
     _pause(state, state.snapshot, 0.0, now)
 
 
-def for_single_voter(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Replace the point of a single voter by a full snapshot."""
-    is_due = state.config.snapshot_logs_since_last > 0 and now >= state.snapshot_pause_until
-    if is_due and state.applied.index > state.snapshot_tried and len(state.membership.voters()) == 1:
+def for_small_cluster(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Replace a point by a full snapshot if there are too few voters for a rejoin."""
+    if state.membership.allows_rejoin or state.applied.index < state.effective.log_id.index:
+        return
+    has_failed = state.snapshot_tried > state.snapshot.last_log_id.index
+    has_shrunk = state.snapshot.membership.membership.allows_rejoin
+    may_grow = not has_shrunk and (bool(state.membership.learners) or now < state.snapshot_begun_at + GROWTH_WAIT_MS)
+    is_due = now >= state.snapshot_pause_until or not (has_failed or may_grow)
+    if is_due and state.config.snapshot_logs_since_last > 0 and state.applied.index > state.snapshot_tried:
         _build(state, now, out)
 
 
@@ -83,8 +98,12 @@ def _pause(state: RaftState, meta: SnapshotMeta | None, took_ms: Millis, now: Mi
     state.snapshot_pause_until = now + PAUSE_PER_BUILD * took_ms
 
 
+def _keeps_its_snapshot(state: RaftState) -> bool:
+    return state.damage is not None and not state.membership.allows_rejoin
+
+
 def _build(state: RaftState, now: Millis, out: Outbox) -> None:
-    if not state.building_snapshot and state.installing is None:
+    if not state.building_snapshot and state.installing is None and not _keeps_its_snapshot(state):
         state.building_snapshot = True
         state.snapshot_begun_at = now
         state.snapshot_tried = state.applied.index

@@ -20,6 +20,7 @@ from raft_engine.core.candidate import CandidateState
 from raft_engine.core.events import ClientWrite
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.log_ids import LogIdList
+from raft_engine.types.damage import Damage, Fitness
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import NOBODY, IoId, LogIndex, Millis, NodeId, PeerId, Term, Ticket
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -173,6 +174,10 @@ class RaftState:
     (dissertation 4.1)."""
     recovery: Recovery | None
     flags: RuntimeFlags = field(default_factory=RuntimeFlags)
+    damage: Damage | None = None
+    """What is wrong with the state machine. The rules are in `damage`."""
+    fitness: int = 0
+    """The `Fitness` that follows from `damage` and `flags`. It is stored because every answer has it."""
     leader: LeaderState | None = None
     candidate: CandidateState | None = None
     known_leader: NodeId | None = None
@@ -301,9 +306,22 @@ class RaftState:
         return HardState(self.vote, self.recovery)
 
     def election_timeout(self) -> Millis:
-        """Return a random timeout in [min, max) (Raft paper 5.2)."""
+        """Return a random timeout in [min, max) (Raft paper 5.2). A damaged node waits longer."""
         low, high = self.config.election_timeout_min_ms, self.config.election_timeout_max_ms
-        return low + (high - low) * self.random()
+        return low + (high - low) * self.random() + (0 if self.damage is None else high)
+
+    def update_fitness(self) -> None:
+        """Set `fitness` after a change of `damage` or `flags`."""
+        undamaged = Fitness.FIT if self.flags.enable_elect else Fitness.DRAINED
+        self.fitness = int(undamaged if self.damage is None else self.damage.fitness)
+
+    def why_out_of_service(self) -> Refusal | None:
+        """Return the refusal of a node that must not answer from its state machine, or None."""
+        damage, leader = self.damage, self.leader
+        if damage is None or (damage.fitness is Fitness.DAMAGED and leader is not None and leader.has_no_successor):
+            return None
+        detail = f"node {self.me.node_id} is out of service: {damage.why}"
+        return Refusal(RefusalCode.RECOVERING, detail, self.known_leader, hint="ask another node")
 
     def refuse_not_leader(self) -> Refusal:
         """Return the refusal for a request that only a leader can execute."""
@@ -374,6 +392,7 @@ def restore(config: Config, me: PeerId, restored: Restored, random: Callable[[],
         purged=restored.purged,
         snapshot_tried=restored.snapshot.last_log_id.index,
     )
+    state.update_fitness()
     if restored.excluded:
         state.excluded[me] = restored.excluded
     state.snapshot_tried_total = state.log.sizes.total_at(state.snapshot_tried)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from raft_engine.core import (
     barrier,
+    damage,
     election,
     heartbeating,
     leadership_transfer,
@@ -49,6 +50,8 @@ def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
         heartbeating.expire(state, now, out)
     if (leader is not None and leader.transfer is not None) or state.handed_over or state.transfer_waiter:
         leadership_transfer.on_time(state, now, out)
+    if state.damage is not None:
+        damage.hand_over_if_damaged(state, now, out)
     if leader is not None and (leader.barriers or leader.changes):
         barrier.expire(state, now, out)
         membership_change.expire(state, now, out)
@@ -57,7 +60,7 @@ def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
         snapshotting.expire(state, now, out)
     snapshotting.by_policy(state, now, out)
     if state.snapshot.is_point:
-        snapshotting.for_single_voter(state, now, out)
+        snapshotting.for_small_cluster(state, now, out)
     reading.expire(state, now, out)
     expire_election(state, now, out)
 

@@ -40,10 +40,10 @@ class Points:
         self.file_format = state_machine.file_format if has_place and isinstance(state_machine, SendsFile) else ""
 
     def is_enough_for(self, membership: StoredMembership) -> bool:
-        """Return whether a snapshot may be a point. A single voter has no other node to be rebuilt
-        from, so it keeps a second copy.
+        """Return whether a snapshot may be a point. A node that cannot be rejoined keeps a second
+        copy of its state instead.
         """
-        return self.are_kept and len(membership.membership.voters()) > 1
+        return self.are_kept and membership.membership.allows_rejoin
 
     def save(self, applied: LogId, membership: StoredMembership) -> SnapshotMeta:
         """Save a point at an entry that is applied. May raise StorageFailed."""

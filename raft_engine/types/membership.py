@@ -54,6 +54,11 @@ class Membership(msgspec.Struct, frozen=True):
         """Whether a change is in progress, so that decisions need a quorum of both sets."""
         return len(self.configs) > 1
 
+    @property
+    def allows_rejoin(self) -> bool:
+        """Whether the others are a quorum without any one voter, so that it can be rebuilt from them."""
+        return len(self.voter_ids()) >= 3
+
     def voters(self) -> set[PeerId]:
         """Return the voters of all sets."""
         return {PeerId(*item) for config in self.configs for item in config.items()}

@@ -72,13 +72,13 @@ class AppendRequest(msgspec.Struct, frozen=True):
 
 
 @final
-class AppendResponse(msgspec.Struct, frozen=True):
+class AppendResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     """The answer to an append request, with its session, check and round, and the node's own
     `vote`.
 
     If accepted, `matching` is durable there. On a conflict, the target lacks `conflict` (the
     request's `prev`), and `last` is its last log id at or before that index, a hint where to
-    continue. If rejected, `vote.term` is above the request's.
+    continue. If rejected, `vote.term` is above the request's. `fitness` is the node's `Fitness` to lead.
     """
 
     vote: Vote
@@ -89,6 +89,7 @@ class AppendResponse(msgspec.Struct, frozen=True):
     matching: LogId
     conflict: LogId
     last: LogId
+    fitness: int = 0
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True):

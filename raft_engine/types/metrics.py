@@ -126,6 +126,8 @@ class RaftMetrics(msgspec.Struct, frozen=True):
         alarms: The problems that need an operator.
         runtime_flags: The timer switches.
         fatal: The error that stopped the engine, or None.
+        out_of_service: Why the node serves no reads or writes although it runs, or "". Its state
+            machine is damaged, or is not verified yet.
     """
 
     me: PeerId
@@ -149,3 +151,4 @@ class RaftMetrics(msgspec.Struct, frozen=True):
     alarms: tuple[Alarm, ...] = ()
     runtime_flags: RuntimeFlags = RuntimeFlags()
     fatal: str | None = None
+    out_of_service: str = ""

@@ -533,7 +533,7 @@ TRANSFER = (
         "transfer_to_a_lagging_target",
         "test tests/core/test_leadership_transfer.py::test_a_target_too_far_behind_is_refused_with_the_number",
         "core.leadership_transfer",
-        "    if progress.mode is not Mode.REPLICATE or lag > state.config.replication_lag_threshold:\n",
+        "    if not keeps_up(state, progress):\n",
         "    if False:\n",
         "no leader for as long as the target needs to catch up (openraft 1805)",
     ),

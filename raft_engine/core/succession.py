@@ -1,0 +1,47 @@
+"""Chooses the voter that takes over when no operator has named one.
+
+Every follower reports its `Fitness` in its answers, so the leader has all the facts. A follower of
+an earlier release reports none, and counts as fit.
+
+Rules:
+1. A voter is ready if it is connected, receives entries, is close enough to catch up within an
+   election timeout, and has not just failed to take over.
+2. A ready voter is preferred to any other. Among the ready ones, the fittest is chosen: a drained
+   or damaged voter takes over only if no other can.
+3. Among equally fit voters, the one with the longest log is chosen.
+"""
+
+from __future__ import annotations
+
+from raft_engine.core.leader import LeaderState
+from raft_engine.core.progress import Mode, Progress
+from raft_engine.core.state import RaftState
+from raft_engine.types.ids import Millis
+
+FAILED_TIMEOUTS = 10
+"""For how many longest election timeouts a voter is not ready after it failed to take over."""
+
+
+def best_successor(state: RaftState, leader: LeaderState, now: Millis) -> Progress | None:
+    """Return the voter that should take over, which may not be ready, or None if there is no other voter."""
+    newest = state.membership.configs[-1]
+    voters = [
+        item for item in leader.progress.values() if item.counts and newest.get(item.peer.node_id) == item.peer.incarnation
+    ]
+    return max(
+        voters,
+        key=lambda item: (item.connected, is_ready(state, item, now), -item.fitness, item.matching, -item.peer.node_id),
+        default=None,
+    )
+
+
+def is_ready(state: RaftState, progress: Progress, now: Millis) -> bool:
+    """Return whether a voter can be expected to take over within an election timeout."""
+    has_failed = now < progress.transfer_failed_at + FAILED_TIMEOUTS * state.config.election_timeout_max_ms
+    return progress.connected and keeps_up(state, progress) and not has_failed
+
+
+def keeps_up(state: RaftState, progress: Progress) -> bool:
+    """Return whether a target receives entries, and lacks only a few."""
+    lag = state.log.last.index - progress.matching
+    return progress.mode is Mode.REPLICATE and lag <= state.config.replication_lag_threshold

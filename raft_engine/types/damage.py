@@ -1,0 +1,33 @@
+"""What a node knows to be wrong with its state machine, and how fit it is to lead."""
+
+from __future__ import annotations
+
+import enum
+
+import msgspec
+
+
+class Fitness(enum.IntEnum):
+    """How well a node could serve as the leader. A lower value is better. The values are sent to peers."""
+
+    FIT = 0
+    DRAINED = 1
+    """An operator has switched off its elections."""
+    DAMAGED = 2
+    """Some of its data cannot be read. The data that pass their checks are right."""
+    HALTED = 3
+    """Its state machine cannot apply the next entry."""
+    UNTRUSTED = 4
+    """Its data may be wrong although they pass their checks."""
+
+
+class Damage(msgspec.Struct, frozen=True):
+    """Damage to the state machine of a node. The node's log and vote are intact.
+
+    Attributes:
+        fitness: `DAMAGED` or worse.
+        why: The finding, for operators.
+    """
+
+    fitness: Fitness
+    why: str
