@@ -275,12 +275,17 @@ def _state_machine(document: Mapping[str, object]) -> str:
 
 def _scrub_interval_s(document: Mapping[str, object]) -> int:
     interval_s = _optional(_table(document, "storage"), "storage.scrub_interval_s", int)
-    if interval_s is None:
-        return SCRUB_INTERVAL_S
+    return SCRUB_INTERVAL_S if interval_s is None else check_scrub_interval(interval_s, "storage.scrub_interval_s")
+
+
+def check_scrub_interval(interval_s: int, name: str) -> int:
+    """Return the value of the setting `name`.
+
+    Raises:
+        ConfigError: It is out of range.
+    """
     if not 0 <= interval_s <= 365 * SCRUB_INTERVAL_S:
-        raise ConfigError(
-            f"storage.scrub_interval_s must be 0 (never) to {365 * SCRUB_INTERVAL_S} (a year), not {interval_s}"
-        )
+        raise ConfigError(f"{name} must be 0 (never) to {365 * SCRUB_INTERVAL_S} (a year), not {interval_s}")
     return interval_s
 
 

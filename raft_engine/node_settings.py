@@ -33,7 +33,10 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         "data instead of a point.",
         "1",
     ),
-    "storage.scrub_interval_s": Setting("Every row of the store on disk is verified within this time; 0: never.", "86400"),
+    "storage.scrub_interval_s": Setting(
+        "The whole state is read and compared with the other nodes within this time, and a small one more often; 0: never.",
+        "86400",
+    ),
     "state_machine.kind": Setting(
         'Where the key-value store keeps its data: `"disk"` or `"memory"`. Nodes of one cluster may differ.', '"disk"'
     ),

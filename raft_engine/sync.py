@@ -15,6 +15,7 @@ from pathlib import Path
 
 from raft_engine.api.call_style import BLOCKING
 from raft_engine.config import Config
+from raft_engine.node_config import SCRUB_INTERVAL_S
 from raft_engine.recipes.remote import Machine, connected
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.opening import open_here
@@ -41,6 +42,7 @@ def open_raft(
     trusted_proxies: Collection[str] = (),
     insecure_allow_plaintext: bool = False,
     wait_s: float | None = None,
+    scrub_interval_s: int = SCRUB_INTERVAL_S,
 ) -> SyncRaft:
     """Open or create a data directory, and run its node in a thread.
 
@@ -64,6 +66,8 @@ def open_raft(
             and without a token if there is no `tokens` file, even with `tls`. The node then raises
             the alarm `insecure_plaintext` or `insecure_anyone`.
         wait_s: How long the first start waits for the other members; None: until all of them run.
+        scrub_interval_s: The longest time between two comparisons of this node's state with those of
+            the others. 0 switches them off, for a state machine whose snapshots of equal states differ.
 
     Returns:
         The running engine.
@@ -87,6 +91,7 @@ def open_raft(
         allowed_hosts=allowed_hosts,
         trusted_proxies=trusted_proxies,
         insecure_allow_plaintext=insecure_allow_plaintext,
+        scrub_interval_s=scrub_interval_s,
     )
     thread = EngineThread()
     try:

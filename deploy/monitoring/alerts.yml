@@ -122,8 +122,20 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has never been backed up"
           action: raftctl backup save
+      - alert: RaftNodeDamaged
+        expr: raft_alarm{code="state_damaged"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The data of {{ $labels.instance }} are damaged, or differ from those of the majority"
+          action: raftctl doctor names the repair
+      - alert: RaftStatesDiffer
+        expr: max by (job) (raft_alarm{code="state_differs"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} have different states, and no majority agrees"
+          action: raftctl verify digest
       - alert: RaftAlarm
-        expr: raft_alarm == 1
+        expr: raft_alarm{code!~"state_damaged|state_differs"} == 1
         for: 1m
         labels: {severity: warning}
         annotations:

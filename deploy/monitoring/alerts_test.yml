@@ -195,3 +195,25 @@ tests:
             exp_annotations:
               summary: The disk of s4 will be full within 4 hours
               action: free or add space; raftctl snapshot and purge-log shorten the log
+  - name: a damaged node, and states without a majority, are critical at once
+    interval: 15s
+    input_series:
+      - {series: 'raft_alarm{job="orders",instance="n1",code="state_damaged",node="1"}', values: '1x20'}
+      - {series: 'raft_alarm{job="stock",instance="s1",code="state_differs",node="1"}', values: '1x20'}
+      - {series: 'raft_alarm{job="stock",instance="s2",code="state_differs",node="2"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: RaftNodeDamaged
+        exp_alerts:
+          - exp_labels: {severity: critical, job: orders, instance: n1, code: state_damaged, node: "1"}
+            exp_annotations:
+              summary: The data of n1 are damaged, or differ from those of the majority
+              action: raftctl doctor names the repair
+      - eval_time: 15s
+        alertname: RaftStatesDiffer
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stock}
+            exp_annotations:
+              summary: The nodes of stock have different states, and no majority agrees
+              action: raftctl verify digest
+      - {eval_time: 4m, alertname: RaftAlarm}

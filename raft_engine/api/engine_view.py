@@ -7,11 +7,23 @@ from collections.abc import AsyncIterator
 from raft_engine.api.leader_watch import LeaderChange, LeadershipCallback, LeadershipWatch, leader_changes
 from raft_engine.api.wait import Wait
 from raft_engine.config import Config
+from raft_engine.errors import read_refused
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.runtime.metrics_watch import Watch
 from raft_engine.types.counters import Counters
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.metrics import RaftMetrics, RuntimeFlags, ServerState
+from raft_engine.types.outcomes import Refusal, RefusalCode
+
+
+def check_in_service(seen: RaftMetrics) -> None:
+    """Refuse an answer from the state machine that does not pass through the core, such as a stale read.
+
+    Raises:
+        Refused: The node is out of service.
+    """
+    if seen.out_of_service:
+        raise read_refused(Refusal(RefusalCode.RECOVERING, seen.out_of_service, seen.leader, hint="ask another node"))
 
 
 class EngineView:

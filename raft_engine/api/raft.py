@@ -18,7 +18,7 @@ import msgspec
 
 from raft_engine.api.backup import SNAPSHOT_WAIT_S, Backup, ClusterNames
 from raft_engine.api.backup_stream import BackupStream
-from raft_engine.api.engine_view import EngineView
+from raft_engine.api.engine_view import EngineView, check_in_service
 from raft_engine.api.leader_watch import Progresses
 from raft_engine.api.running_engine import RunningEngine
 from raft_engine.api.trigger import WAIT_S, Trigger
@@ -36,6 +36,7 @@ from raft_engine.runtime.tickets import Done
 from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMachine
 from raft_engine.storage.snapshot_format import new_snapshot_id
 from raft_engine.transport.interface import Transport
+from raft_engine.types.damage import Fitness
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import LogIndex, NodeId, PeerId, Ticket
 from raft_engine.types.log_id import LogId
@@ -372,6 +373,8 @@ class Raft(Writes, EngineView):
         if not self._home.is_current:
             return await self._home.run(lambda: self.backup(stale=stale, timeout_s=timeout_s, backup_id=backup_id))
 
+        self._check_trusted()
+
         async def confirm() -> None:
             await self.read_index(timeout_s=CONFIRMED_WITHIN_S)
 
@@ -392,10 +395,16 @@ class Raft(Writes, EngineView):
         async def membership_after(log_id: LogId) -> StoredMembership:
             return (await self.wait(SNAPSHOT_WAIT_S).applied_index_at_least(log_id.index)).committed_membership
 
+        self._check_trusted()
         confirm = None if stale else lambda: self.read_index(timeout_s=CONFIRMED_WITHIN_S)
         return await self._running.backups.stream(
             store, backup_id=backup_id, confirm=confirm, membership_after=membership_after
         )
+
+    def _check_trusted(self) -> None:
+        """Refuse even a stale backup of a state that may be wrong although it passes its checks."""
+        if self._loop.damage is not None and self._loop.damage.fitness is Fitness.UNTRUSTED:
+            check_in_service(self.metrics())
 
     def set_runtime_flags(self, flags: RuntimeFlags) -> None:
         """Replace all timer switches with `flags`, until the engine restarts.

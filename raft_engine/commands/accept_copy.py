@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.messages import say
@@ -22,9 +24,10 @@ from raft_engine.commands.wipe import add_confirm, add_directory, not_confirmed,
 from raft_engine.errors import WouldLose
 from raft_engine.lifecycle.copy_evidence import Evidence, gather
 from raft_engine.server.certificate_watch import load_or_refuse
+from raft_engine.server.damage_watch import read_note, write_note
 from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.files import Files, storage_failed
-from raft_engine.storage.identity import Identity
+from raft_engine.storage.identity import Copied, Identity
 from raft_engine.transport.bootstrap import bootstrap_call
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapReply, BootstrapRequest
@@ -64,6 +67,9 @@ def run(options: argparse.Namespace) -> int:
             return DONE
         if not _confirmed(options, cluster, _question(node_id, found)):
             return not_confirmed(options)
+        if identity.copied is Copied.RUNNING:  # it may be the newest copy, and still be torn
+            directory = data_dir.state_machine_path
+            write_note(directory, msgspec.structs.replace(read_note(directory), is_copy=True))
         data_dir.accept_copy()
         note_change(path, node_id, "accept-copy")
     say(f"node {node_id} participates when it is started")

@@ -18,7 +18,7 @@ from concurrent.futures import Future
 from threading import Condition, Thread
 from typing import Final
 
-from raft_engine.errors import Damaged, StorageFailed
+from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.stream import digest_steps
 from raft_engine.kv.views import View
 from raft_engine.types.ids import LogIndex
@@ -41,8 +41,12 @@ class Digest:
     but `work` with the lock held.
     """
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: View, findings: int) -> None:
         self.log_id = view.last_applied
+        self.findings = findings
+        """How often damage had been found before this digest. It says nothing about later findings."""
+        self.took_s = 0.0
+        """How long the computation has taken, with its pauses for clients."""
         self.value: Future[str] = Future()
         """SHA-256 in hexadecimal. Cancelled if the digest was abandoned."""
         self.is_waiting = True
@@ -56,6 +60,7 @@ class Digest:
         """Compute the digest, or a part of it, while `go_on` returns true."""
         steps = self._steps
         assert steps is not None, "a digest that is over has no turn"
+        begun = time.monotonic()
         try:
             while go_on():
                 next(steps)
@@ -63,6 +68,12 @@ class Digest:
             self._found = end.value
         except Exception as error:  # noqa: BLE001 (reported to the caller)
             self._found = error
+        self.took_s += time.monotonic() - begun
+
+    @property
+    def error(self) -> Exception | None:
+        """Why the state could not be read, or None."""
+        return self._found if isinstance(self._found, Exception) else None
 
     def settle(self) -> None:
         """Set the result if the computation is finished, and release the view if it is no longer
@@ -82,14 +93,6 @@ class Digest:
             self.value.set_running_or_notify_cancel()  # wakes the waiting callers
 
     @property
-    def damage(self) -> str:
-        """Why the view could not be read, if the stored data are the cause."""
-        found = self._found
-        if isinstance(found, StorageFailed) and (found.error_name or "").startswith("SQLITE_IOERR"):
-            return str(found)
-        return found.message if isinstance(found, Damaged) else ""
-
-    @property
     def is_over(self) -> bool:
         return self.value.done()
 
@@ -97,7 +100,8 @@ class Digest:
 class Digests:
     """The digests of the latest marks, and of the current state on request. Thread-safe."""
 
-    def __init__(self, *, unasked_s: float = UNASKED_S) -> None:
+    def __init__(self, damage: KnownDamage, *, unasked_s: float = UNASKED_S) -> None:
+        self._damage = damage
         self._unasked_s = unasked_s
         self._changed = Condition()
         self._marks: dict[LogIndex, Digest] = {}
@@ -110,8 +114,8 @@ class Digests:
         self._thread: Thread | None = None
         """Runs while there is a digest to compute or to drop."""
         self._is_closed = False
-        self.damage = ""
-        """What a digest found to be wrong with the stored data, if anything."""
+        self.on_mark: Callable[[Digest], None] | None = None
+        """Called with the digest of each mark, in any thread. It must not block."""
 
     def close(self) -> None:
         """Cancel unfinished digests, and let the thread end."""
@@ -124,7 +128,7 @@ class Digests:
     def mark(self, view: View, value: str = "") -> None:
         """Add a mark, with its digest if that is known; if there are too many, drop the oldest."""
         with self._changed:
-            newest = self._marks[view.last_applied.index] = Digest(view)
+            newest = self._marks[view.last_applied.index] = Digest(view, self._damage.count)
             if value:
                 newest.value.set_result(value)
                 newest.settle()
@@ -134,6 +138,8 @@ class Digests:
                 del self._awaited[newest.log_id.index]
                 self._ask(newest)
             self._wake()
+        if self.on_mark is not None:
+            self.on_mark(newest)
 
     def ask(self, index: LogIndex) -> Digest | None:
         """Request and return the digest of the mark at `index`. None: the entry is not applied yet;
@@ -149,21 +155,16 @@ class Digests:
                 del self._awaited[next(iter(self._awaited))]
             return None
 
-    def anew(self, view: View) -> Digest:
-        """Request and return a digest that reads `view`, even if that of its entry is known."""
-        with self._changed:
-            digest = Digest(view)
-            self._ask(digest)
-            return digest
-
     def of_now(self, last_applied: LogId, take_view: Callable[[], View]) -> Digest:
-        """Return the digest of the current state, or a requested one that has not started: many
-        callers cause at most two views.
+        """Return a digest of the current state that is not finished, so that every request reads the data.
+
+        Callers share one that is running for this entry, or that has not started: many of them cause
+        at most two views.
         """
         with self._changed:
             present = self._present
-            if present is None or present.value.cancelled() or not (present.log_id == last_applied or present.is_waiting):
-                present = self._present = Digest(take_view())
+            if present is None or present.is_over or not (present.log_id == last_applied or present.is_waiting):
+                present = self._present = Digest(take_view(), self._damage.count)
             self._ask(present)
             return present
 
@@ -222,7 +223,8 @@ class Digests:
         """
         with self._changed:
             if self._working is not None:
-                self.damage = self._working.damage or self.damage
+                if self._working.error is not None:
+                    self._damage.record_error(self._working.error)
                 self._working.settle()
                 self._working = None
             while (digest := self._first()) is None:

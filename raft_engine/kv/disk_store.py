@@ -39,7 +39,6 @@ from raft_engine.errors import Damaged, Panicked, RaftError, Stopped
 from raft_engine.kv.building import build_database
 from raft_engine.kv.commands import Result
 from raft_engine.kv.database import FORMAT, REBUILD_HINT, Database, Numbered
-from raft_engine.kv.digests import Digest
 from raft_engine.kv.disk_view import DiskView, open_view
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database
 from raft_engine.kv.listing import Lister, Span, changes_from
@@ -134,6 +133,7 @@ class DiskStore(KeyValueStore, SendsFile):
     """A database with layers of newer changes."""
 
     is_on_disk = True
+    verifies_absence = False
     file_format = f"{STATE_MACHINE}/{FORMAT}"
 
     def __init__(self, directory: Path, *, files: Files | None = None, write_after_s: float = WRITE_AFTER_S) -> None:
@@ -347,10 +347,8 @@ class DiskStore(KeyValueStore, SendsFile):
 
     # --- scrubbing --------------------------------------------------------------------------------
 
-    def scrub(self) -> Digest:
-        """Begin to verify every row and the structure of the file. What is wrong is in `damage` afterwards."""
-        with self._gate:
-            return self._digests.anew(self._view(self.last_applied, checks_structure=True))
+    def _view_for_digest(self, last_applied: LogId) -> DiskView:
+        return self._view(last_applied, checks_structure=True)
 
     @property
     def damage(self) -> str:

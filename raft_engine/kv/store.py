@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import accumulate
 from pathlib import Path
@@ -69,6 +69,9 @@ class KeyValueStore(ABC):
     """Whether `get` had to wait for a disk recently. It is then better called in a thread first,
     after which the item is in memory."""
 
+    verifies_absence = True
+    """Whether damage cannot make an existing key seem absent."""
+
     views_in_thread = False
     """Whether `digest_view` may take long, and is better called in a thread."""
 
@@ -76,8 +79,8 @@ class KeyValueStore(ABC):
 
     def __init__(self) -> None:
         self._gate = Lock()
-        self._digests = Digests()
         self.known_damage = KnownDamage()
+        self._digests = Digests(self.known_damage)
         self.last_applied = BEFORE_LOG
 
     # --- StateMachine -----------------------------------------------------------------------------
@@ -199,10 +202,18 @@ class KeyValueStore(ABC):
         """
         return self._digests.ask(index)
 
+    def watch_marks(self, on_mark: Callable[[Digest], None]) -> None:
+        """Call `on_mark` with the digest of each mark, before it is computed. It must not block."""
+        self._digests.on_mark = on_mark
+
+    def _view_for_digest(self, last_applied: LogId) -> View:
+        """Return a view whose reader also verifies whatever else the store can check."""
+        return self._view(last_applied)
+
     def digest_view(self) -> Digest:
         """Return the digest of the current state; its `log_id` identifies it."""
         with self._gate:
-            return self._digests.of_now(self.last_applied, lambda: self._view(self.last_applied))
+            return self._digests.of_now(self.last_applied, lambda: self._view_for_digest(self.last_applied))
 
     def present_view(self) -> View:
         """Return a view of the current state, which the caller must close."""
@@ -242,7 +253,7 @@ class KeyValueStore(ABC):
         if entry.kind == _NORMAL:
             return self._apply_command(decoded or decode_command(data), data, entry)
         if entry.kind == EntryKind.BLANK and data == MARK_DATA:
-            self._digests.mark(self._view(entry.log_id))
+            self._digests.mark(self._view_for_digest(entry.log_id))
         return None
 
     def _apply_command(self, command: Command | BadCommand, data: bytes, entry: Entry) -> Result:

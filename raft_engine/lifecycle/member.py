@@ -497,15 +497,15 @@ class Member:
             return self._responder.answer(request)
         return await bootstrap_call(address, self.identity.cluster, request, ASK_TIMEOUT_S, self._tls)
 
-    async def ask_status(self, node_id: NodeId, address: NodeAddress) -> bytes:
-        """Return the status of another member as JSON.
+    async def ask_status(self, node_id: NodeId, address: NodeAddress, digest_at: int | None = None) -> bytes:
+        """Return the status of another member as JSON or, with `digest_at`, its digest at that index.
 
         Raises:
             TransportError: It does not answer in time.
             OlderMemberError: It runs an earlier version.
         """
         raft_address = self._moved.get(node_id, address.raft)
-        hello = StatusHello(WIRE_VERSION, self.identity.cluster, self.identity.cluster_id, *self.me)
+        hello = StatusHello(WIRE_VERSION, self.identity.cluster, self.identity.cluster_id, *self.me, digest_at)
         try:
             return await member_status(raft_address, hello, ASK_TIMEOUT_S, self._tls, node_id)
         except ClosedError:

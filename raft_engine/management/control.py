@@ -18,6 +18,7 @@ from raft_engine.management.audit import AuditLog
 from raft_engine.storage.directory.retired import Retired
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.comparison import Comparison
 from raft_engine.types.ids import Incarnation, NodeId, PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
@@ -113,6 +114,14 @@ class NodeControl(Protocol):
     @property
     def alarms(self) -> tuple[Alarm, ...]:
         """The alarms of the node; those of the engine are in its metrics."""
+
+    @property
+    def program(self) -> str:
+        """The name and version of the state machine. Only the digests of equal programs are comparable."""
+
+    @property
+    def comparison(self) -> Comparison | None:
+        """The result of the last scrub of the running engine; None if there was none."""
 
     @property
     def has_store(self) -> bool:

@@ -16,6 +16,7 @@ from raft_engine.management.control import NodeControl
 from raft_engine.management.store_reads import Counts
 from raft_engine.storage.recovery_hints import DIRECTORY_GONE
 from raft_engine.transport.credentials import NodeTls
+from raft_engine.types.comparison import Comparison
 from raft_engine.types.ids import Incarnation, LogIndex, Millis, NodeId, PeerId, Term
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, NodeAddress
@@ -128,10 +129,18 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         free_bytes=node.free_bytes(),
         kv=schema.KeyValueCounts(counts.keys, counts.data_bytes),
         run=_run_body(counts, node.cluster_id),
+        out_of_service=metrics.out_of_service or None,
+        scrub=None if node.comparison is None else _scrub_body(node.comparison),
         tls=_tls_body(node.tls, metrics.membership.membership),
         replication=UNSET
         if metrics.replication is None
         else {node_id: _replication_body(target) for node_id, target in sorted(metrics.replication.items())},
+    )
+
+
+def _scrub_body(found: Comparison) -> schema.ScrubBody:
+    return schema.ScrubBody(
+        utc(found.finished_at), found.index, [*found.equal], [*found.differing], [*found.not_comparable], [*found.missing]
     )
 
 

@@ -80,6 +80,8 @@ def _why_not_serving(node: NodeControl) -> str | None:
         return "the node is not initialised: it belongs to no cluster yet"
     if metrics.recovery is not None:
         return f"the node is recovering until its log holds {metrics.recovery.until}: {metrics.recovery.reason}"
+    if metrics.out_of_service:
+        return metrics.out_of_service
     if metrics.leader is None:
         return "no leader is known"
     return None if metrics.restoring is None else "the node is installing a snapshot"

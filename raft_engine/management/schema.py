@@ -376,6 +376,19 @@ class RunBody(msgspec.Struct, frozen=True, kw_only=True):
     command: str
 
 
+class ScrubBody(msgspec.Struct, frozen=True):
+    """The last scrub: when it ended, the entry after which it read the state, and how the other voters
+    compared. `not_comparable`: they run another program. `missing`: they gave no digest.
+    """
+
+    finished_at: str
+    index: int
+    equal: list[int]
+    differing: list[int]
+    not_comparable: list[int]
+    missing: list[int]
+
+
 class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The status of one node. Only a leader has `replication`.
 
@@ -383,7 +396,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     `fatal`: `directory_gone` or `engine_failed`; null without one. `birth`: the deprecated name of
     `bootstrap_state`, the only one that nodes of version 0.1 send. `continues`: after a recovery,
     the last entry that was kept of each replaced cluster, by cluster id. `run`: the runbook that
-    is at work or has stopped, as far as this node has applied the log. `excluded`: the code of the
+    is at work or has stopped, as far as this node has applied the log. `out_of_service`: why the
+    node serves no reads or writes although it votes; null if it serves. `scrub`: null before the first one. `excluded`: the code of the
     alarm that excludes this node from every quorum; null if there is no such alarm.
     """
 
@@ -421,6 +435,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     kv: KeyValueCounts
     tls: TlsBody | None = None
     run: RunBody | None = None
+    out_of_service: str | None = None
+    scrub: ScrubBody | None = None
     excluded: str | None = None
     continues: dict[str, LogIdBody | None] | UnsetType = UNSET
     replication: dict[int, ReplicationBody] | UnsetType = UNSET
@@ -540,11 +556,12 @@ class NewClusterReply(msgspec.Struct, frozen=True):
 
 
 class DigestReply(msgspec.Struct, frozen=True):
-    """SHA-256 of the replicated state after applying `index`."""
+    """SHA-256 of the replicated state after applying `index`. Only digests of the same `program` are comparable."""
 
     index: int
     digest: str
     algorithm: str = "sha256"
+    program: str = ""
 
 
 class WipeReply(msgspec.Struct, frozen=True):

@@ -9,9 +9,11 @@ import contextlib
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
+from raft_engine.api.raft import Raft
 from raft_engine.common.backup_record import RECORD_KEY, decode_record
 from raft_engine.common.run_record import LOCK_KEY, Holder, decode_holder
-from raft_engine.errors import RaftError
+from raft_engine.errors import Damaged, RaftError
+from raft_engine.kv.commands import Command, decode_command
 from raft_engine.kv.store import KeyValueStore
 
 T = TypeVar("T")
@@ -57,6 +59,35 @@ async def last_backup(store: KeyValueStore, cluster_id: str) -> float | None:
     except ValueError:
         return None
     return record.time.timestamp() if record.is_of(cluster_id) else None
+
+
+def check_absence_is_proved(store: KeyValueStore) -> None:
+    """Refuse an answer that says which keys do not exist, if the store is damaged and cannot verify that.
+
+    Raises:
+        Damaged: A damaged index may hide keys.
+    """
+    if store.known_damage.reason and not store.verifies_absence:
+        raise Damaged(
+            f"it is not known which keys are absent, because {store.known_damage.reason}", path="the key-value store"
+        )
+
+
+def check_can_apply(raft: Raft, store: KeyValueStore, data: bytes) -> None:
+    """Refuse a write that needs damaged data, on a damaged node that still serves.
+
+    Once the entry is in the log, the node could neither skip it nor apply it. A file without page
+    checksums is damaged row by row, so there an unconditional write repairs its key.
+
+    Raises:
+        Damaged: Nothing was written.
+    """
+    if not store.known_damage.reason or raft.metrics().out_of_service:
+        return
+    command = decode_command(data)
+    for operation in command.operations if isinstance(command, Command) else ():
+        if (store.verifies_absence or operation.condition is not None) and store.get(operation.key) is None:
+            check_absence_is_proved(store)
 
 
 async def fetch(store: KeyValueStore, key: bytes) -> None:

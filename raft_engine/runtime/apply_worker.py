@@ -13,7 +13,8 @@ applied. A received snapshot is also restored by a thread; no entries are applie
 abandoned when the engine ends, as the next start does not need them. A point has no data, so other
 threads take views of the present state between two batches of entries.
 An exception of the state machine ends the engine: its state may differ from that of other nodes.
-Only one during a snapshot does not; that is an alarm until a later snapshot succeeds.
+Only one during a snapshot does not; that is an alarm until a later snapshot succeeds. Nor does
+`Damaged`, if the `DamageListener` agrees: no more entries are applied then, and the node goes on voting.
 Source: openraft `core/sm/`; dissertation 5.1.
 """
 
@@ -25,11 +26,11 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from raft_engine.core.commands import Apply, BuildSnapshot, InstallSnapshot, StoreSnapshotChunk
 from raft_engine.core.events import Applied, Event, SnapshotBuilt, SnapshotChunkStored, SnapshotInstalled
-from raft_engine.errors import Panicked, SnapshotDeferred, Stopped
+from raft_engine.errors import Damaged, Panicked, SnapshotDeferred, Stopped
 from raft_engine.runtime.durable_points import Points
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads, off_the_loop
@@ -71,6 +72,16 @@ _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 logger = logging.getLogger(__name__)
 
 StateMachineCommand = Apply | BuildSnapshot | StoreSnapshotChunk | InstallSnapshot
+
+
+class DamageListener(Protocol):
+    """Keeps track of damage to the state machine. Its methods are called on the event loop."""
+
+    def may_halt(self, error: Damaged) -> bool:
+        """Record that no more entries can be applied. Return whether the engine should go on voting."""
+
+    def state_replaced(self) -> None:
+        """Record that a leader's snapshot has replaced the state."""
 
 
 class ApplyWorker:
@@ -115,6 +126,8 @@ class ApplyWorker:
         """The progress of the snapshot that is being restored."""
         self.snapshot_failure = ""
         """Why the latest snapshot could not be built, if so."""
+        self.damage_listener: DamageListener | None = None
+        self._is_halted = False
 
     def put(self, command: StateMachineCommand) -> None:
         self._queue.append(command)
@@ -126,8 +139,13 @@ class ApplyWorker:
         while self._queue and not self._busy:
             command = self._queue[0]
             match command:
+                case Apply() if self._is_halted:
+                    self._queue.popleft()
                 case Apply():
                     self._apply_next_piece(command)
+                case BuildSnapshot() if self._is_halted:  # the state may hold a part of the next entries
+                    self._queue.popleft()
+                    self._post(SnapshotBuilt(None, "the state machine is damaged"))
                 case BuildSnapshot():
                     self._build()
                 case StoreSnapshotChunk():
@@ -141,6 +159,12 @@ class ApplyWorker:
     def _go_on(self) -> None:
         self._busy = False
         self._work()
+
+    def halt(self, error: BaseException) -> bool:
+        """Stop applying entries because of an error. Return False if the engine must end instead."""
+        listener = self.damage_listener
+        self._is_halted = isinstance(error, Damaged) and listener is not None and listener.may_halt(error)
+        return self._is_halted
 
     def abandon(self) -> None:
         """Abandon snapshots that threads are building or restoring, as the engine ends."""
@@ -188,6 +212,10 @@ class ApplyWorker:
         except NeedsThread:
             self._apply_in_thread(piece)
             return
+        except Damaged as error:
+            if not self.halt(error):
+                raise
+            return
         self._note_applied(piece, results)
         if self._applied.index < command.upto.index:
             self._busy = True
@@ -198,11 +226,20 @@ class ApplyWorker:
         self._go_on()
 
     def _apply_in_thread(self, entries: list[Entry]) -> None:
-        self._busy = True
-        self._threads.run(lambda: self._apply(entries), lambda results: self._applied_in_thread(entries, results))
+        def apply() -> Sequence[object] | Damaged:
+            try:
+                return self._apply(entries)
+            except Damaged as error:
+                return error
 
-    def _applied_in_thread(self, entries: list[Entry], results: Sequence[object]) -> None:
-        self._note_applied(entries, results)
+        self._busy = True
+        self._threads.run(apply, lambda results: self._applied_in_thread(entries, results))
+
+    def _applied_in_thread(self, entries: list[Entry], results: Sequence[object] | Damaged) -> None:
+        if not isinstance(results, Damaged):
+            self._note_applied(entries, results)
+        elif not self.halt(results):
+            raise results
         self._go_on()
 
     def _apply_watched(self, entries: list[Entry]) -> Sequence[object]:
@@ -265,8 +302,8 @@ class ApplyWorker:
             try:
                 with self._gate, snapshot_errors(applied):
                     return self._state_machine.snapshot()
-            except SnapshotDeferred as error:
-                return error
+            except (SnapshotDeferred, Damaged) as error:
+                return _deferred(error)
 
         def write(view: Iterator[bytes] | SnapshotDeferred) -> None:
             if isinstance(view, SnapshotDeferred):
@@ -292,15 +329,15 @@ class ApplyWorker:
         """Write a snapshot, in a thread."""
         try:
             return self._snapshots.build(applied, membership, self._until_abandoned(with_snapshot_errors(view, applied)))
-        except SnapshotDeferred as error:
-            return error
+        except (SnapshotDeferred, Damaged) as error:
+            return _deferred(error)
 
     def _save_point(self, applied: LogId, membership: StoredMembership) -> SnapshotMeta | SnapshotDeferred:
         try:
             with snapshot_errors(applied):
                 return self.points.save(applied, membership)
-        except SnapshotDeferred as error:
-            return error
+        except (SnapshotDeferred, Damaged) as error:
+            return _deferred(error)
 
     def _built(self, outcome: SnapshotMeta | SnapshotDeferred) -> None:
         self._building = False
@@ -348,6 +385,9 @@ class ApplyWorker:
             self.restoring = None
             self._queue.popleft()
             self._post(SnapshotInstalled(meta))
+            self._is_halted, self._found = False, []
+            if self.damage_listener is not None:
+                self.damage_listener.state_replaced()
             self._go_on()
 
         self._threads.run(install, then)
@@ -381,6 +421,11 @@ class ApplyWorker:
         with self._gate:
             applied, membership, held = self._applied, self._membership, self._state_machine.hold_file()
         return self._snapshots.new_point(applied, membership, held.size()), held
+
+
+def _deferred(error: SnapshotDeferred | Damaged) -> SnapshotDeferred:
+    """Return why there is no snapshot. The log still has every entry, so damage does not end the engine."""
+    return SnapshotFailed(str(error)) if isinstance(error, Damaged) else error
 
 
 def _never() -> bool:

@@ -25,6 +25,7 @@ from raft_engine.core.engine import Engine
 from raft_engine.core.events import (
     ClientWrite,
     ClientWritesRequested,
+    DamageChanged,
     Event,
     LogIoFlushed,
     MessageReceived,
@@ -57,6 +58,7 @@ from raft_engine.storage.interface import LogStorage, SnapshotStorage, StateMach
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
+from raft_engine.types.damage import Damage
 from raft_engine.types.ids import Incarnation, IoId, Millis, NodeId, PeerId, Term, Ticket
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership
@@ -135,6 +137,7 @@ class EngineLoop:
         """Every caller was answered, and no request is accepted any more."""
         self._ticker: Ticker | None = None
         self.fatal: Fatal | None = None
+        self.damage: Damage | None = None
         self.tickets = Tickets()
         self.counters = Counters()
         self._demand = DemandMeter(self.counters, config.tick_interval_ms)
@@ -180,7 +183,7 @@ class EngineLoop:
         """Start the engine."""
         for store in self._stores:
             if isinstance(store, WorksBeside):
-                store.watch_failure(self._failed_in_thread)
+                store.watch_failure(self._machine_failed if store is self._stores[-1] else self._failed_in_thread)
         try:
             self._dispatcher.dispatch(self._engine.start(now_ms()))
             self._dispatcher.flush()
@@ -193,6 +196,13 @@ class EngineLoop:
     def record_with(self, record: Callable[[str, dict[str, object]], None]) -> None:
         """Pass elections and changes of members to `record`, which must not block."""
         self._dispatcher.record = record
+
+    def set_damage(self, damage: Damage | None) -> None:
+        """Tell the core what is wrong with the state machine. It takes effect at once, so do not call this within a pass."""
+        if damage != self.damage:
+            self.damage = damage
+            self._events.append(DamageChanged(damage))
+            self._drain()
 
     # -- input -------------------------------------------------------------------------------------
 
@@ -233,12 +243,12 @@ class EngineLoop:
 
     def write_from_loop(self, data: bytes, done: WriteDone) -> Ticket | None:
         """As `write`, from a callback of the event loop, but `done` may be called before this
-        returns. None: the engine has ended.
+        returns. None: nothing was done, because the engine has ended or the state machine is damaged.
 
         The write of a single caller has nothing to wait for, so it is appended at once. Its sync is
         handled together with the answer of a follower. That saves two turns of the loop.
         """
-        if self.is_over:
+        if self.is_over or self.damage is not None:
             return None
         if self._scheduled or not self._was_alone or len(self.tickets) > 0:
             return self.write(data, done)
@@ -493,7 +503,7 @@ class EngineLoop:
             return self._final
         metrics = self._engine.metrics(now_ms())
         failure = self.apply_worker.snapshot_failure
-        if failure:
+        if failure and self.damage is None:
             hint = "the log is kept and grows; correct the state machine or its state, then raftctl trigger snapshot"
             metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, Alarm("snapshot_failed", failure, hint)))
         restoring = self.apply_worker.restoring
@@ -521,6 +531,14 @@ class EngineLoop:
             self._loop.call_soon_threadsafe(self._flushed, io_id)
         except RuntimeError:  # the event loop is closed: there is no receiver
             return
+
+    def _machine_failed(self, error: BaseException) -> None:
+        with contextlib.suppress(RuntimeError):  # as above
+            self._loop.call_soon_threadsafe(self._halt_or_fail, error)
+
+    def _halt_or_fail(self, error: BaseException) -> None:
+        if not self.apply_worker.halt(error):
+            self.fail(error)
 
     def _failed_in_thread(self, error: BaseException) -> None:
         with contextlib.suppress(RuntimeError):  # as above

@@ -2,28 +2,27 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import closing
 
-from raft_engine.api.raft import Raft
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
+from raft_engine.kv.stream import STATE_MACHINE, STREAM_VERSION
 from raft_engine.runtime.startup_recovery import restore_node
+from raft_engine.server.damage_watch import read_note
 from raft_engine.server.node import Host
-from raft_engine.server.scrub import damage_alarms, keep_scrubbing
+from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.new_cluster import StateKind
+from raft_engine.storage.identity import Copied
 from raft_engine.storage.interface import StateMachine
-from raft_engine.types.metrics import Alarm
+from raft_engine.types.log_id import BEFORE_LOG
 
 
 class KeyValueHost(Host):
-    """Opens the store on disk or in memory, as the settings say, and scrubs a store on disk."""
+    """Opens the store on disk or in memory, as the settings say."""
 
     has_store = True
-
-    def __init__(self) -> None:
-        self._scrubbing: set[asyncio.Task[None]] = set()
+    program = f"{STATE_MACHINE}/{STREAM_VERSION}"
 
     @property
     def state_kind(self) -> StateKind:
@@ -32,8 +31,10 @@ class KeyValueHost(Host):
     def open_state_machine(self) -> StateMachine:
         data_dir = self.node.data_dir
         if self.node.config.state_machine != "memory":
-            self.node.store = DiskStore(data_dir.state_machine_path)
-            return self.node.store
+            store = self.node.store = DiskStore(data_dir.state_machine_path)
+            if data_dir.identity.copied is Copied.RUNNING or read_note(data_dir.state_machine_path).is_copy:
+                _rebuild_copy(store, data_dir)
+            return store
         newest = data_dir.snapshots.newest()
         if newest is not None and newest.is_point:  # the store was on disk until now
             with closing(DiskStore(data_dir.state_machine_path)) as on_disk:
@@ -41,21 +42,17 @@ class KeyValueHost(Host):
         self.node.store = MemoryStore()
         return self.node.store
 
-    def engine_started(self, raft: Raft) -> None:
-        if isinstance(self.node.store, DiskStore) and self.node.config.scrub_interval_s:
-            task = asyncio.create_task(self._scrub_while_running(raft, self.node.store), name="raft-scrub")
-            self._scrubbing.add(task)
-            task.add_done_callback(self._scrubbing.discard)
 
-    async def _scrub_while_running(self, raft: Raft, store: DiskStore) -> None:
-        scrubbing = keep_scrubbing(store, self.node.data_dir.state_machine_path, self.node.config.scrub_interval_s)
-        task = asyncio.create_task(scrubbing)
-        try:
-            await raft.wait_over()
-        finally:
-            task.cancel()
+def _rebuild_copy(store: DiskStore, data_dir: DataDir) -> None:
+    """Reset a database that was copied while it was written, if the snapshot and the log have all its entries.
 
-    def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
-        if isinstance(self.node.store, DiskStore) and self.node.raft is not None:
-            return (*of_node, *damage_alarms(self.node.store, self.node.node_id))
-        return of_node
+    Such a file may be torn, and a single voter has no other node to compare it with.
+    """
+    snapshot, log = data_dir.snapshots.newest(), data_dir.log.state()
+    if snapshot is None:
+        if log.purged == BEFORE_LOG and store.applied().index <= log.last.index:
+            store.restore(MemoryStore().snapshot(), BEFORE_LOG)
+    elif (
+        not snapshot.is_point and log.purged.index <= snapshot.last_log_id.index and store.applied().index <= log.last.index
+    ):
+        store.restore(data_dir.snapshots.open(snapshot), snapshot.last_log_id)

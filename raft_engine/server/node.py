@@ -31,6 +31,7 @@ from raft_engine.node_config import NodeConfig, settings_by_name, why_not_reache
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import CertificateWatch, load_in_thread
 from raft_engine.server.file_watch import keep_checking
+from raft_engine.server.scrub import Scrub
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.server.token_file import TokenFile
 from raft_engine.storage.directory.audit_file import AuditFile
@@ -42,6 +43,7 @@ from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.forwarding import Submit
 from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.comparison import Comparison
 from raft_engine.types.ids import Incarnation, NodeId, PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
@@ -59,11 +61,13 @@ class Host(ABC):
     Attributes:
         node: The node, which sets this attribute before it calls any method.
         has_store: Whether clients may use the node's `store`. Otherwise the store has only raftctl's own keys.
+        program: The name and version of the present state machine. Only equal programs are compared.
         forwarded: Carries out the writes that other nodes forward. With None, they are refused.
     """
 
     node: Node
     has_store: bool
+    program: str
     forwarded: Submit | None = None
 
     @property
@@ -80,13 +84,12 @@ class Host(ABC):
     def open_state_machine(self) -> StateMachine:
         """Return the state machine for an engine that is about to start, and set the node's `store`."""
 
-    @abstractmethod
-    def engine_started(self, raft: Raft) -> None:
+    def engine_started(self, raft: Raft) -> None:  # noqa: B027 (optional)
         """Begin the work that accompanies an engine."""
 
-    @abstractmethod
     def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
         """Return the alarms of the node together with those of the state machine."""
+        return of_node
 
     def begin_closing(self) -> None:  # noqa: B027 (optional)
         """End the host's own work, before the node stops its engine for the last time."""
@@ -127,6 +130,7 @@ class Node:
         self.audit = AuditLog(AuditFile(config.data_dir), config.node_id)
         self.store: KeyValueStore = MemoryStore()
         self.has_failed = False
+        self._scrub: Scrub | None = None
         self._host = host
         host.node = self
         self._ending = ending
@@ -270,6 +274,9 @@ class Node:
         raft.record_with(record)
         if self.engine_starts == 1:
             self.audit.note("started", version=self.version)
+        self._scrub = Scrub(
+            raft, self.store, self.data_dir, self.member.ask_status, self.config.scrub_interval_s, self._host.program
+        )
         self._host.engine_started(raft)
 
     def _end_as_failed(self) -> None:
@@ -277,8 +284,10 @@ class Node:
         self.has_failed = True
         self.request_shutdown()
 
-    async def _status(self) -> bytes:
-        """Return the status for another member."""
+    async def _status(self, digest_at: int | None) -> bytes:
+        """Return the status for another member, or the digest that it asks for."""
+        if digest_at is not None:
+            return b"null" if self.scrub is None else await self.scrub.answer(digest_at)
         # The module is loaded when it is needed, because an application may have no endpoint.
         module = await asyncio.to_thread(importlib.import_module, "raft_engine.management.routes.cluster_status")
         status: bytes = await module.encoded_status(self)
@@ -311,6 +320,18 @@ class Node:
         self.config, self.security = config, config.security
 
     # -- what the endpoint sees --------------------------------------------------------------------
+
+    @property
+    def scrub(self) -> Scrub | None:
+        return None if self.raft is None else self._scrub
+
+    @property
+    def comparison(self) -> Comparison | None:
+        return None if self.scrub is None else self.scrub.last
+
+    @property
+    def program(self) -> str:
+        return self._host.program
 
     @property
     def has_store(self) -> bool:
@@ -389,6 +410,7 @@ class Node:
             *self._tokens.alarms,
             *self.member.alarms,
             *self.audit.alarms,
+            *(self.scrub.alarms() if self.scrub is not None else ()),
             *(self._file.alarms if self._file is not None else ()),
         )
         return self._host.alarms(own)

@@ -1,74 +1,300 @@
-"""Reads and verifies the whole key-value store on disk once a day.
+"""Reads the whole state machine regularly, and compares its digest with those of the voters.
 
-Points do not read the database, so damage to rows that no client reads would be found only when
-another node has to be rebuilt from them. The time of the last scrub that found nothing is that of a
-file, so restarts neither postpone a scrub nor clear an alarm for long.
-Source: CockroachDB's consistency checker; ZFS `scrub`.
+The read finds data that fail their checks. The comparison finds what no checksum can: old pages,
+torn copies, foreign files, and state machines that are not deterministic.
+
+A round compares the states after one entry. Any node whose round is due begins it:
+
+    the log is idle    The node reads its state, and asks the voters for their digests at that entry.
+                       The question makes them read theirs. Nothing is written.
+    the log grows      The leader appends a mark, at which every node reads its state.
+
+Each node that has read asks the voters, and judges only itself. A mark of `raftctl verify digest`
+begins a round as well. The question is part of the request for a member's status, so an earlier
+release answers with its status, and counts as not comparable.
+
+Rounds take a fixed small share of the time, so a small state is compared often. The time and the
+duration of the last clean read are kept in a file, so a restart does not postpone the next one.
+Source: etcd's periodic corruption check; CockroachDB's consistency checker; ZFS `scrub`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 import time
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+import msgspec
+
+from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
-from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.digests import MARK_DATA, Digest
+from raft_engine.kv.store import KeyValueStore
+from raft_engine.lifecycle.member import OlderMemberError
+from raft_engine.server.damage_watch import UNVERIFIED, DamageWatch
+from raft_engine.storage.directory.data_dir import SCRUB_FILE, DataDir
 from raft_engine.storage.files import FILE_MODE
+from raft_engine.storage.identity import Copied
+from raft_engine.types.comparison import Comparison, DigestAnswer, compare
 from raft_engine.types.ids import NodeId
+from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm
+from raft_engine.types.unreadable import UNREADABLE
 
-STAMP_NAME: Final = "scrubbed"
-SHARE_OF_INTERVAL: Final = (0.8, 0.95)
-"""A scrub begins early, so that it ends in time, and at another moment on each node."""
-AFTER_START_S: Final = 60.0
-"""An overdue scrub leaves this time to a node that catches up."""
+PAUSE_PER_READ: Final = 1000
+"""The pause between two rounds, in multiples of the duration of a read."""
+PAUSE_MIN_S: Final = 60.0
+"""Also the time that an overdue round leaves to a node that has just started."""
+SHARE_OF_PAUSE: Final = (0.8, 0.95)
+"""A round begins early, so that it ends in time, and is due at another moment on each node."""
+IDLE_S: Final = 0.5
+"""The log counts as idle if it does not grow for this time."""
+ASK_AGAIN_S: Final = (0.05, 5.0)
+"""The first and the longest wait for a voter that is still reading."""
+DIGESTS_MAX: Final = 8
+NEW_MARK: Final = 0
+"""In a question, in place of an index: the leader is asked to append a mark."""
+
+Ask = Callable[[NodeId, NodeAddress, int], Awaitable[bytes]]
+"""Sends a member the index of an entry, and returns the answer of its `Scrub.answer`."""
+
+_decode_answer: Callable[[bytes], DigestAnswer | None] = msgspec.json.Decoder(DigestAnswer | None).decode
+"""A node whose engine is stopped answers with null."""
 
 logger = logging.getLogger("raft_engine.node")
 
 
-async def keep_scrubbing(store: DiskStore, directory: Path, interval_s: float) -> None:
-    """Scrub the store in `directory` within every `interval_s`, until cancelled or it is closed."""
-    stamp = directory / STAMP_NAME
-    passed_s = await asyncio.to_thread(_age_s, stamp)
-    while True:
-        due_in_s = interval_s * random.uniform(*SHARE_OF_INTERVAL) - passed_s  # noqa: S311 (guards nothing)
-        await asyncio.sleep(max(due_in_s, min(AFTER_START_S, interval_s / 2)))
-        begun = time.monotonic()
-        try:
-            await asyncio.shield(asyncio.wrap_future(store.scrub().value))
-        except RaftError as error:
-            logger.error("the scrub of the key-value store failed: %s", error)  # noqa: TRY400 (the message says all)
+class Scrub:
+    """The rounds of one running engine. Used on the engine's event loop; it ends with the engine.
+
+    Args:
+        interval_s: The longest time between two rounds. With 0 the node is compared with no other,
+            and reads its state only to end an alarm.
+        program: The name and version of the state machine. Only equal programs are compared.
+
+    Attributes:
+        damage: What is known to be wrong with the state machine.
+        last: The result of the last round whose read succeeded, or None.
+    """
+
+    def __init__(
+        self, raft: Raft, store: KeyValueStore, data_dir: DataDir, ask: Ask, interval_s: float, program: str
+    ) -> None:
+        is_copy = interval_s > 0 and data_dir.identity.copied is Copied.RUNNING
+        self.damage = damage = DamageWatch(raft._loop, store.known_damage, data_dir, is_copy=is_copy)  # noqa: SLF001 (not for applications)
+        self.program = program
+        self.last: Comparison | None = None
+        self._raft = raft
+        self._store = store
+        self._stamp = data_dir.state_machine_path / SCRUB_FILE
+        self._ask = ask
+        self._interval_s = interval_s
+        self._loop = asyncio.get_running_loop()
+        self._digests: dict[int, Digest] = {}
+        """The latest ones by index, oldest first."""
+        self._disagreement: Comparison | None = None
+        self._failed_rounds = 0
+        """How many rounds have ended without verifying a copied directory."""
+        age_s, self._read_s = _read_stamp(self._stamp)
+        due_in_s = max(self._pause_s() - age_s, min(PAUSE_MIN_S, self._pause_s()) * SHARE_OF_PAUSE[0])
+        self._round = asyncio.create_task(self._begin_after(0 if damage.damage else due_in_s), name="raft-scrub")
+        self._ending = asyncio.create_task(raft.wait_over(), name="raft-scrub-end")
+        self._ending.add_done_callback(lambda _: self._round.cancel())
+        store.watch_marks(self._on_mark)
+
+    def alarms(self) -> tuple[Alarm, ...]:
+        """Return the alarms about the state of this node."""
+        alarms, node_id = list(self.damage.alarms()), self._raft.node_id
+        if not alarms and self.damage.note.is_copy and self._failed_rounds:
+            hint = f"start the other voters, as one with the same state is enough; or rebuild this node: raftctl rejoin-node {node_id}"
+            alarms.append(Alarm("state_unverified", f"node {node_id} is out of service: {UNVERIFIED}", hint, node_id))
+        if not alarms and self._disagreement is not None:
+            detail = f"{self._disagreement.difference}, and no majority agrees, so it is not known which state is right"
+            hint = "compare the nodes with raftctl verify digest; a state machine must not use clocks, random numbers or local files"
+            alarms.append(Alarm("state_differs", detail, hint, node_id))
+        return tuple(alarms)
+
+    async def answer(self, index: int) -> bytes:
+        """Return the `DigestAnswer` for an entry as JSON, and begin to read the state if it is at that entry."""
+        if not self._interval_s:
+            return msgspec.json.encode(DigestAnswer())
+        if index == NEW_MARK:
+            return msgspec.json.encode(DigestAnswer(self.program, is_coming=await self._append_mark()))
+        if self._store.last_applied.index == index and self._digest_at(index) is None:
+            self._take(await self._present_digest())
+        digest = self._digest_at(index)
+        if digest is None:
+            is_behind = self._store.last_applied.index < index and not self.damage.is_halted
+            answer = DigestAnswer(self.program, is_coming=is_behind, has_passed=self._store.last_applied.index > index)
+        elif not digest.is_over:
+            answer = DigestAnswer(self.program, is_coming=True)
         else:
-            logger.info("the scrub of the key-value store found no damage, in %.1f s", time.monotonic() - begun)
-            await asyncio.to_thread(_touch, stamp)
-        passed_s = time.monotonic() - begun
+            answer = DigestAnswer(self.program, "" if digest.value.exception() else digest.value.result())
+        return msgspec.json.encode(answer)
+
+    def _digest_at(self, index: int) -> Digest | None:
+        digest = self._digests.get(index)
+        return None if digest is None or digest.value.cancelled() else digest
+
+    # -- beginning a round -------------------------------------------------------------------------
+
+    def _pause_s(self) -> float:
+        if self.damage.note.is_copy and not self.damage.note.reason:
+            return min(PAUSE_MIN_S, IDLE_S * self._failed_rounds + self._read_s)
+        pause_s = max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
+        if not self._interval_s and self.damage.damage is None:
+            return math.inf
+        return min(pause_s, self._interval_s or pause_s) * random.uniform(*SHARE_OF_PAUSE)  # noqa: S311 (guards nothing)
+
+    def _continue_with(self, work: Coroutine[Any, Any, None]) -> None:
+        """Replace whatever the scrub is doing or waiting for."""
+        if self._ending.done():
+            work.close()
+            return
+        if self._round is not asyncio.current_task():
+            self._round.cancel()
+        self._round = asyncio.create_task(work, name="raft-scrub")
+
+    async def _begin_after(self, delay_s: float, *, needs_mark: bool = False) -> None:
+        """Begin a round after a delay, unless another node begins one first."""
+        if delay_s == math.inf:
+            return
+        await asyncio.sleep(delay_s)
+        while self.damage.is_halted or (self.damage.note.is_copy and self._raft.current_leader is None):
+            await self._raft.wait_change(self._raft.version, PAUSE_MIN_S)
+            await asyncio.sleep(IDLE_S)
+        before = self._raft.metrics().last_log
+        await asyncio.sleep(IDLE_S)
+        if self._interval_s and (needs_mark or before != self._raft.metrics().last_log) and await self._request_mark():
+            await asyncio.sleep(max(self._pause_s(), ASK_AGAIN_S[1]))  # the mark ends this wait, unless it is lost
+        try:
+            self._take(await self._present_digest(), may_repeat=not needs_mark)
+        except Exception as error:  # noqa: BLE001 (raised by an application's state machine)
+            self._report(error)
+            self._continue_with(self._begin_after(max(self._pause_s(), IDLE_S)))
+
+    async def _request_mark(self) -> bool:
+        """Return whether the leader appends a mark. That of an earlier release does not."""
+        leader = self._raft.current_leader
+        if leader is None or leader == self._raft.node_id:
+            return await self._append_mark()
+        answer = await self._ask_one(leader, NEW_MARK)
+        return answer is not None and answer.is_coming
+
+    async def _append_mark(self) -> bool:
+        try:
+            await self._raft.barrier(marker=MARK_DATA, wait_s=1)
+        except RaftError:
+            return False
+        return True
+
+    async def _present_digest(self) -> Digest:
+        store = self._store
+        return await asyncio.to_thread(store.digest_view) if store.views_in_thread else store.digest_view()
+
+    def _on_mark(self, digest: Digest) -> None:
+        if self._interval_s or self.damage.damage is not None:
+            with suppress(RuntimeError):  # the event loop is closed
+                self._loop.call_soon_threadsafe(self._take, digest)
+
+    def _take(self, digest: Digest, *, may_repeat: bool = False) -> None:
+        self._digests.pop(digest.log_id.index, None)
+        self._digests[digest.log_id.index] = digest
+        if len(self._digests) > DIGESTS_MAX:
+            del self._digests[next(iter(self._digests))]
+        self._continue_with(self._finish(digest, may_repeat=may_repeat))
+
+    # -- finishing it ------------------------------------------------------------------------------
+
+    async def _finish(self, digest: Digest, *, may_repeat: bool) -> None:
+        """Wait for the read, compare its result, and plan the next round."""
+        index = digest.log_id.index
+        if may_repeat:
+            await self._ask_voters(index)  # they must begin before the next entry arrives
+        await _until_over(digest)
+        answers: Mapping[NodeId, DigestAnswer | None] = {}
+        if not digest.value.cancelled() and (error := digest.value.exception()) is not None:
+            self._report(error)
+        elif not digest.value.cancelled():
+            self._read_s = digest.took_s or self._read_s
+            await asyncio.to_thread(_write_stamp, self._stamp, self._read_s)
+            answers = await self._compare(digest)
+        is_missed = may_repeat and any(answer is not None and answer.has_passed for answer in answers.values())
+        self._failed_rounds += self.damage.note.is_copy and not is_missed
+        self._continue_with(self._begin_after(0 if is_missed else self._pause_s(), needs_mark=is_missed))
+
+    def _report(self, error: BaseException) -> None:
+        self._store.known_damage.record_error(error)
+        logger.error("the scrub could not read the state machine: %s: %s", type(error).__name__, error)
+
+    async def _compare(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
+        """Ask the voters until they have read their states, or the next round is due, and act on the result."""
+        own, wait_s = DigestAnswer(self.program, digest.value.result()), ASK_AGAIN_S[0]
+        deadline = self._loop.time() + max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
+        while True:
+            answers = await self._ask_voters(digest.log_id.index)
+            voters = self._raft.voter_ids if self._interval_s else [self._raft.node_id]
+            found = compare(digest.log_id.index, self._raft.node_id, own, answers, voters, time.time())
+            is_coming = any(answer is not None and answer.is_coming for answer in answers.values())
+            if found.has_majority or not is_coming or self._loop.time() >= deadline:
+                self._act_on(found, digest)
+            if not is_coming or self._loop.time() >= deadline or (found.has_majority and wait_s >= 1):
+                return answers
+            await asyncio.sleep(wait_s)
+            wait_s = min(2 * wait_s, ASK_AGAIN_S[1])
+
+    def _act_on(self, found: Comparison, digest: Digest) -> None:
+        """Blame or acquit this node. A copy is suspect, so it needs no majority against it."""
+        self.last = found
+        is_lone_copy = self.damage.note.is_copy and found.differing and not (found.equal or found.missing)
+        if (found.has_majority and not found.is_in_majority) or is_lone_copy:
+            self.damage.blame(found.difference)
+        elif found.is_in_majority or found.equal or not (found.differing or found.missing):
+            self.damage.acquit(digest.findings, equals_majority=found.is_in_majority)
+        if found.differing and not found.has_majority:
+            if self._disagreement is None:
+                logger.error("%s, and no majority agrees", found.difference)
+            self._disagreement = found
+        elif found.has_majority:
+            self._disagreement = None
+
+    async def _ask_voters(self, index: int) -> dict[NodeId, DigestAnswer | None]:
+        others = [voter for voter in self._raft.voter_ids if voter != self._raft.node_id and self._interval_s and index]
+        return dict(zip(others, await asyncio.gather(*(self._ask_one(voter, index) for voter in others)), strict=True))
+
+    async def _ask_one(self, node_id: NodeId, index: int) -> DigestAnswer | None:
+        """Return the answer of a member, or None if it gives none."""
+        address = self._raft.metrics().membership.membership.nodes.get(node_id)
+        try:
+            return None if address is None else _decode_answer(await self._ask(node_id, address, index))
+        except OlderMemberError:
+            return DigestAnswer()
+        except (RaftError, *UNREADABLE):
+            return None
 
 
-def damage_alarms(store: DiskStore, node_id: NodeId) -> tuple[Alarm, ...]:
-    """Return the alarm for damage that a scrub, a digest or a transfer has found."""
-    if not store.damage:
-        return ()
-    hint = (
-        f"rebuild this node from the others: raftctl rejoin-node {node_id}; if it leads and another node waits for its "
-        "data, first raftctl transfer-leader; a single voter: raft-engine inspect shows the steps"
-    )
-    return (Alarm("state_damaged", f"the key-value store on disk is damaged: {store.damage}", hint, node_id),)
+async def _until_over(digest: Digest) -> None:
+    """Wait for a digest. Others share it, so a cancelled wait must not cancel it."""
+    value = asyncio.wrap_future(digest.value)
+    value.add_done_callback(lambda done: done.cancelled() or done.exception())
+    await asyncio.wait((value,))
 
 
-def _age_s(stamp: Path) -> float:
-    """Return the time since the last scrub. Without one, it counts from now."""
+def _read_stamp(stamp: Path) -> tuple[float, float]:
+    """Return the age and the duration of the last clean read in seconds, or zeros if they are not known."""
     try:
-        return max(0.0, time.time() - stamp.stat().st_mtime)
-    except OSError:
-        _touch(stamp)
-        return 0.0
+        return max(0.0, time.time() - stamp.stat().st_mtime), max(0, int(stamp.read_bytes())) / 1000
+    except (OSError, ValueError):
+        return 0.0, 0.0
 
 
-def _touch(stamp: Path) -> None:
-    with suppress(OSError):  # the next scrub is only earlier
+def _write_stamp(stamp: Path, read_s: float) -> None:
+    with suppress(OSError):  # the next round is only earlier
         stamp.touch(FILE_MODE)
+        stamp.write_bytes(b"%d\n" % round(read_s * 1000))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from raft_engine.api.engine_view import check_in_service
 from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
 from raft_engine.errors import (
@@ -98,6 +99,7 @@ class Forwarder:
                 if seen.leader in {None, self._raft.node_id}:
                     attempt.is_sent = True
                     return await Raft.client_write(self._raft, data, timeout_s=None)
+                check_in_service(seen)  # the result would come from this node's state machine
                 return await self._pass_on(_address_of_leader(seen), data, attempt)
             except (ForwardToLeader, Overloaded, TransportError, Stopped) as error:
                 attempt.is_sent, attempt.trouble = False, error
@@ -120,6 +122,10 @@ class Forwarder:
                 f"the write is committed as {reply.log_id}, but this node took in a snapshot and does not know its result"
             )
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail))
+        if why := self._raft.metrics().out_of_service:
+            raise OutcomeUnknown(
+                Refusal(RefusalCode.OUTCOME_UNKNOWN, f"the write is committed as {reply.log_id}, but {why}")
+            )
         return WriteOutcome(reply.log_id, result)
 
     async def _connected(self, address: str) -> ForwardingConnection:

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from raft_engine.api.engine_view import check_in_service
 from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
 from raft_engine.api.session import Session
@@ -21,8 +22,7 @@ from raft_engine.service.query_watch import QueryWatch
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.service.write_queue import HandedOverWrites
 from raft_engine.storage.interface import StateMachine
-from raft_engine.types.ids import NodeId
-from raft_engine.types.metrics import Alarm, RaftMetrics, ReplicationState, ServerState
+from raft_engine.types.metrics import Alarm, ServerState
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, RefusalCode, WriteOutcome
 from raft_engine.types.reply import Reply
 
@@ -220,7 +220,9 @@ class ServiceRaft(Raft):
         reply: Reply = await self.read(lambda machine: machine.raft_query(data), timeout_s=timeout_s)
         if reply.value != unless or wait_s <= 0:
             return reply
-        return await self.queries.changed(data, reply.value, min(wait_s, WATCH_MAX_S)) or reply
+        changed = await self.queries.changed(data, reply.value, min(wait_s, WATCH_MAX_S))
+        check_in_service(self.metrics())
+        return changed or reply
 
     async def wait_admitted(self) -> None:
         """Wait until this node is a member of its cluster.
@@ -285,25 +287,12 @@ class ServiceRaft(Raft):
         await asyncio.shield(self._ending)
 
     async def _end(self) -> None:
-        successor = _successor(self.metrics())
-        if successor is not None:
+        if self.is_leader:
             with contextlib.suppress(RaftError):  # the other nodes elect a leader then
-                await self.trigger.transfer_leader(successor, wait_s=self.config.election_timeout_max_ms / 1000)
+                await self.trigger.transfer_leader(wait_s=self.config.election_timeout_max_ms / 1000)
         await self._close()
         self.mark_closed()
 
     def mark_closed(self) -> None:
         """Note that no other engine follows, so that no call waits for one."""
         self._engines.close()
-
-
-def _successor(seen: RaftMetrics) -> NodeId | None:
-    """Return the voter with the longest log. Return None if this node does not lead."""
-    if seen.state is not ServerState.LEADER or seen.replication is None:
-        return None
-    ready = [
-        (target.matching.index, node_id)
-        for node_id, target in seen.replication.items()
-        if target.state is ReplicationState.REPLICATE and node_id in seen.membership.membership.voter_ids()
-    ]
-    return max(ready)[1] if ready else None

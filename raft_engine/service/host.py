@@ -21,6 +21,7 @@ from raft_engine.service.forwarder import Forwarder
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.new_cluster import state_kind_of
+from raft_engine.service.program import program_of
 from raft_engine.service.query_watch import QueryWatch
 from raft_engine.service.state_machine import MachineMaker, MachineSource, ServedMachine, ServiceMachine
 from raft_engine.storage.directory.new_cluster import StateKind
@@ -44,6 +45,7 @@ class ApplicationHost(Host):
     """Runs an application's state machine, and gives the application a handle that outlasts each engine."""
 
     has_store = False
+    program = ""
 
     def __init__(self, state_machine: MachineSource, *, is_open: bool = False) -> None:
         """
@@ -97,7 +99,7 @@ class ApplicationHost(Host):
 
     def open_state_machine(self) -> ServiceMachine:
         self._machine = self._maker.make()
-        self.node.store = self._machine.keys
+        self.node.store, self.program = self._machine.keys, program_of(self._machine.inner)
         return self._machine
 
     def engine_started(self, raft: Raft) -> None:

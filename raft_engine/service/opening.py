@@ -12,6 +12,7 @@ from pathlib import Path
 
 from raft_engine.config import Config
 from raft_engine.errors import WrongDirectory
+from raft_engine.node_config import SCRUB_INTERVAL_S
 from raft_engine.server.node import Node
 from raft_engine.service.addresses import add_management_addresses, log_differing_addresses
 from raft_engine.service.engine_thread import EngineThread
@@ -43,6 +44,7 @@ async def open_raft(
     trusted_proxies: Collection[str] = (),
     insecure_allow_plaintext: bool = False,
     wait_s: float | None = None,
+    scrub_interval_s: int = SCRUB_INTERVAL_S,
 ) -> ServiceRaft:
     """Open or create a data directory, and start a node on it.
 
@@ -73,6 +75,8 @@ async def open_raft(
             the alarm `insecure_plaintext` or `insecure_anyone`.
         wait_s: How long the first start waits for the other members; None waits until all of them
             run. The cluster forms in any case as soon as they do.
+        scrub_interval_s: The longest time between two comparisons of this node's state with those of
+            the others. 0 switches them off, for a state machine whose snapshots of equal states differ.
 
     Returns:
         The running node. Its `shutdown` closes everything.
@@ -97,6 +101,7 @@ async def open_raft(
         allowed_hosts=allowed_hosts,
         trusted_proxies=trusted_proxies,
         insecure_allow_plaintext=insecure_allow_plaintext,
+        scrub_interval_s=scrub_interval_s,
     )
     if is_object(state_machine):
         return await open_here(given, state_machine, wait_s)

@@ -10,7 +10,16 @@ import msgspec
 from raft_engine.config import Config
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import host_name
-from raft_engine.node_config import NodeConfig, check_host_port, check_management_url, read_security, read_tls, setting_path
+from raft_engine.node_config import (
+    SCRUB_INTERVAL_S,
+    NodeConfig,
+    check_host_port,
+    check_management_url,
+    check_scrub_interval,
+    read_security,
+    read_tls,
+    setting_path,
+)
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm
@@ -30,6 +39,7 @@ class Arguments(msgspec.Struct, frozen=True, kw_only=True):
     allowed_hosts: Collection[str]
     trusted_proxies: Collection[str]
     insecure_allow_plaintext: bool
+    scrub_interval_s: int = SCRUB_INTERVAL_S
 
 
 def node_config_of(given: Arguments) -> NodeConfig:
@@ -72,6 +82,7 @@ def node_config_of(given: Arguments) -> NodeConfig:
         raft=given.config or Config(),
         state_machine="disk",
         snapshots_to_keep=1,
+        scrub_interval_s=check_scrub_interval(given.scrub_interval_s, "scrub_interval_s"),
         security=security,
         alarms=alarms,
         tls=tls,

@@ -193,7 +193,7 @@ class DurableStateMachine(ABC):
     """An optional base class for a state machine on disk, whose own files serve as its snapshot.
 
     A snapshot is then a point: a call of `make_durable`, and a small file. `snapshot` is called only
-    for a node that needs the state, for a backup, and on a single voter. It may be called in any
+    for a node that needs the state, for a backup, and with one or two voters. It may be called in any
     thread, but never during `apply`; `apply` may then be called in another thread too.
 
     The log is purged up to a point, so a node whose `applied` is older at its start refuses to run,

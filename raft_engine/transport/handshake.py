@@ -74,14 +74,18 @@ class ForwardHello(msgspec.Struct, frozen=True, tag="forward"):
     cluster_id: str
 
 
-class StatusHello(msgspec.Struct, frozen=True, tag="status"):
-    """A member wants to know the status of the acceptor: transport/member_status.py."""
+class StatusHello(msgspec.Struct, frozen=True, tag="status", omit_defaults=True):
+    """A member wants to know the status of the acceptor: transport/member_status.py.
+
+    With `digest_at` it asks for the digest at that index instead: server/scrub.py.
+    """
 
     version: int
     cluster: str
     cluster_id: str
     node_id: NodeId
     incarnation: Incarnation
+    digest_at: int | None = None
 
 
 class Welcome(msgspec.Struct, frozen=True, tag="welcome"):

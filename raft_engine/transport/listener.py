@@ -316,11 +316,11 @@ class Listener:
             self._reply_and_end(connection, Refused(refusal))
             return
         connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
-        self._work(self._tell_status(connection, self._status))
+        self._work(self._tell_status(connection, self._status, hello.digest_at))
 
-    async def _tell_status(self, connection: Connection, status: StatusSource) -> None:
+    async def _tell_status(self, connection: Connection, status: StatusSource, digest_at: int | None) -> None:
         try:
-            reply = encode_handshake(StatusReply(msgspec.Raw(await status())), STATUS_BYTES_MAX)
+            reply = encode_handshake(StatusReply(msgspec.Raw(await status(digest_at))), STATUS_BYTES_MAX)
         except Exception as error:  # noqa: BLE001 (whatever the source raises, the asker gets an answer)
             self._log.warn("sending the status to a member failed", repr(error), error=error)
             reply = encode_handshake(Refused(f"the request failed: {error}"))

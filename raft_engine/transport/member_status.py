@@ -18,8 +18,8 @@ from raft_engine.transport.handshake import Identity, Refused, StatusHello, Stat
 from raft_engine.types.ids import NodeId
 
 STATUS_BYTES_MAX: Final = 1024 * 1024
-StatusSource = Callable[[], Awaitable[bytes]]
-"""Returns the status of this node, as JSON."""
+StatusSource = Callable[[int | None], Awaitable[bytes]]
+"""Returns the status of this node as JSON or, given an index, its digest at that entry."""
 
 
 def why_status_refused(hello: StatusHello, identity: Identity) -> str:

@@ -11,6 +11,7 @@ from raft_engine.errors import StorageFailed
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, pack_blocks
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.digests import AWAITED_MAX, MARK_DATA, MARKS_MAX, Digests
+from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import LogId
@@ -172,7 +173,7 @@ def walks():
 
 @pytest.fixture
 def digests():
-    made = Digests()
+    made = Digests(KnownDamage())
     yield made
     made.close()
 
@@ -192,8 +193,8 @@ def wait_for_the_end_of(found: list[threading.Thread]) -> None:
 
 def catching_up(log: Log, walks: Walks, monkeypatch) -> list[int]:
     """Apply four marks at once, with writes between them; return their indexes."""
-    take_view = log.store._view
-    monkeypatch.setattr(log.store, "_view", lambda last_applied: WatchedView(take_view(last_applied), walks))
+    take_view = log.store._view_for_digest
+    monkeypatch.setattr(log.store, "_view_for_digest", lambda last_applied: WatchedView(take_view(last_applied), walks))
     entries = [entry(index, encode_put(b"%06d" % index, b"v")) for index in range(1, KEYS + 1)]
     last = len(entries)
     for index in range(last + 1, last + 9, 2):
@@ -259,7 +260,7 @@ def test_so_many_are_remembered_that_were_asked_for_before_they_were_applied(wal
 
 
 def test_an_older_mark_that_is_not_requested_in_time_is_dropped_and_the_newest_is_not(walks, threads):
-    digests = Digests(unasked_s=0)
+    digests = Digests(KnownDamage(), unasked_s=0)
     first = WatchedView(TwoBlocks(1), walks)
     released = weakref.ref(first)
     digests.mark(first)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 import sqlite3
@@ -18,7 +17,6 @@ from raft_engine.kv.commands import BadCommand, Put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.file_transfer import check_database
 from raft_engine.kv.inspection import opened_view
-from raft_engine.server.scrub import STAMP_NAME, damage_alarms, keep_scrubbing
 from raft_engine.storage.files import Files
 from raft_engine.types.log_id import LogId
 from tests.kv.entries import Log, digest
@@ -243,26 +241,12 @@ def test_the_database_of_every_release_may_be_sent(path):
         assert check_database(path, view.last_applied, print)
 
 
-async def test_the_scrub_finds_damage_that_nobody_reads(stores, tmp_path):
+def test_every_digest_reads_the_file_and_damage_ends_transfers(stores, tmp_path):
     log = stores("sm")
     fill(log, b"a")
     digest(log.store)
     alter_a_value(tmp_path / "sm" / "state-1.db")
-    scrubbing = asyncio.create_task(keep_scrubbing(log.store, tmp_path / "sm", 0.02))
-    await asyncio.to_thread(until, lambda: log.store.damage)
-    scrubbing.cancel()
-    [alarm] = damage_alarms(log.store, 2)
-    assert (alarm.code, "key0321" in alarm.detail, "raftctl rejoin-node 2" in alarm.hint) == ("state_damaged", True, True)
+    with pytest.raises(Damaged, match="key0321"):
+        digest(log.store)
     with pytest.raises(Damaged, match="rejoin-node"):
         log.store.hold_file()
-
-
-async def test_a_restart_does_not_postpone_the_scrub(stores, tmp_path, monkeypatch):
-    monkeypatch.setattr("raft_engine.server.scrub.AFTER_START_S", 0.0)
-    log, stamp = stores("sm"), tmp_path / "sm" / STAMP_NAME
-    stamp.touch()
-    os.utime(stamp, (0, 0))
-    scrubbing = asyncio.create_task(keep_scrubbing(log.store, tmp_path / "sm", 86400))
-    await asyncio.to_thread(until, lambda: stamp.stat().st_mtime > 0)
-    scrubbing.cancel()
-    assert damage_alarms(log.store, 2) == ()

@@ -60,9 +60,8 @@ def test_a_free_page_that_is_in_use_is_found_by_every_check(path):
     alter(path, (trunk - 1) * 4096 + 8, (2).to_bytes(4))
     assert "structure" in describe_state_machine(path.parent)[1][0]["message"]
     with closing(DiskStore(path.parent)) as store:
-        digest(store)
         with pytest.raises(Damaged, match="structure"):
-            store.scrub().value.result()
+            digest(store)
         assert "structure" in store.damage
     with pytest.raises(Damaged, match="structure"):
         check_database(path, store.last_applied, print)

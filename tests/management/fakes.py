@@ -233,6 +233,8 @@ class FakeNode:
     cluster_id = "c" * 32
     has_store = True
     application = None
+    program = "raft_engine.kv/1"
+    comparison = None
     node_id = NodeId(1)
     incarnation = INCARNATION
     boot_count = 3

@@ -199,6 +199,8 @@ async def test_status_of_a_leader_has_every_field_of_the_contract(node, client):
         "fatal": None,
         "fatal_code": None,
         "run": None,
+        "out_of_service": None,
+        "scrub": None,
         "excluded": None,
         "free_bytes": 10**9,
         "kv": {"keys": 0, "bytes": 0},
@@ -575,6 +577,7 @@ async def test_equal_stores_have_equal_digests_at_a_mark_whatever_came_after(nod
         "index": 13,
         "digest": marked,
         "algorithm": "sha256",
+        "program": "raft_engine.kv/1",
     }
     assert (await client.get("/v1/digest")).json()["digest"] != marked
 

@@ -32,7 +32,7 @@ def listening(start):
 async def test_a_member_gets_the_status_as_it_is(listening, size):
     reply = json.dumps({"state": "follower", "more": "x" * size}).encode()
 
-    async def status() -> bytes:
+    async def status(_digest_at) -> bytes:
         return reply
 
     assert reply == await member_status(await listening(status), HELLO, 30)
@@ -42,7 +42,7 @@ async def test_a_member_gets_the_status_as_it_is(listening, size):
     "hello", [StatusHello(1, CLUSTER, "d" * 32, *peer(1)), StatusHello(1, "other", CLUSTER_ID, *peer(1))]
 )
 async def test_another_cluster_gets_no_status(listening, hello):
-    async def status() -> bytes:
+    async def status(_digest_at) -> bytes:
         raise AssertionError
 
     with pytest.raises(TransportError, match="belongs to another cluster"):
@@ -55,7 +55,7 @@ async def test_a_node_without_a_status_refuses(listening):
 
 
 async def test_a_status_that_cannot_be_sent_is_a_refusal(listening):
-    async def status() -> bytes:
+    async def status(_digest_at) -> bytes:
         return b'"%b"' % (b"x" * STATUS_BYTES_MAX)
 
     with pytest.raises(TransportError, match="the request failed: a handshake message of"):

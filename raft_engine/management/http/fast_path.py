@@ -46,7 +46,7 @@ from raft_engine.management.request_response import (
 )
 from raft_engine.management.routes.kv_replies import check_has_data, found_reply, unreadable, write_timed_out, written_reply
 from raft_engine.management.routes.kv_table import ITEM, OCTETS
-from raft_engine.management.store_reads import fetch
+from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, fetch
 from raft_engine.types.ids import Ticket
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
@@ -253,6 +253,7 @@ class FastPath:
         try:
             found = store.get(key)
             if found is None:
+                check_absence_is_proved(store)
                 return self.whole("GET", found_reply(None, None))
             value, revision = found
             if not is_next and len(value) > QUEUED_VALUE_BYTES_MAX:
@@ -339,7 +340,10 @@ class Slot:
             if value is not None:
                 data = encode_plain_put(request.key, value)
                 ticket = raft._write_unchecked(data, self.written)  # noqa: SLF001 (not for applications)
-                self.ticket = raft.submit_write(data, self.written) if ticket is None else ticket
+                if ticket is None:
+                    check_can_apply(raft, context.node.store, data)
+                    ticket = raft.submit_write(data, self.written)
+                self.ticket = ticket
             elif request.consistency == _STALE:
                 context.raft()  # a failed engine must not serve reads
                 check_has_data(context.node)

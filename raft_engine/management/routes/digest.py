@@ -56,7 +56,7 @@ async def digest(call: Call) -> Reply:
         raise ProblemError(RefusalCode.TIMED_OUT.value, "the digest is still being computed", hint="repeat the request")
     if value.cancelled():
         raise _no_digest(asked.log_id.index, "newer marks replaced it before it was computed, or the engine was stopped")
-    return json_reply(schema.DigestReply(asked.log_id.index, value.result()))
+    return json_reply(schema.DigestReply(asked.log_id.index, value.result(), program=context.node.program))
 
 
 def _no_digest(index: int, why: str) -> ProblemError:

@@ -67,7 +67,7 @@ from raft_engine.management.routes.kv_replies import (
     written_reply,
 )
 from raft_engine.management.routes.kv_table import ALLOWED, COLLECTION, ITEM, LIST_QUERY, READ_QUERY, ROLE_OF, WRITE_QUERY
-from raft_engine.management.store_reads import ask, fetch
+from raft_engine.management.store_reads import ask, check_absence_is_proved, check_can_apply, fetch
 from raft_engine.runtime.yielding import Turns
 from raft_engine.types.ids import Ticket
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
@@ -250,6 +250,7 @@ class KeyValueRoutes:
     async def _write(self, data: bytes, timeout_s: float) -> WriteOutcome:
         raft = self._context.raft()
         if self._context.node.has_store:
+            check_can_apply(raft, self._context.node.store, data)
             outcome = await _answered(raft, lambda done: raft.submit_write(data, done), timeout_s)
         else:
             outcome = await _answered(raft, lambda done: raft.submit_marker(MARK + data, done), timeout_s)
@@ -266,8 +267,12 @@ class KeyValueRoutes:
         key = _key_in_path(scope)
         wanted = read_preconditions(fields)
         await self._until_readable(read_query(scope["query_string"], READ_QUERY))
-        await fetch(self._context.node.store, key)
-        return found_reply(self._context.node.store.get(key), wanted)
+        store = self._context.node.store
+        await fetch(store, key)
+        found = store.get(key)
+        if found is None:
+            check_absence_is_proved(store)
+        return found_reply(found, wanted)
 
     async def _list(self, scope: Scope) -> Reply:
         query = read_query(scope["query_string"], LIST_QUERY)
@@ -280,6 +285,7 @@ class KeyValueRoutes:
         limit = parse_count(query["limit"], "limit", 1, most) if "limit" in query else LIST_DEFAULT
         await self._until_readable(query)
         store = self._context.node.store
+        check_absence_is_proved(store)
         if packed is not None:
             return await asyncio.to_thread(packed_page, store, packed, prefix, after, limit)
         return await ask(store, lambda: json_reply(page(*store.scan(prefix, after, limit))))

@@ -76,8 +76,8 @@ def found_reply(found: tuple[bytes, int] | None, wanted: Preconditions | None) -
 
 
 def check_has_data(node: NodeControl) -> None:
-    """Refuse reads of a node that has no data yet: even a stale read must not report that all keys
-    are missing.
+    """Refuse reads of a node that has no data yet, or is out of service: even a stale read must not
+    report that keys are missing.
 
     May raise ProblemError.
     """
@@ -85,6 +85,8 @@ def check_has_data(node: NodeControl) -> None:
     if metrics.recovery is not None:
         refusal = Refusal(RefusalCode.RECOVERING, f"the node is recovering until its log holds {metrics.recovery.until}")
         raise unreadable(refusal)
+    if metrics.out_of_service:
+        raise unreadable(Refusal(RefusalCode.RECOVERING, metrics.out_of_service, hint="ask another node"))
     if node.bootstrap_state is not BootstrapState.STARTED:
         raise unreadable(Refusal(RefusalCode.BLANK, "the node belongs to no cluster yet"))
 

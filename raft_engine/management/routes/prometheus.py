@@ -35,7 +35,9 @@ if TYPE_CHECKING:
     from raft_engine.management.context import Context
     from raft_engine.management.store_reads import Counts
     from raft_engine.transport.credentials import LoadedTls, NodeTls
+    from raft_engine.types.comparison import Comparison
     from raft_engine.types.counters import Counters
+    from raft_engine.types.metrics import RaftMetrics
 
 Sample = tuple[Mapping[str, object], float]
 
@@ -67,7 +69,7 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
     gauge("raft_term", "Current term.", metrics.term)
     gauge("raft_leader_id", "Id of the known leader; 0: none.", metrics.leader or NOBODY)
     gauge("raft_fatal", "1: the engine failed.", (node.fatal or metrics.fatal) is not None)
-    gauge("raft_recovering", "1: the node was wiped and has not caught up yet.", metrics.recovery is not None)
+    _service(metrics, node.comparison, gauge)
     for pointer in ("last_log", "committed", "applied", "snapshot", "purged"):
         gauge(f"raft_{pointer}_index", f"Index of the {pointer.replace('_', ' ')} entry.", getattr(metrics, pointer).index)
     gauge("raft_boot_count", "Starts of this data directory.", node.boot_count)
@@ -156,6 +158,25 @@ def exposition(context: Context, counts: Counts, backed_up_at: float | None) -> 
     return "\n".join(lines) + "\n"
 
 
+def _service(metrics: RaftMetrics, compared: Comparison | None, gauge: Callable[[str, str, float], None]) -> None:
+    gauge("raft_recovering", "1: the node was wiped and has not caught up yet.", metrics.recovery is not None)
+    gauge(
+        "raft_out_of_service",
+        "1: the state machine is damaged or not verified, so the node only votes.",
+        bool(metrics.out_of_service),
+    )
+    gauge(
+        "raft_scrub_timestamp_seconds",
+        "When the state was last read without an error; 0: not since the engine started.",
+        0 if compared is None else round(compared.finished_at),
+    )
+    gauge(
+        "raft_scrub_equal_voters",
+        "Other voters that had the same state then.",
+        0 if compared is None else len(compared.equal),
+    )
+
+
 def _tls(
     tls: NodeTls, loaded: LoadedTls, members: Container[NodeId], family: Callable[[str, str, str, Iterable[Sample]], None]
 ) -> None:
@@ -233,6 +254,8 @@ def _counters(counters: Counters, family: Callable[[str, str, str, Iterable[Samp
 
 _EVENTS = (
     "campaign_started",
+    "damage_ended",
+    "damage_found",
     "excluded",
     "leader_changed",
     "leader_elected",

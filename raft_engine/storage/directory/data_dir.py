@@ -58,7 +58,9 @@ CLASS_FILE: Final = "served-class"
 """In the state machine's directory: the value of --state-machine."""
 KEYS_FILE: Final = "raftctl-keys"
 """In the state machine's directory: raftctl's keys, if an application stores its own state."""
-ENGINE_FILES: Final = frozenset({CLASS_FILE, KEYS_FILE})
+SCRUB_FILE: Final = "scrubbed"
+DAMAGE_FILE: Final = "damaged"
+ENGINE_FILES: Final = frozenset({CLASS_FILE, KEYS_FILE, SCRUB_FILE, DAMAGE_FILE})
 """The files in the state machine's directory that hold none of its data."""
 FIRST_INDEX: Final = LogIndex(1)
 _KEPT_HERE: Final = (

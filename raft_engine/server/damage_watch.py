@@ -1,0 +1,187 @@
+"""The one place that knows what is wrong with a node's state machine, and tells the engine.
+
+    finding                                          source                     fitness
+    data fail their checksum or cannot be read       the store's `KnownDamage`  DAMAGED
+    the next entry needs such data                   the apply worker           HALTED
+    the state differs from that of the majority      the scrub                  UNTRUSTED
+    the directory was copied from a running node     the start of the engine    UNTRUSTED
+
+`core/damage.py` has the consequences. The findings are also kept in a file beside the state machine's
+data, so a restart does not forget them, and whatever replaces those data removes them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+import msgspec
+
+from raft_engine.errors import Damaged
+from raft_engine.kv.known_damage import KnownDamage
+from raft_engine.runtime.loop import EngineLoop
+from raft_engine.storage.directory.data_dir import DAMAGE_FILE, DataDir
+from raft_engine.storage.files import Files
+from raft_engine.types.damage import Damage, Fitness
+from raft_engine.types.metrics import Alarm
+from raft_engine.types.unreadable import UNREADABLE
+
+UNVERIFIED: Final = "its data directory was copied from a running node, and its state is not compared with the others' yet"
+NO_SOUND_NODE_HINT: Final = (
+    "no sound voter can take over: start one if there is one; otherwise wipe no node, "
+    "and save what is intact on each, as docs/disaster.md describes"
+)
+
+logger = logging.getLogger("raft_engine.node")
+
+
+class Note(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The findings that outlast a restart.
+
+    Attributes:
+        reason: What a read has found.
+        differs: How the state differs from that of other nodes.
+        is_copy: Whether the state comes from a copy of a running node, and was not compared yet.
+    """
+
+    reason: str = ""
+    differs: str = ""
+    is_copy: bool = False
+
+
+def read_note(directory: Path) -> Note:
+    """Return the findings about the state machine in `directory`. An unreadable note is a finding itself."""
+    try:
+        return msgspec.json.decode((directory / DAMAGE_FILE).read_bytes(), type=Note)
+    except (FileNotFoundError, NotADirectoryError):
+        return Note()
+    except (OSError, *UNREADABLE) as error:
+        return Note(reason=f"the note of earlier damage cannot be read: {error}")
+
+
+def write_note(directory: Path, note: Note) -> None:
+    """Store the findings durably, or remove the file if there are none.
+
+    Raises:
+        OSError: The disk failed.
+    """
+    if note == Note():
+        (directory / DAMAGE_FILE).unlink(missing_ok=True)
+        return
+    directory.mkdir(mode=0o700, exist_ok=True)
+    Files().replace(directory / DAMAGE_FILE, msgspec.json.encode(note))
+
+
+class DamageWatch:
+    """The findings about the state machine of one running engine. Used on the engine's event loop.
+
+    Args:
+        known: The store's record of the reads that failed.
+        is_copy: Whether the data directory was copied from a running node.
+
+    Attributes:
+        note: The current findings.
+        is_halted: Whether the state machine applies no more entries.
+    """
+
+    def __init__(self, engine: EngineLoop, known: KnownDamage, data_dir: DataDir, *, is_copy: bool) -> None:
+        self._engine = engine
+        self._known = known
+        self._directory = data_dir.state_machine_path
+        self._snapshots = data_dir.snapshots
+        self._loop = asyncio.get_running_loop()
+        self.is_halted = False
+        self._stored = read_note(self._directory)
+        self.note = msgspec.structs.replace(self._stored, is_copy=is_copy or self._stored.is_copy)
+        if self.note.reason:
+            known.record(self.note.reason)
+        known.watch(self._update_soon)
+        engine.apply_worker.damage_listener = self
+        self._update()
+
+    @property
+    def damage(self) -> Damage | None:
+        """The worst finding, or None if the state machine is sound."""
+        note = self.note
+        if note.differs:
+            return Damage(Fitness.UNTRUSTED, note.differs)
+        why = f"its state machine is damaged: {note.reason}" if note.reason else UNVERIFIED
+        if note.is_copy:
+            return Damage(Fitness.UNTRUSTED, why)
+        if self.is_halted:
+            return Damage(Fitness.HALTED, f"{why}; it applies no more entries")
+        return Damage(Fitness.DAMAGED, why) if note.reason else None
+
+    def alarms(self) -> tuple[Alarm, ...]:
+        """Return the alarm `state_damaged`, with the repair that works in this cluster."""
+        damage = self.damage
+        if damage is None or damage.why == UNVERIFIED:
+            return ()
+        seen = self._engine.watch.current()
+        node_id, membership = seen.me.node_id, seen.membership.membership
+        rejoin = f"rebuild this node from the others: raftctl rejoin-node {node_id}"
+        rebuild = (
+            f"stop this node, move {quote(str(self._directory))} away and start it: its snapshot and log have every write"
+        )
+        is_last = not seen.out_of_service
+        if not is_last and (membership.allows_rejoin or node_id not in membership.voter_ids()):
+            hint = rejoin
+        elif (newest := self._snapshots.newest()) is None or not newest.is_point:
+            hint = rebuild
+        else:
+            hint = NO_SOUND_NODE_HINT
+        service = "serves only what it can verify" if is_last else "is out of service"
+        return (Alarm("state_damaged", f"node {node_id} {service}: {damage.why}", hint, node_id),)
+
+    # -- findings ----------------------------------------------------------------------------------
+
+    def blame(self, differs: str) -> None:
+        """Record that the state differs from that of the other nodes."""
+        self._update(differs=differs, is_copy=False)
+
+    def acquit(self, findings: int, *, equals_majority: bool) -> None:
+        """End the findings that a complete read, and its comparison, have disproved.
+
+        Args:
+            findings: The store's count of findings when that read began.
+            equals_majority: Whether a majority of the voters has the same state.
+        """
+        if not self.is_halted:
+            self._known.clear(findings)
+        self._update(is_copy=False, differs="" if equals_majority else self.note.differs)
+
+    def may_halt(self, error: Damaged) -> bool:
+        """Record that no more entries can be applied. Return whether the engine should go on voting."""
+        self._known.record_error(error)
+        seen = self._engine.watch.current()
+        self.is_halted = seen.membership.membership.voters() != {seen.me}
+        self._update_soon()
+        return self.is_halted
+
+    def state_replaced(self) -> None:
+        """Forget all findings, because a leader's snapshot has replaced the state."""
+        self.is_halted = False
+        self._known.clear()
+        self._update(differs="", is_copy=False)
+
+    def _update_soon(self) -> None:
+        with suppress(RuntimeError):  # the event loop is closed
+            self._loop.call_soon_threadsafe(self._update)
+
+    def _update(self, **changes: object) -> None:
+        """Tell the engine, then store the note. That blocks, but is rare, and must precede a restart."""
+        if self._engine.is_over:
+            return
+        self.note = msgspec.structs.replace(self.note, reason=self._known.reason, **changes)
+        self._engine.set_damage(self.damage)
+        if self.note != self._stored:
+            try:
+                write_note(self._directory, self.note)
+            except OSError as error:
+                logger.warning("what is known of damage cannot be stored in %s: %s", self._directory, error)
+            else:
+                self._stored = self.note

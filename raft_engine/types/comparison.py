@@ -1,0 +1,83 @@
+"""What nodes tell each other about their states, and the result of comparing them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+
+import msgspec
+
+from raft_engine.types.ids import NodeId
+
+
+class DigestAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A node's answer to the question for its digest after one entry.
+
+    Attributes:
+        program: The name and version of its state machine. It is empty if the node runs an earlier
+            release, or takes part in no comparison.
+        digest: The digest, or "" if the node has none.
+        is_coming: Whether the node is still reading, or has not applied the entry yet.
+        has_passed: Whether the node has applied later entries, and so cannot read that state.
+    """
+
+    program: str = ""
+    digest: str = ""
+    is_coming: bool = False
+    has_passed: bool = False
+
+
+class Comparison(msgspec.Struct, frozen=True):
+    """How the state of one node compares with the states of the other voters.
+
+    Attributes:
+        finished_at: When it was compared, in seconds since 1970.
+        index: The entry after which the states were read.
+        equal: The voters with the same state.
+        differing: The voters with another state.
+        not_comparable: The voters that run another program.
+        missing: The voters that gave no digest.
+        has_majority: Whether more than half of all voters have one state.
+        is_in_majority: Whether this node has that state.
+    """
+
+    finished_at: float
+    index: int
+    equal: tuple[NodeId, ...]
+    differing: tuple[NodeId, ...]
+    not_comparable: tuple[NodeId, ...]
+    missing: tuple[NodeId, ...]
+    has_majority: bool
+    is_in_majority: bool
+
+    @property
+    def difference(self) -> str:
+        """The finding as a clause, if there are differing voters."""
+        nodes = ", ".join(map(str, self.differing))
+        return f"its state after entry {self.index} differs from that of node{'s' * (len(self.differing) > 1)} {nodes}"
+
+
+def compare(
+    index: int,
+    me: NodeId,
+    own: DigestAnswer,
+    answers: Mapping[NodeId, DigestAnswer | None],
+    voters: Collection[NodeId],
+    now: float,
+) -> Comparison:
+    """Compare the digest of the node `me` with the answers of the other voters, in which None means no answer."""
+    others = {node: answers.get(node) for node in sorted(voters) if node != me}
+    foreign = tuple(node for node, answer in others.items() if answer is not None and answer.program != own.program)
+    digests = {node: answer.digest for node, answer in others.items() if answer and answer.digest and node not in foreign}
+    counts = Counter([*digests.values(), *([own.digest] if me in voters else [])])
+    agreed = [digest for digest, count in counts.items() if 2 * count > len(voters)]
+    return Comparison(
+        finished_at=now,
+        index=index,
+        equal=tuple(node for node, digest in digests.items() if digest == own.digest),
+        differing=tuple(node for node, digest in digests.items() if digest != own.digest),
+        not_comparable=foreign,
+        missing=tuple(node for node in others if node not in digests and node not in foreign),
+        has_majority=bool(agreed),
+        is_in_majority=own.digest in agreed,
+    )

@@ -1,0 +1,246 @@
+"""Whole nodes with the key-value store, one of which is damaged: server/damage_watch.py and server/scrub.py."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+
+import httpx
+import pytest
+
+from raft_engine.kv.digests import MARK_DATA
+from raft_engine.node_config import load_node_config
+from raft_engine.server.key_value_host import KeyValueHost
+from raft_engine.server.node import Node
+from tests.kv.database_files import execute
+from tests.polling import until
+from tests.ports import free_ports
+
+ALTER = "UPDATE items SET value = ? WHERE key = ?"
+
+
+class Cluster:
+    def __init__(self, path, size, scrub_interval_s):
+        ports = [f"127.0.0.1:{port}" for port in free_ports(2 * size)]
+        self.path, self.nodes = path, {}
+        self.addresses = {number: (ports[2 * number - 2], ports[2 * number - 1]) for number in range(1, size + 1)}
+        self.http = httpx.AsyncClient(verify=False, trust_env=False, timeout=30)
+        members = ", ".join(
+            f'{number} = {{ raft = "{raft}", management = "http://{url}" }}'
+            for number, (raft, url) in self.addresses.items()
+        )
+        for number, (raft, management) in self.addresses.items():
+            (path / f"{number}.toml").write_text(
+                f'cluster = "demo"\nnode_id = {number}\ndata_dir = "n{number}"\n[bootstrap]\nmembers = {{ {members} }}\n'
+                f'[listen]\nraft = "{raft}"\nmanagement = "{management}"\n[storage]\nscrub_interval_s = {scrub_interval_s}\n'
+                "[raft]\nelection_timeout_min_ms = 500\nelection_timeout_max_ms = 900\nreconnect_backoff_max_ms = 50\n"
+            )
+
+    async def start(self, *numbers):
+        for number in numbers or self.addresses:
+            self.nodes[number] = await Node.open(load_node_config(self.path / f"{number}.toml"), KeyValueHost())
+
+    async def stop(self, *numbers):
+        for number in numbers or [*self.nodes]:
+            await self.nodes.pop(number).close()
+
+    def leader(self):
+        return next((number for number, node in self.nodes.items() if node.raft and node.raft.is_leader), None)
+
+    def follower(self):
+        return min(self.nodes.keys() - {self.leader()})
+
+    def alarms(self, number):
+        return {alarm.code: alarm for alarm in self.nodes[number].alarms}
+
+    async def ask(self, method, number, path, **options):
+        return await self.http.request(method, f"http://{self.addresses[number][1]}{path}", **options)
+
+    async def put(self, key, value, **headers):
+        await until(self.leader)
+        reply = await self.ask("PUT", self.leader(), f"/v1/kv/{key}", content=value, headers=headers)
+        reply.raise_for_status()
+        await self.settle()
+
+    async def settle(self):
+        await until(lambda: self.leader() and len({node.raft.metrics().last_log for node in self.nodes.values()}) == 1)
+        last = self.nodes[self.leader()].raft.metrics().last_log
+        await until(
+            lambda: all(node.store.last_applied >= last or node.scrub.damage.is_halted for node in self.nodes.values())
+        )
+
+    def database(self, number):
+        return self.path / f"n{number}" / "sm" / "state-1.db"
+
+    def alter(self, number, key, value=b"wrong"):
+        self.nodes[number].store.flush()
+        execute(self.database(number), ALTER, value, key)
+
+    def make_differ(self, number):
+        """Change a key as a bug would, so that every checksum is right."""
+        store = self.nodes[number].store
+        with store._gate:
+            store._change({b"a": (b"old", 2)})
+
+    async def compare(self):
+        await self.nodes[self.leader()].raft.barrier(marker=MARK_DATA)
+
+
+@pytest.fixture
+async def started(tmp_path, monkeypatch):
+    monkeypatch.setattr("raft_engine.server.scrub.IDLE_S", 0.05)
+    made = []
+
+    async def start(size=3, scrub_interval_s=86400):
+        made.append(Cluster(tmp_path, size, scrub_interval_s))
+        cluster = made[0]
+        await cluster.start()
+        await until(
+            lambda: all(node.cluster_id and node.raft and node.raft.current_leader for node in cluster.nodes.values())
+        )
+        await cluster.put("a", b"1")
+        await cluster.put("b", b"2")
+        return cluster
+
+    yield start
+    for cluster in made:
+        await cluster.stop()
+        await cluster.http.aclose()
+
+
+async def test_a_leader_that_meets_damage_leaves_service_until_a_scrub_is_clean(started):
+    cluster = await started()
+    bad = cluster.leader()
+    cluster.alter(bad, b"a")
+    assert (await cluster.ask("GET", bad, "/v1/kv/b")).content == b"2"  # it is in the read cache from now on
+    assert (await cluster.ask("GET", bad, "/v1/kv/a")).status_code == 500
+    await until(lambda: cluster.leader() not in {None, bad})
+    assert f"raftctl rejoin-node {bad}" in cluster.alarms(bad)["state_damaged"].hint
+    for path in ("/readyz", "/v1/kv/b", "/v1/kv/b?consistency=stale", "/v1/kv/b?timeout=5s", "/v1/kv?consistency=stale"):
+        reply = await cluster.ask("GET", bad, path)
+        assert (reply.status_code, "out of service" in reply.json()["detail"]) == (503, True), path
+    assert "raft_out_of_service 1" in (await cluster.ask("GET", bad, "/metrics")).text
+
+    await cluster.stop(bad)
+    await cluster.start(bad)
+    assert "state_damaged" in cluster.alarms(bad)
+    assert (await cluster.ask("GET", bad, "/v1/kv/b?consistency=stale")).status_code == 503
+
+    await cluster.put("a", b"new")
+    await cluster.compare()
+    await until(lambda: not cluster.alarms(bad))
+    assert (await cluster.ask("GET", bad, "/v1/kv/a")).content == b"new"
+    assert not (cluster.path / f"n{bad}/sm/damaged").exists()
+
+
+async def test_a_node_that_cannot_decide_a_condition_goes_on_voting(started):
+    cluster = await started()
+    bad = cluster.follower()
+    revision = (await cluster.ask("GET", cluster.leader(), "/v1/kv/a")).headers["etag"]
+    cluster.alter(bad, b"a")
+    await cluster.put("a", b"new", **{"If-Match": revision})
+    await until(lambda: "applies no more entries" in cluster.nodes[bad].raft.metrics().out_of_service)
+    await cluster.stop(cluster.leader())
+    await until(lambda: cluster.leader() not in {None, bad})
+    await cluster.put("c", b"3")
+
+
+async def test_a_single_voter_serves_what_it_can_verify_and_is_rebuilt_as_advised(started):
+    cluster = await started(1)
+    cluster.alter(1, b"a")
+    assert (await cluster.ask("GET", 1, "/v1/kv/a")).status_code == 500
+    assert (await cluster.ask("PUT", 1, "/v1/kv/a", content=b"x", headers={"If-None-Match": "*"})).status_code == 500
+    await cluster.put("c", b"3")
+    assert [(await cluster.ask("GET", 1, path)).status_code for path in ("/v1/kv/b", "/readyz")] == [200, 200]
+    assert f"move {cluster.database(1).parent} away" in cluster.alarms(1)["state_damaged"].hint
+    cluster.nodes[1].store.verifies_absence = False
+    for path in ("/v1/kv/none", "/v1/kv/none?timeout=5s", "/v1/kv"):
+        assert "which keys are absent" in (await cluster.ask("GET", 1, path)).json()["detail"]
+    assert (await cluster.ask("PUT", 1, "/v1/kv/none", content=b"x", headers={"If-None-Match": "*"})).status_code == 500
+
+    await cluster.stop()
+    cluster.database(1).parent.rename(cluster.path / "away")
+    await cluster.start()
+    await cluster.settle()
+    assert [(await cluster.ask("GET", 1, f"/v1/kv/{key}")).content for key in "abc"] == [b"1", b"2", b"3"]
+    assert cluster.alarms(1) == {}
+
+
+async def test_an_idle_cluster_finds_the_node_that_differs_without_writing(started):
+    cluster = await started(scrub_interval_s=1)
+    await until(lambda: all(node.comparison and len(node.comparison.equal) == 2 for node in cluster.nodes.values()))
+    await cluster.settle()
+    bad, last = cluster.follower(), cluster.nodes[1].raft.metrics().last_log
+    cluster.make_differ(bad)
+    await until(lambda: cluster.alarms(bad))
+    assert "differs from that of nodes" in cluster.alarms(bad)["state_damaged"].detail
+    assert [number for number in cluster.nodes if cluster.alarms(number)] == [bad]
+    assert cluster.nodes[1].raft.metrics().last_log == last
+    assert (await cluster.ask("GET", bad, "/v1/status")).json()["scrub"]["differing"] == sorted({1, 2, 3} - {bad})
+    with pytest.raises(Exception, match="out of service"):
+        await cluster.nodes[bad].raft.backup(stale=True)
+
+
+async def test_a_busy_cluster_is_compared_at_a_mark(started):
+    cluster = await started(scrub_interval_s=1)
+    bad = cluster.follower()
+    cluster.make_differ(bad)
+    async with asyncio.timeout(60):
+        while not cluster.alarms(bad):
+            await cluster.ask("PUT", cluster.leader() or bad, "/v1/kv/busy", content=b"x")
+    assert [number for number in cluster.nodes if cluster.alarms(number)] == [bad]
+
+
+async def test_two_voters_that_differ_blame_nobody(started):
+    cluster = await started(2)
+    cluster.make_differ(1)
+    await cluster.compare()
+    await until(lambda: cluster.alarms(1) and cluster.alarms(2))
+    assert [[*cluster.alarms(number)] for number in (1, 2)] == [["state_differs"]] * 2
+    assert (await cluster.ask("GET", 1, "/v1/kv/b")).status_code == 200
+    await cluster.put("a", b"new")
+    await cluster.compare()
+    await until(lambda: not (cluster.alarms(1) or cluster.alarms(2)))
+
+
+@pytest.mark.parametrize(("size", "is_torn", "serves"), [(3, False, True), (3, True, False), (1, True, True)])
+async def test_the_copy_of_a_running_node_is_compared_or_rebuilt_before_it_serves(
+    started, monkeypatch, size, is_torn, serves
+):
+    monkeypatch.setattr("raft_engine.lifecycle.copied_directory.ALONE_S", 0.05)
+    cluster = await started(size)
+    moved = cluster.follower() if size > 1 else 1
+    await cluster.nodes[moved].raft.trigger.snapshot()
+    if is_torn:
+        cluster.make_differ(moved)
+    await cluster.put("c", b"3")
+    cluster.nodes[moved].store.flush()
+    directory = cluster.path / f"n{moved}"
+    shutil.copytree(directory, cluster.path / "copy")
+    await cluster.stop(moved)
+    directory.rename(cluster.path / "original")
+    (cluster.path / "copy").rename(directory)
+    await cluster.start(moved)
+    assert "copied from a running node" in cluster.nodes[moved].raft.metrics().out_of_service
+    async with asyncio.timeout(60):
+        while "state_damaged" not in cluster.alarms(moved):
+            reply = await cluster.ask("GET", moved, "/v1/kv/a?consistency=stale")
+            if reply.status_code == 200:
+                break
+            await asyncio.sleep(0.02)
+    assert (reply.status_code, "state_damaged" in cluster.alarms(moved)) == ((200, False) if serves else (503, True))
+    assert not serves or (await cluster.ask("GET", moved, "/v1/kv/a")).content == b"1"
+
+
+async def test_a_restart_does_not_postpone_the_scrub(started, monkeypatch):
+    cluster = await started(1)
+    await cluster.compare()
+    await until(lambda: cluster.nodes[1].comparison)
+    await cluster.stop()
+    stamp = cluster.database(1).with_name("scrubbed")
+    stamp.write_text("100000\n")
+    os.utime(stamp, (0, 0))
+    monkeypatch.setattr("raft_engine.server.scrub.PAUSE_MIN_S", 0.01)
+    await cluster.start()
+    await until(lambda: cluster.nodes[1].comparison)

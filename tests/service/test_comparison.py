@@ -1,0 +1,86 @@
+"""The nodes of an application compare their states: server/scrub.py and service/program.py."""
+
+from __future__ import annotations
+
+import importlib
+import random
+
+import pytest
+
+from raft_engine import ConfigError, Refused
+from raft_engine.api.exactly_once import ExactlyOnce
+from raft_engine.recipes import Replicated, command
+from raft_engine.service.program import program_of
+from tests.polling import until
+from tests.service.services import Counter, Services
+
+
+class Lottery(Replicated):
+    ticket: float = 0.0
+
+    @command
+    def draw(self) -> None:
+        self.ticket = random.random()
+
+
+class NewCounter(Counter):
+    def snapshot(self):
+        return iter([b"+%d" % self.value])
+
+
+def node_of(raft):
+    return raft._close.__self__.node
+
+
+def alarms(services):
+    found = {number: [one.code for one in node_of(raft).alarms] for number, raft in services.rafts.items()}
+    return {number: codes for number, codes in found.items() if codes}
+
+
+async def test_a_class_that_calls_random_raises_an_alarm_and_nobody_is_blamed(started):
+    services = await started(machine=Lottery, scrub_interval_s=1)
+    await services.rafts[1].state_machine.draw()
+    await until(lambda: alarms(services) == {number: ["state_differs"] for number in (1, 2, 3)})
+    await services.rafts[1].state_machine.draw()
+
+
+async def test_a_node_that_differs_from_the_majority_answers_no_call(started):
+    services = await started(scrub_interval_s=1)
+    bad = await services.leader()
+    await bad.client_write(b"1")
+    bad.state_machine.value += 100
+    await until(
+        lambda: alarms(services) == {bad.node_id: ["state_damaged"]} and bad.current_leader not in {None, bad.node_id}
+    )
+    with pytest.raises(Refused, match="out of service"):
+        await bad.read(lambda counter: counter.value)
+    with pytest.raises(Refused, match="out of service"):
+        await bad.client_write(b"1", forward=True)
+    assert (await services.rafts[bad.current_leader].client_write(b"1")).result == 2
+
+
+@pytest.mark.parametrize(
+    "options", [{"state_machine": NewCounter}, {"scrub_interval_s": 0}], ids=["version", "switched off"]
+)
+async def test_a_node_with_another_program_is_not_comparable(started, options):
+    services = await started(scrub_interval_s=1)
+    await services.stop(3)
+    await services.start(3, **({"scrub_interval_s": 1} | options))
+    services.rafts[3].state_machine.value += 100
+    await until(lambda: (found := node_of(services.rafts[1]).comparison) and found.not_comparable == (3,))
+    if "state_machine" in options:
+        await until(lambda: (found := node_of(services.rafts[3]).comparison) and found.not_comparable == (1, 2))
+    assert alarms(services) == {}
+
+
+def test_the_program_changes_with_the_source_of_the_class(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    for name, step in (("one", 1), ("same", 1), ("other", 2)):
+        (tmp_path / f"tally_{name}.py").write_text(f"class Tally:\n    step = {step}\n")
+    one, same, other = (importlib.import_module(f"tally_{name}").Tally() for name in ("one", "same", "other"))
+    assert program_of(one) == program_of(same) == program_of(ExactlyOnce(one)) != program_of(other)
+
+
+async def test_a_negative_interval_is_refused(tmp_path):
+    with pytest.raises(ConfigError, match="scrub_interval_s must be 0"):
+        await Services(tmp_path, 1).open(1, scrub_interval_s=-1)
