@@ -140,7 +140,10 @@ async def test_connections_are_freed_without_the_garbage_collector(endpoint, is_
             connection[1].transport.abort()
             while endpoint.server._server.server_state.connections:  # noqa: ASYNC110 (no event to await)
                 await asyncio.sleep(0)
-        assert [found() for found in ended[:-1]] == [None, None], "the event loop may still hold the last one"
+        assert len(ended) == 3
+        async with asyncio.timeout(60):  # the event loop holds a connection for some turns after its end
+            while any(found() is not None for found in ended[:-1]):  # noqa: ASYNC110 (no event to await)
+                await asyncio.sleep(0)
     finally:
         gc.enable()
 
