@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo test test-all test-rest test-plain quick acceptance verify fix simulate simulate-slice simulate-rejoins simulate-operator crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test compiled-wheel clean
+.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix pins simulate simulate-slice simulate-rejoins simulate-operator crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test release clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -18,7 +18,7 @@ MADE := $(VENV)/made-$(firstword $(shell echo '$(CURDIR) $(PYTHON)' | cksum))
 PROGRAMS := $(VENV)/programs-installed
 TOOLS := $(VENV)/tools-installed
 PYTHONS := $(or $(PYTHON),python3 python3.15 python3.14 python3.13 python3.12 python3.11)
-INSTALL = $(BIN)/python -m pip install --quiet --no-input --disable-pip-version-check --editable
+INSTALL = $(BIN)/python -m pip install --quiet --no-input --disable-pip-version-check
 HOURS ?= 1
 MINUTES ?= 5
 # A soak is an hour long unless MINUTES says otherwise.
@@ -63,11 +63,12 @@ $(MADE):
 	@touch $@
 
 $(PROGRAMS): $(MADE) pyproject.toml
-	$(INSTALL) .
+	$(INSTALL) --editable .
 	@touch $@
 
-$(TOOLS): $(MADE) pyproject.toml
-	$(INSTALL) '.[dev]'
+$(TOOLS): $(MADE) pyproject.toml constraints.txt
+	$(INSTALL) --constraint constraints.txt pip
+	$(INSTALL) --constraint constraints.txt --editable . --group dev --group release
 	@touch $(PROGRAMS) $@
 
 demo: $(PROGRAMS) ## Three real nodes, every trigger, a node killed, a node rejoined; then everything is taken down
@@ -85,6 +86,14 @@ test-rest: $(TOOLS) ## What test-all adds to test: every case, the campaigns, an
 
 test-plain: $(TOOLS) ## Every case of the tests that start no cluster of processes; MARKS=exhaustive for some
 	@$(IN_SANDBOX) $(TEST_PLAIN) -m "$(MARKS)"
+	@rm -rf $(SANDBOX)
+
+test-lowest: $(TOOLS) ## The demo and a slice of the tests, with each dependency at the lowest version that is allowed
+	@$(IN_SANDBOX) UV_CACHE_DIR=$(CURDIR)/$(VENV)/uv-cache sh scripts/test_slice.sh $(BIN)/python lowest
+	@rm -rf $(SANDBOX)
+
+test-python: $(TOOLS) ## The same slice with the pinned versions on another interpreter: OTHER=python3.14
+	@$(IN_SANDBOX) UV_CACHE_DIR=$(CURDIR)/$(VENV)/uv-cache sh scripts/test_slice.sh $(or $(OTHER),$(error name the interpreter: OTHER=python3.14)) pinned
 	@rm -rf $(SANDBOX)
 
 quick: $(TOOLS) ## The tests that start no cluster of processes
@@ -106,6 +115,10 @@ fix: $(TOOLS) ## Format, fix what ruff can fix, write the generated files again
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 	$(BIN)/python -m scripts.generate
+
+pins: $(TOOLS) ## Write constraints.txt again after a change of dependencies; UPGRADE=1 takes the newest versions
+	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command "make pins" \
+		$(if $(UPGRADE),--upgrade) --group dev --group release --output-file constraints.txt pyproject.toml
 
 simulate: $(TOOLS) $(NEEDED_BY_BUILD) ## Simulated clusters under faults, new seeds for HOURS=1 hours; stops at the first seed that fails
 	@$(PYTHON_OF_BUILD) -m raft_engine.testing.simulate --hours $(HOURS) --jobs 2
@@ -161,8 +174,8 @@ compiled-test: compiled-quick ## The same, then real processes: every trigger, a
 	@$(IN_SANDBOX) $(TEST_COMPILED) tests/acceptance/test_triggers.py tests/acceptance/test_crashes.py
 	@rm -rf $(SANDBOX)
 
-compiled-wheel: $(TOOLS) ## A wheel with the hot modules compiled, in dist/; needs a C compiler
-	@$(BIN)/python scripts/compile.py --wheel
+release: $(TOOLS) ## The sdist and a manylinux wheel for each Python on PATH or in WHEELS_FOR, in dist/; installs and tries each; uploads nothing
+	@$(BIN)/python scripts/release.py $(WHEELS_FOR)
 
 clean: ## Remove .venv and everything that was made here
 	rm -rf .venv .demo .bench .compiled .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist *.egg-info

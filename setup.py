@@ -8,7 +8,9 @@ Whether a wheel is compiled is decided by scripts/build_backend.py, which runs t
 from __future__ import annotations
 
 import os
+import re
 import sys
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -79,6 +81,20 @@ COMPILER_FLAGS = (
     "-fvisibility=hidden",  # modules call each other directly
     "-fno-plt",
 )
+EXTRAS = ("etcd", "test", "bench", "dev")
+"""The dependency groups that are also published as extras. Users install `etcd`; the others were released as extras."""
+
+
+def requirements(group: str) -> list[str]:
+    """Return the requirements of a dependency group of pyproject.toml, with those of the groups that it includes."""
+    listed = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["dependency-groups"][group]
+    return [each for item in listed for each in ([item] if isinstance(item, str) else requirements(item["include-group"]))]
+
+
+def description() -> str:
+    """Return the README for a package index, where links and pictures inside the repository would lead nowhere."""
+    text = re.sub(r"!\[[^]]*]\([^):]*\)", "", (ROOT / "README.md").read_text("utf-8"))
+    return re.sub(r"\[([^]]*)]\([^):]*\)", r"\1", text)
 
 
 def extensions() -> list[Extension]:
@@ -130,4 +146,10 @@ class BuildPython(build_py):
 
 
 if __name__ == "__main__":
-    setup(ext_modules=extensions(), cmdclass={"build_ext": BuildExtensions, "build_py": BuildPython})
+    setup(
+        long_description=description(),
+        long_description_content_type="text/markdown",
+        extras_require={name: requirements(name) for name in EXTRAS},
+        ext_modules=extensions(),
+        cmdclass={"build_ext": BuildExtensions, "build_py": BuildPython},
+    )

@@ -1,7 +1,7 @@
 #!/bin/sh
 # What `make test-rest` runs: the cases that `make test` leaves out, properties with all their
 # examples, the specification, and real processes and simulated clusters on the compiled build. What
-# cannot run here is left out, and the last line says so.
+# cannot run here is left out, and the last line says so; with REQUIRE_TOOLS=1 that is an error.
 #
 # Tests wait for timeouts and disks part of the time. The compiler and the campaigns only compute
 # and have no deadlines, so they run beside the tests at the lowest priority.
@@ -53,6 +53,11 @@ if command -v java >/dev/null; then
     others="${others}spec CHANGED=1 "
 else
     left_out="$left_out spec, traces (need Java)"
+fi
+
+if [ -n "$left_out" ] && [ "${REQUIRE_TOOLS:-}" = 1 ]; then
+    echo "error: REQUIRE_TOOLS=1, but these checks cannot run:$left_out" >&2
+    exit 1
 fi
 
 mkdir -p .demo

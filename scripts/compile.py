@@ -1,8 +1,7 @@
 """A copy of this clone with the hot modules compiled, in .compiled/: to run, to test and to measure
 beside the pure source.
 
-    python scripts/compile.py            bring .compiled/ up to date; builds only where the engine's source has changed
-    python scripts/compile.py --wheel    write a wheel with the compiled modules to dist/
+It builds only if the engine's source has changed.
 
 What is compiled stands in setup.py. Machine code never comes to lie beside the source itself, where
 it would hide what is edited.
@@ -28,7 +27,7 @@ MARKER = COPY / f"built{SUFFIX}.txt"
 LOG = COPY / "build.log"
 COPIED = ("raft_engine", "raftctl", "tests", "benchmarks", "completions", "deploy", "docs", "examples", "scripts", "spec")
 SOURCES = ("setup.py", "scripts/*.h", "raft_engine/**/*.py", "raft_engine/**/*.c")
-NEXT = "compiled, in .compiled/; next: make compiled-quick tests it, make compiled-wheel makes a wheel of it in dist/"
+NEXT = "compiled, in .compiled/; next: make compiled-quick tests it, make release makes wheels in dist/"
 ENVIRONMENT = {**os.environ, "RAFT_ENGINE_COMPILED": "1"}
 
 
@@ -36,15 +35,9 @@ class BuildError(Exception):
     """What went wrong, and where it is written."""
 
 
-def main(arguments: list[str]) -> int:
+def main() -> int:
     try:
-        if arguments == ["--wheel"]:
-            make_wheel()
-        elif arguments:
-            print(f"error: unknown words {' '.join(arguments)!r}; one may be given: --wheel", file=sys.stderr)
-            return 2
-        else:
-            bring_up_to_date()
+        bring_up_to_date()
     except BuildError as error:
         print(f"error: {error}\nhint: compiling needs a C compiler and Python.h (Debian: gcc, python3-dev)", file=sys.stderr)
         return 1
@@ -68,18 +61,6 @@ def bring_up_to_date() -> None:
         raise BuildError(f"the modules could not be compiled: {last_error()}; everything that was said is in {LOG}")
     MARKER.write_text(wanted, "utf-8")
     print(NEXT)
-
-
-def make_wheel() -> None:
-    """Build as pip does it for users, here with what .venv has: mypy and setuptools."""
-    shutil.rmtree(ROOT / "build", ignore_errors=True)  # modules that are gone since would go into the wheel
-    print("compiling a wheel (about a minute) …", file=sys.stderr)
-    quietly = ["--quiet", "--disable-pip-version-check", "--no-deps", "--no-build-isolation"]
-    pip = [sys.executable, "-m", "pip", "wheel", *quietly, "--wheel-dir", "dist", "."]
-    if subprocess.run(pip, cwd=ROOT, env=ENVIRONMENT, check=False).returncode != 0:
-        raise BuildError("the wheel could not be built; pip says why above")
-    newest = max((ROOT / "dist").glob("*.whl"), key=lambda wheel: wheel.stat().st_mtime)
-    print(newest.relative_to(ROOT))
 
 
 def copy_clone() -> None:
@@ -122,4 +103,4 @@ def last_error() -> str:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main())

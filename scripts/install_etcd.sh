@@ -2,7 +2,8 @@
 # install_etcd.sh [FOLDER [SUITE]]: unpacks etcd, etcdctl and etcdutl of a Debian suite into FOLDER.
 # By default that is etcd 3.5.16 of Debian 13 (trixie), in .venv/etcd-3.5, where the tests look for
 # it. Nothing is installed, root is not needed, and the system's package lists stay as they are.
-# Once it is there, nothing is done; where it cannot be had, its tests are skipped.
+# Once it is there, nothing is done; where it cannot be had, its tests are skipped,
+# or with REQUIRE_TOOLS=1 this script fails.
 set -u
 cd "$(dirname "$0")/.." || exit 1
 folder=${1:-.venv/etcd-3.5}
@@ -29,4 +30,5 @@ if download > "$work/log" 2>&1; then
 else
   tail -n 3 "$work/log" >&2
   echo "etcd of Debian $suite cannot be had here (it needs apt and a Debian mirror): it is left out" >&2
+  [ "${REQUIRE_TOOLS:-}" != 1 ]
 fi

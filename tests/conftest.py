@@ -14,6 +14,8 @@ from hypothesis import HealthCheck, settings
 
 from raft_engine.common import pacer
 
+pytest_plugins = ["tests.skips"]
+
 # A shell's background job, and so a CI that is one, is begun with Ctrl-C ignored, and its children
 # inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -11,6 +11,8 @@ import sys
 
 import pytest
 
+from tests.skips import does_not_apply
+
 PROGRAM = """
 import ctypes, sys, threading
 from raft_engine.commands.allocator import limit_arenas
@@ -35,7 +37,7 @@ all_there.wait()
 """
 
 pytestmark = pytest.mark.skipif(
-    not hasattr(ctypes.CDLL(None), "malloc_info"), reason="this C library does not tell about its arenas"
+    not hasattr(ctypes.CDLL(None), "malloc_info"), reason=does_not_apply("this C library does not tell about its arenas")
 )
 
 

@@ -17,6 +17,7 @@ from raft_engine.common.certificates import read_certificates
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials, server_context
 from tests.certificates import CLIENT, DAY, SERVER, Authority
 from tests.properties import examples
+from tests.skips import does_not_apply
 
 
 @pytest.fixture(scope="module")
@@ -58,7 +59,7 @@ def test_a_missing_file_is_named(tmp_path):
         read_credentials(tmp_path / "none.crt", None, None)
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything")
+@pytest.mark.skipif(os.geteuid() == 0, reason=does_not_apply("root may read everything"))
 def test_an_unreadable_file_is_named_with_owner_and_mode(authority):
     cert, key = authority.node(7)
     key.chmod(0)

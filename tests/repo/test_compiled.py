@@ -76,51 +76,26 @@ def test_no_machine_code_lies_beside_the_source_and_the_engine_knows_it():
 
 def test_the_copy_follows_the_clone_and_is_built_again_only_when_the_engine_changed(script: ModuleType, tmp_path: Path):
     made, copied = tmp_path / ".compiled" / "made", tmp_path / ".compiled" / "raft_engine"
-    assert [script.main([]), script.main([])] == [0, 0]
+    assert [script.main(), script.main()] == [0, 0]
     assert (made.read_text(), (copied / "one.py").read_text()) == ("x", "ONE = 1\n")
     (tmp_path / "raft_engine" / "one.py").unlink()
     (tmp_path / "raft_engine" / "two.py").write_text("TWO = 2\n")
-    assert script.main([]) == 0
+    assert script.main() == 0
     assert made.read_text() == "xx"
     assert sorted(path.name for path in copied.iterdir()) == [f"one{script.SUFFIX}", "two.py"]
 
 
 def test_each_build_ends_with_what_to_run_next_also_one_that_had_nothing_to_do(script: ModuleType, capsys):
     for _ in range(2):
-        assert script.main([]) == 0
+        assert script.main() == 0
         (line,) = capsys.readouterr().out.splitlines()
         assert "make compiled-quick" in line
 
 
 def test_a_build_that_fails_leaves_no_machine_code_and_says_why(script: ModuleType, tmp_path: Path, capsys):
-    assert script.main([]) == 0
+    assert script.main() == 0
     (tmp_path / "setup.py").write_text("import sys; sys.exit('error: no compiler')")
-    assert script.main([]) == 1
+    assert script.main() == 1
     assert "could not be compiled: error: no compiler; everything that was said is in " in capsys.readouterr().err
     assert list((tmp_path / ".compiled").glob("raft_engine/*.so")) == []
-    assert script.main([]) == 1, "a failed build is tried again"
-
-
-def test_a_wheel_has_nothing_of_an_earlier_build_and_is_named(script: ModuleType, tmp_path: Path, monkeypatch, capsys):
-    (tmp_path / "build" / "lib").mkdir(parents=True)
-    (tmp_path / "build" / "lib" / "gone.so").touch()
-    build = "from pathlib import Path; Path('dist').mkdir(); Path('dist/one.whl').touch(); assert not Path('build').exists()"
-    run = script.subprocess.run
-    monkeypatch.setattr(script.subprocess, "run", lambda _, **options: run([sys.executable, "-c", build], **options))
-    assert script.main(["--wheel"]) == 0
-    assert capsys.readouterr().out == "dist/one.whl\n"
-
-
-def test_the_error_for_a_wheel_that_cannot_be_built_says_what_is_needed(script: ModuleType, monkeypatch, capsys):
-    run = script.subprocess.run
-    monkeypatch.setattr(script.subprocess, "run", lambda _, **options: run(["false"], **options))
-    assert script.main(["--wheel"]) == 1
-    assert (
-        "error: the wheel could not be built; pip says why above\nhint: compiling needs a C compiler"
-        in capsys.readouterr().err
-    )
-
-
-def test_an_unknown_argument_is_wrong_usage(script: ModuleType, capsys):
-    assert script.main(["--weel"]) == 2
-    assert "unknown words '--weel'; one may be given: --wheel" in capsys.readouterr().err
+    assert script.main() == 1, "a failed build is tried again"

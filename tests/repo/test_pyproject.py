@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import re
+import runpy
 from pathlib import Path
 
 import pytest
 import tomli
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 import raft_engine
 import raftctl
@@ -16,9 +19,9 @@ TEXT = (ROOT / "pyproject.toml").read_text("utf-8")
 PROJECT = tomli.loads(TEXT)["project"]
 REQUIREMENTS = [
     requirement
-    for requirements in [PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()]
+    for requirements in [PROJECT["dependencies"], *tomli.loads(TEXT)["dependency-groups"].values()]
     for requirement in requirements
-    if not requirement.startswith("raftctl[")
+    if isinstance(requirement, str)
 ]
 
 
@@ -26,6 +29,16 @@ REQUIREMENTS = [
 def test_a_dependency_has_its_reason_beside_it(requirement: str):
     line = next(line for line in TEXT.splitlines() if f'"{requirement}"' in line)
     assert line.partition("#")[2].strip(), f"why {requirement}? say it in pyproject.toml, on its line"
+
+
+def test_every_tool_of_development_is_pinned_within_its_bounds():
+    lines = (ROOT / "constraints.txt").read_text("utf-8").splitlines()
+    pins = [Requirement(line) for line in lines if not line.startswith("#")]
+    group = runpy.run_path(str(ROOT / "setup.py"))["requirements"]
+    for wanted in map(Requirement, [*PROJECT["dependencies"], *group("dev"), *group("release")]):
+        versions = [next(iter(pin.specifier)).version for pin in pins if pin.name == canonicalize_name(wanted.name)]
+        assert versions, f"{wanted} is not pinned; run: make pins"
+        assert all(version in wanted.specifier for version in versions), f"{wanted} is pinned to {versions}; run: make pins"
 
 
 def test_an_ignored_style_rule_has_a_code():

@@ -30,6 +30,7 @@ from raft_engine.types.entry import Entry, EntryKind, decode_record, make_entry
 from raft_engine.types.ids import NOBODY, LogIndex, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raftctl.checks.recovery import Choice, Report, choose, read_report
+from tests.skips import does_not_apply
 
 NEW_ID = "e" * 32
 FIRST = make_entry(Term(0), NOBODY, LogIndex(1), EntryKind.MEMBERSHIP, b"")
@@ -201,7 +202,7 @@ def test_only_what_no_survivor_can_vouch_for_is_missing(seed):
         simulation = lived(seed)
         reports = left_after(simulation, seed)
         if max(one.last.index for one in reports) == 0:
-            pytest.skip("the cluster had not begun")
+            pytest.skip(does_not_apply("the cluster had not begun"))
         choice = choose(reports, dict.fromkeys(simulation.nodes.keys() - {one.node_id for one in reports}, "lost"))
         base, machine = made_anew(simulation, choice)
     last = choice.chosen.last

@@ -1,0 +1,107 @@
+"""Builds the files of a release in dist/ and tries each way to install it. It uploads nothing.
+
+    python scripts/release.py [PYTHON…]
+
+It builds the sdist, and from the sdist a compiled manylinux wheel for each Python. Without arguments
+it takes every supported Python on PATH. It then installs each wheel, the sdist and the last commit
+of this clone outside the checkout, and runs the three main commands on a local cluster.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+DIST = ROOT / "dist"
+TOOLS = Path(sys.executable).parent
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+MAIN_JOB = (
+    "dev up",
+    "kv put greeting hello",
+    "trigger elect --node 2 --force --yes --confirm dev",
+    "purge-log --upto 3 --snapshot --all --yes",
+    "rejoin-node 3 --yes --confirm dev",
+    "verify digest",
+)
+_LEFT_OUT = ("RAFT", "PYTHON", "VIRTUAL_ENV")
+"""Beginnings of the variables that would lead a program back to this clone or to a real cluster."""
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(_LEFT_OUT)} | {
+    "PATH": f"{TOOLS}{os.pathsep}{os.environ['PATH']}",  # auditwheel looks for patchelf there
+    "RAFT_ENGINE_COMPILED": "1",
+}
+
+
+def run(*command: str | Path, cwd: Path = ROOT, **variables: str) -> str:
+    """Return the output of a command. If the command fails, show its output and exit."""
+    ran = subprocess.run(
+        command, cwd=cwd, env=ENVIRONMENT | variables, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+    )
+    if ran.returncode:
+        sys.exit(f"{ran.stdout}{ran.stderr}\nerror: {shlex.join(map(str, command))} exited with {ran.returncode}")
+    return ran.stdout
+
+
+def pythons_on_path() -> list[str]:
+    """Return one working interpreter for each version that the package names in its classifiers."""
+    versions = re.findall(r"Python :: (3\.\d+)", " ".join(PROJECT["classifiers"]))
+    found = [path for version in versions if (path := shutil.which(f"python{version}"))]
+    return [path for path in found if subprocess.run([path, "-V"], capture_output=True, check=False).returncode == 0]
+
+
+def build_wheel(python: str, sdist: Path, scratch: Path) -> Path:
+    """Compile the sdist for one Python, and give the wheel the oldest manylinux tag that it satisfies."""
+    built, repaired = Path(tempfile.mkdtemp(dir=scratch)), Path(tempfile.mkdtemp(dir=scratch))
+    run("uv", "build", "--wheel", "--python", python, "--out-dir", built, sdist)
+    run("auditwheel", "repair", "--wheel-dir", repaired, *built.glob("*.whl"))
+    (wheel,) = repaired.glob("*.whl")
+    return Path(shutil.copy(wheel, DIST))
+
+
+def try_installed(source: str, python: str, scratch: Path) -> str:
+    """Install `source` into a new environment and run the main job with it. Return what `raft-engine --version` prints."""
+    home = Path(tempfile.mkdtemp(dir=scratch))
+    run("uv", "venv", "--python", python, "venv", cwd=home)
+    run("uv", "pip", "install", "--python", "venv", source, cwd=home)
+    version = run(home / "venv/bin/raft-engine", "--version", cwd=home).strip()
+    if PROJECT["version"] not in version or "compiled" not in version:
+        sys.exit(f"error: {source} is not the compiled version {PROJECT['version']}: {version}")
+    own = {"RAFTCTL_CONFIG": f"{home}/config.toml", "RAFTCTL_STATE": f"{home}/state", "RAFTCTL_DEV_DIR": f"{home}/dev"}
+    raftctl = home / "venv/bin/raftctl"
+    try:
+        for line in MAIN_JOB:
+            run(raftctl, *line.split(), cwd=home, **own)
+    finally:
+        if (home / "dev").exists():
+            run(raftctl, "dev", "down", "--purge", cwd=home, **own)
+    return version
+
+
+def main(pythons: list[str]) -> None:
+    if run("git", "status", "--porcelain"):
+        sys.exit("error: this clone has changes that are not committed\nhint: a release is built from a commit")
+    pythons = pythons or pythons_on_path() or [sys.executable]
+    shutil.rmtree(DIST, ignore_errors=True)
+    with tempfile.TemporaryDirectory(prefix="raftctl-release-") as name:
+        scratch = Path(name)
+        run("git", "clone", "--quiet", ROOT, scratch / "clone")  # so that no ignored file enters the sdist
+        run("uv", "build", "--sdist", "--out-dir", DIST, scratch / "clone")
+        (sdist,) = DIST.glob("*.tar.gz")
+        for python in pythons:
+            wheel = build_wheel(python, sdist, scratch)
+            print(f"{wheel.name}: {try_installed(str(wheel), python, scratch)}", flush=True)
+        run("twine", "check", "--strict", sdist, *DIST.glob("*.whl"))
+        for title, source in ((sdist.name, str(sdist)), ("git URL", f"git+{(scratch / 'clone').as_uri()}")):
+            print(f"{title}: {try_installed(source, pythons[0], scratch)}", flush=True)
+    print("The files in dist/ passed twine check and ran the main job. Nothing was uploaded.")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

@@ -1,0 +1,26 @@
+#!/bin/sh
+# test_slice.sh PYTHON lowest|pinned: runs the demo and the tests that depend most on libraries and on the interpreter, in an
+# environment of its own. `lowest` installs each dependency of the package at the lowest version that pyproject.toml allows.
+set -eu
+cd "$(dirname "$0")/.."
+python=$1
+versions=$2
+home=.venv/slice-$versions
+uv=.venv/bin/uv
+
+"$uv" venv --quiet --clear --python "$python" "$home"
+if [ "$versions" = lowest ]; then
+    "$uv" pip compile --quiet --python "$home" --resolution lowest-direct --no-deps --extra etcd pyproject.toml >"$home/versions.txt"
+    grep -E '^(pytest|respx|hypothesis)' constraints.txt >>"$home/versions.txt"
+else
+    cp constraints.txt "$home/versions.txt"
+fi
+"$uv" pip install --quiet --python "$home" --constraints "$home/versions.txt" --editable '.[etcd]' --group pytest
+
+"$home/bin/python" -m pytest -q -n 4 --dist worksteal -m "not exhaustive" \
+    tests/common tests/kv/test_disk_store.py tests/recipes/test_classes.py tests/service/test_sync.py tests/transport/test_tls.py \
+    tests/management/test_conformance.py tests/management/test_framing.py tests/management/test_kv_routes.py \
+    tests/raftctl/test_cert.py tests/raftctl/test_config_editing.py \
+    tests/raftctl/test_etcd_channel.py tests/raftctl/test_http.py tests/raftctl/test_rejoin.py tests/raftctl/test_tls.py \
+    tests/raftctl/test_triggers.py
+"$home/bin/python" scripts/demo.py

@@ -1,0 +1,36 @@
+"""Keeps CI from passing without a check: with REQUIRE_TOOLS=1, a skipped test fails.
+
+A test that lacks a tool or a privilege just calls `pytest.skip`. The only skips that CI accepts are
+those whose reason comes from `does_not_apply`.
+"""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+_ACCEPTED = "does not apply: "
+
+
+def does_not_apply(why: str) -> str:
+    """Return the reason for skipping a test that no installation could make run here."""
+    return _ACCEPTED + why
+
+
+def _checked(report):
+    if report.skipped and os.environ.get("REQUIRE_TOOLS") == "1" and not hasattr(report, "wasxfail"):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if not reason.startswith(_ACCEPTED):
+            report.outcome, report.longrepr = "failed", f"REQUIRE_TOOLS=1 allows no skipped test: {reason}"
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport():
+    return _checked((yield))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report():
+    return _checked((yield))
