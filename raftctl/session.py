@@ -6,7 +6,7 @@ import functools
 import os
 import re
 from collections.abc import Callable, Container, Mapping, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from raftctl import signals
 from raftctl.advice import Command
@@ -103,6 +103,14 @@ class Session:
         entry = self.settings.context if self.settings.endpoints_are_of_context else None
         context, named = (None, None) if entry is None else (self.settings.context_name, entry.cluster_id)
         return self._client(endpoints, ClusterIdentity(context, named, self.flags.confirm, self.output.note))
+
+    @property
+    def etcd(self) -> EtcdClient:
+        """The client of a cluster of etcd, for what only etcd has."""
+        client: object = self.client
+        if not isinstance(client, EtcdClient):
+            raise CtlError("not_supported", "this command is for etcd clusters")
+        return client
 
     def _fall_back_to_plaintext(self) -> None:
         settings = self.settings
@@ -262,7 +270,7 @@ class Session:
                 return node_number(typed)  # the command may wait longer for an answer
             raise
         try:
-            number = node_named(typed, cast("EtcdClient", self.client).listed_members())
+            number = node_named(typed, self.etcd.listed_members())
         except CtlError as error:  # a member that is being rebuilt is in the context alone
             nodes = self.settings.context_or_none.nodes if self.settings.context_or_none is not None else {}
             named = [node for node, entry in nodes.items() if entry.member == typed]

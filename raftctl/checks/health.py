@@ -12,6 +12,7 @@ import msgspec
 
 from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.limits import LAG_MAX, QUORUM_SILENT_MS_MAX
+from raftctl.checks.etcd.revision import went_back
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.errors import ExitCode
 from raftctl.text import by_count, human_ms, listed, node_list
@@ -63,6 +64,7 @@ def health_of(observed: Observation, *besides: Check) -> Health:
         _replication(observed),
         _recovery(observed),
         _alarms(observed),
+        *([_check("revision", False, went_back(observed))] if observed.went_back_from else []),
         *besides,
     )
     return Health(max((check.condition for check in checks), key=_ORDER.index), checks)

@@ -111,7 +111,7 @@ class Group(TyperGroup):
             super().format_help_text(ctx, formatter)
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        path, is_etcd = _path(ctx), _is_for_etcd(ctx)
+        path, is_etcd = _path(ctx), is_for_etcd(ctx)
         paths = _listed(ctx, Listed.WITH_SUMMARY, *[Listed.ON_ETCD] * is_etcd)
         width = max(map(len, paths), default=0)
         for panel in (*PANELS, None):
@@ -135,12 +135,12 @@ def _path(ctx: Any) -> str:
 
 def _listed(ctx: Any, *ways: Listed) -> dict[str, str]:
     """Return the paths, by name, of a group's commands that are listed in one of these ways."""
-    is_etcd = _is_for_etcd(ctx)
+    is_etcd = is_for_etcd(ctx)
     paths = [one for one in subcommands(_path(ctx)) if COMMANDS[one].listed in ways and (not is_etcd or works_on_etcd(one))]
     return {one.rpartition(" ")[2]: one for one in paths}
 
 
-def _is_for_etcd(ctx: Any) -> bool:
+def is_for_etcd(ctx: Any) -> bool:
     """Whether help is asked for on an etcd cluster."""
     if not isinstance(ctx.find_root().obj, Invocation):  # the documentation is for our own engine
         return False
@@ -159,7 +159,7 @@ def _is_for_etcd(ctx: Any) -> bool:
 
 def _page(ctx: Any) -> Works:
     """Return what the help says differently on etcd; nothing for our own engine."""
-    return (COMMANDS[_path(ctx)].etcd if _path(ctx) and _is_for_etcd(ctx) else None) or Works()
+    return (COMMANDS[_path(ctx)].etcd if _path(ctx) and is_for_etcd(ctx) else None) or Works()
 
 
 def _short_help(path: str, command: Any, *, is_etcd: bool) -> str:
@@ -170,7 +170,7 @@ def _short_help(path: str, command: Any, *, is_etcd: bool) -> str:
 def _write_text(ctx: Any, formatter: Any) -> bool:
     """Write the description of a command on etcd; return whether it has one of its own."""
     path, text = _path(ctx), _page(ctx).text
-    if _is_for_etcd(ctx) and not works_on_etcd(path):
+    if is_for_etcd(ctx) and not works_on_etcd(path):
         text = f"{path} does not work on etcd. Instead: {instead_on_etcd(path)!s}"
     if text:
         formatter.write_paragraph()
@@ -195,7 +195,7 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
         if record is None or (_is_common(parameter) and not _is_own_timeout(command, parameter)):
             continue
         left, text = _TYPE.sub("", record[0]), record[1]
-        if text.startswith(_ETCD_ONLY) and not _is_for_etcd(ctx):
+        if text.startswith(_ETCD_ONLY) and not is_for_etcd(ctx):
             continue
         if parameter.name in page.options:
             message = page.options[parameter.name]
@@ -231,13 +231,13 @@ def _write_section(formatter: Any, title: str, rows: Rows) -> None:
 
 def _write_footer(ctx: Any, formatter: Any) -> None:
     path = _path(ctx)
-    example = example_of(path, on_etcd=_is_for_etcd(ctx))
+    example = example_of(path, on_etcd=is_for_etcd(ctx))
     lines = [f"Example: {example}"] if example else []
     if path:
         lines.append("Common options (-c, -e, -o, --yes, --dry-run, …): raftctl help options")
     else:
         lines.append("Help: raftctl help COMMAND, options, exit-codes or cli (everything)")
-        if _is_for_etcd(ctx):
+        if is_for_etcd(ctx):
             lines.append("These are the commands for etcd. All others: raftctl --engine raft help")
     formatter.write_paragraph()
     if more := _listed(ctx, Listed.BY_NAME):

@@ -14,8 +14,9 @@ import typer
 from raftctl import signals
 from raftctl.cli import completion
 from raftctl.cli.app import root
+from raftctl.cli.help import is_for_etcd
 from raftctl.cli.other_tools import EQUIVALENTS
-from raftctl.command_table import COMMANDS
+from raftctl.command_table import COMMANDS, instead_on_etcd
 from raftctl.config.settings import Flags, OutputFormat
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
@@ -107,6 +108,10 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
             return ExitCode.USAGE
         message = f"{context.command_path}: a command is missing"
     typed = max((path for path in COMMANDS if f" {path} " in f" {' '.join(arguments)} "), key=len, default="")
+    if context is not None and typed and COMMANDS[typed].instead and is_for_etcd(context):  # no option would help
+        refusal = CtlError("not_supported", f"{typed} does not work on etcd", hint=instead_on_etcd(typed))
+        current.session.output.error(refusal)
+        return refusal.exit_code
     hint = f"see: {context.command_path if context is not None else f'raftctl {typed}'.strip()} --help"
     if context is not None and (wanted := _NO_SUCH.search(message)) is not None:
         meant = EQUIVALENTS.get(f"{context.command_path} {wanted[1]}".removeprefix("raftctl "))

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
+
+LEFTOVER_ALARM: Final = "leftover"
+"""The code for the alarm of a member that was removed."""
 
 
 class PrefixUsage(msgspec.Struct, frozen=True):
@@ -39,12 +44,25 @@ class CertificateInUse(msgspec.Struct, frozen=True):
     not_after: str = ""
 
 
+class PeerUrl(msgspec.Struct, frozen=True):
+    """The URL at which a member is registered. `is_open`: whether it accepts a connection from this machine."""
+
+    url: str
+    is_open: bool
+
+
 class Vitals(msgspec.Struct, frozen=True, kw_only=True):
     """`usage`: the largest first; `usage_error`: why it is unknown. `metrics`: by node, of the
-    members that serve them.
+    members that serve them; `metrics_error`: why one has sent none. `peer_urls`: by node, of the members
+    that answer. `own_options`: those in the static pod of this machine, if the context names it.
+    `differing`: during the alarm `corrupt`, the one member whose hash differs from those of all others.
     """
 
     usage: list[PrefixUsage] = []
     usage_error: str = ""
     metrics: dict[int, Metrics] = {}
     certificates: list[CertificateInUse] = []
+    metrics_error: str = ""
+    peer_urls: dict[int, PeerUrl] = {}
+    own_options: dict[str, str] = {}
+    differing: int | None = None

@@ -114,12 +114,14 @@ class Quorum(msgspec.Struct, frozen=True):
 class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """The replies of one poll. What follows from them for the whole cluster is computed once.
 
-    `balancers`: the endpoints that have led to more than one node.
+    `balancers`: the endpoints that have led to more than one node. `went_back_from`: a revision of etcd
+    that was seen before, and whose data the members that answer do not have; 0 if there is none.
     """
 
     nodes: tuple[NodeReport, ...]
     is_etcd: bool = False
     balancers: tuple[str, ...] = ()
+    went_back_from: int = 0
 
     @functools.cached_property
     def statuses(self) -> list[NodeStatus]:

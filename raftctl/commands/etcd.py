@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, BinaryIO, Final, cast
+from typing import Annotated, BinaryIO, Final
 
 import typer
 
@@ -10,6 +10,7 @@ from raftctl.actions.action import Plan
 from raftctl.actions.etcd import space as etcd_space
 from raftctl.actions.etcd.snapshot import save, snapshot_path, source_of, verify
 from raftctl.actions.perform import approve, perform
+from raftctl.advice import FILE, Advice, Command, Hint, N, see
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import ALL_NODES
 from raftctl.commands.options import node_option
@@ -18,19 +19,21 @@ from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
-from raftctl.text import for_shell, human_bytes, node_list, printable
+from raftctl.text import human_bytes, node_list, printable
 
 _REWRITTEN_WITHIN_S: Final = 3600.0
 _SAVED_WITHIN_S: Final = 3600.0
 
 
-def client_of(session: Session, instead: str) -> EtcdClient:
-    """Raises: CtlError: `not_supported`, the cluster is none of etcd. `instead`: what to do
-    there.
+def client_of(session: Session, instead: Hint) -> EtcdClient:
+    """Return the client of etcd. `instead` says what to do on a cluster of raft_engine.
+
+    Raises:
+        CtlError: not_supported, the cluster is one of raft_engine.
     """
     if session.settings.engine is not Engine.ETCD:
         raise CtlError("not_supported", "this command is for etcd clusters", hint=instead)
-    return cast("EtcdClient", session.client)
+    return session.etcd
 
 
 @timeout_means(_REWRITTEN_WITHIN_S)
@@ -39,7 +42,7 @@ def compact(
     upto: Annotated[int, typer.Option("--upto", min=1, metavar="REVISION", help="Oldest revision to keep.")],
 ) -> None:
     """Delete the history of etcd's keys before a revision."""
-    client = client_of(session, "raftctl purge-log deletes log entries that a snapshot covers")
+    client = client_of(session, Advice("to delete log entries that a snapshot covers", Command("purge-log", upto=N)))
     perform(session, [etcd_space.compact(client, session.observe_with_leader(), upto)])
 
 
@@ -73,7 +76,7 @@ def clear_alarms(session: Session) -> None:
 
     If the database was full, run compact and defragment first.
     """
-    client = client_of(session, "alarms end with their cause; see: raftctl doctor")
+    client = client_of(session, Advice("alarms end with their cause", see("doctor")))
     perform(session, [etcd_space.clear_alarms(client, session.observe_with_leader())])
 
 
@@ -84,7 +87,7 @@ def save_snapshot(
     node: Annotated[int | None, node_option("Member that makes it; default: a follower.")] = None,
 ) -> None:
     """Save and verify an etcd snapshot, by default from a follower."""
-    client = client_of(session, "raftctl backup save FILE")
+    client = client_of(session, Command("backup save", FILE))
     path = snapshot_path(file)
     observed = session.observe_with_leader()
     chosen = source_of(observed, node).node_id
@@ -96,14 +99,16 @@ def save_snapshot(
     text = f"saved by node {chosen}: {printable(str(path))} ({human_bytes(size)}, sha256 {sha256})"
     data = {"node": chosen, "path": str(path), "size_bytes": size, "sha256": sha256}
     session.output.show("snapshot", data, [text], names=[path])
-    session.output.note(f"to restore all members from it: raftctl backup restore {for_shell(str(path))}")
+    session.output.note(Advice("to restore all members from it", Command("backup restore", path)))
 
 
 def verify_snapshot(session: Session, stream: BinaryIO, name: str, *, record: bool) -> None:
     """Do `backup verify` for a snapshot of etcd."""
     if record:
         raise CtlError(
-            "not_supported", "a snapshot of etcd does not say when it was taken", hint="raftctl backup save records it"
+            "not_supported",
+            "a snapshot of etcd does not say when it was taken",
+            hint=Advice("to save and record one", Command("backup save", FILE)),
         )
     size, sha256 = verify(stream, name)
     text = f"{printable(name)}: a snapshot of etcd, {human_bytes(size)}, verified, sha256 {sha256}"

@@ -8,15 +8,15 @@ import mmap
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
 from raftctl.actions.backup_file import opened, require_file
 from raftctl.actions.etcd.members import parse_member
 from raftctl.actions.etcd.snapshot import has_hash, is_snapshot, verify
 from raftctl.actions.etcd.snapshot_members import members_in
+from raftctl.advice import FILE, NAME, URL, Advice, Command, see
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
 from raftctl.client.etcd.channel import PORT
-from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.messages import Member
 from raftctl.client.etcd.naming import node_named
 from raftctl.client.etcd.numbering import Numbering
@@ -45,11 +45,13 @@ def restore_etcd(
     """Restore from `file`, or without one from a survivor. `named`: the values of --member."""
     entry = session.settings.context
     if entry is None:
-        hint = "raftctl context add NAME --from-kubeadm, or raftctl context add NAME --engine etcd --endpoint URL"
+        hint = Advice(
+            Command("context add", NAME, from_kubeadm=True), "or", Command("context add", NAME, engine="etcd", endpoint=URL)
+        )
         raise CtlError("config", "restoring etcd needs a context, which keeps the numbers of its members", hint=hint)
     etcdutl = find_etcdutl(program)
     snapshot = None if file is None else _snapshot(file, etcdutl)
-    client = cast("EtcdClient", session.client)
+    client = session.etcd
     observed = client.observe(full_timeout_for=ALL_NODES)
     again = poll(_FORGETS_S, every_s=0.5)
     while snapshot is None and observed.doubt_of_lost_quorum and again():
@@ -88,7 +90,9 @@ def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
     with opened(file) as (stream, name):
         path = Path(name).absolute()
         if not is_snapshot(stream):
-            raise CtlError("damaged", f"{name} is no snapshot of etcd", hint="name a file of: raftctl snapshot save FILE")
+            raise CtlError(
+                "damaged", f"{name} is no snapshot of etcd", hint=Advice("name a file of", Command("snapshot save", FILE))
+            )
         try:
             fcntl.flock(stream, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -145,7 +149,7 @@ def _member(text: str, known: Mapping[int, Member], new_id: int) -> Member:
     """Return the member that a value of --member names. Raises: CtlError: usage, not_found_here."""
     if "=" not in text:
         if (member := known.get(node_named(text, known))) is None:
-            raise CtlError("not_found_here", f"--member {text}: there is no such member", hint="raftctl nodes")
+            raise CtlError("not_found_here", f"--member {text}: there is no such member", hint=see("nodes"))
         return member
     first, _, client_url = text.partition(",")
     name, peer_url = parse_member(first)

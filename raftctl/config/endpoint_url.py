@@ -78,6 +78,11 @@ def _as_sent(url: str) -> str:
         return url
 
 
+def is_loopback(url: str) -> bool:
+    """Return whether a URL leads each machine to itself."""
+    return re.search(r"://(?:127\.|localhost\b|\[::1\])", url) is not None
+
+
 def host_and_port(url: str) -> tuple[str, int] | None:
     """Return where `url` leads, None if it is not an http(s) URL."""
     found = _URL.fullmatch(url)

@@ -25,7 +25,8 @@ class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
 
     `nodes`: the node id at each endpoint and member's URL. `lost`: the id of the cluster that the
     context reached before, if this one began empty in its place. `peers`: the peer URLs of each voter
-    of etcd.
+    of etcd. `revision`: the highest of etcd that was seen. `went_back`: a lower one was seen since, so
+    `nodes` and `peers` are those of before.
     """
 
     id: str
@@ -33,6 +34,8 @@ class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
     nodes: dict[str, int]
     lost: str = ""
     peers: dict[int, tuple[str, ...]] = {}
+    revision: int = 0
+    went_back: bool = False
 
 
 def recall(context: str) -> KnownCluster | None:

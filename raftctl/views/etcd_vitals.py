@@ -26,7 +26,8 @@ def vitals_view(observed: Observation, vitals: Vitals, *, wide: bool) -> list[Ta
     if vitals.metrics:
         view += [Table([Column(title, right=True) for title in titles], rows), ""]
     elif observed.statuses:
-        view += ["Disks and elections were not checked: the client URLs serve no /metrics.", ""]
+        why = printable(vitals.metrics_error) or "the client URLs serve no /metrics"
+        view += [f"Disks and elections were not checked: {why}.", ""]
     if vitals.certificates:
         view += [Table([Column("CERTIFICATE"), Column("ENDS")], _certificate_rows(vitals.certificates)), ""]
     return view

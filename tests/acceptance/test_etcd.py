@@ -196,7 +196,7 @@ def test_a_full_database_takes_writes_again(tmp_path: Path):
         revision = cluster.data("status")["nodes"][0]["status"]["etcd"]["revision"]
         refused = cluster.raftctl("alarm", "clear", "--yes")
         assert (refused.returncode, "space-free" in refused.stderr) == (5, True)
-        assert f"compact --upto {revision}, " in refused.stderr
+        assert f"compact --upto {revision}\n" in refused.stderr
         cluster.done("compact", "--upto", str(revision), "--yes")
         assert "deleted already" in cluster.done("compact", "--upto", str(revision), "--yes")
         cluster.done("rolling-restart", "--dry-run", "--override", "writes-go-on")

@@ -17,7 +17,7 @@ from raftctl.checks.recovery_advice import to_restore_quorum
 from raftctl.client.etcd.metrics import metrics_of
 from raftctl.client.etcd.protobuf import blobs, decode, encode, number
 from raftctl.client.etcd.usage import usage_of
-from raftctl.cluster.etcd_vitals import CertificateInUse, Metrics, Vitals
+from raftctl.cluster.etcd_vitals import CertificateInUse, Metrics, PeerUrl, Vitals
 from raftctl.cluster.models import Address, Alarm, EtcdStatus, Membership, NodeStatus
 from raftctl.cluster.observation import NodeError, NodeReport, Observation
 from raftctl.errors import CtlError
@@ -39,7 +39,36 @@ def test_the_remedy_of_a_full_database_of_etcd_names_the_latest_revision():
     alarm = Alarm(code="nospace", detail="the quota is used up", node=1)
     fixes = {one.rule: str(one.fix) for one in diagnoses(healthy(etcd=etcd, alarms=(alarm,)))}
     assert fixes["alarms"] == fixes["space"]
-    assert fixes["alarms"].startswith("raftctl compact --upto 24985, then raftctl defragment")
+    assert fixes["alarms"].startswith("raftctl compact --upto 24985; then: raftctl defragment")
+
+
+def automatic(found):
+    return [str(command) for one in found for command in one.advice.commands if command.is_automatic]
+
+
+@pytest.mark.parametrize(("in_use", "commands"), [(40, ["raftctl defragment", "raftctl alarm clear"]), (90, [])])
+def test_a_full_database_is_freed_automatically_only_without_a_compaction(in_use, commands):
+    etcd = EtcdStatus(name="m1", revision=9, size_bytes=99, in_use_bytes=in_use, quota_bytes=100)
+    assert automatic(diagnoses(healthy(etcd=etcd, alarms=(Alarm(code="nospace", node=1),)))) == commands
+
+
+def test_the_member_that_an_alarm_blames_is_not_rebuilt_automatically():
+    assert automatic(diagnoses(healthy(alarms=(Alarm(code="corrupt", node=1),)))) == []
+
+
+@pytest.mark.parametrize(
+    ("is_open", "in_manifest", "severities"),
+    [(True, "", []), (False, "", ["info"]), (True, "https://10.0.0.1:2380", ["warn"]), (True, "http://localhost:2380", [])],
+)
+def test_a_peer_url_that_nobody_serves(is_open, in_manifest, severities):
+    own = {"name": "m1", "initial-advertise-peer-urls": in_manifest}
+    vitals = Vitals(peer_urls={1: PeerUrl("http://localhost:2380", is_open)}, own_options=own)
+    observed = healthy(etcd=EtcdStatus(name="m1"), advertised=Address("", "http://127.0.0.1:2379"))
+    assert [one.severity for one in diagnoses(observed, etcd=vitals)] == severities
+
+
+def test_a_command_that_etcd_lacks_asks_for_no_option(raftctl):
+    assert "does not work on etcd" in raftctl("--engine etcd -e http://127.0.0.1:1 purge-log", code=5).err
 
 
 def test_the_old_address_of_a_member_of_etcd_is_no_problem_of_the_cluster():
@@ -56,7 +85,7 @@ def test_the_advice_for_a_lost_quorum_leads_to_the_restore_of_a_survivor():
 
 @pytest.mark.parametrize(
     ("version", "count"),
-    [("3.4.16", 2), ("3.4.38", 0), ("3.5.5", 3), ("3.5.25", 1), ("3.5.26", 0), ("3.6.4", 1), ("3.6.5", 0)],
+    [("3.4.16", 3), ("3.4.38", 0), ("3.5.5", 4), ("3.5.17", 2), ("3.5.25", 1), ("3.5.26", 0), ("3.6.4", 1), ("3.6.5", 0)],
 )
 def test_versions_with_known_faults(version, count):
     assert [one.rule for one in diagnoses(healthy(version=version))] == ["versions"] * count

@@ -41,27 +41,48 @@ def test_a_member_that_is_away_is_tried_again_soon():
         channels.close()
 
 
-@pytest.mark.parametrize(("answer", "code"), [("request timed out", "no_leader"), ("authentication failed", "unauthorized")])
-def test_a_login_without_a_leader_is_no_wrong_password(answer, code):
+def error_of(answer, *, login=None, is_change=False):
+    """Return the error of a call to a member that ends each call with `answer(method)`."""
+
     class Member(grpc.GenericRpcHandler):
         def service(self, details):
-            text = answer if details.method.endswith("Authenticate") else "user name is empty"
             return grpc.unary_unary_rpc_method_handler(
-                lambda _, call: call.abort(grpc.StatusCode.UNKNOWN, f"etcdserver: {text}")
+                lambda _, call: call.abort(grpc.StatusCode.UNKNOWN, answer(details.method))
             )
 
     with ThreadPoolExecutor(1) as pool:
         server = grpc.server(pool, [Member()])
         url = f"http://127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
         server.start()
-        channels = Channels(tls=Tls(), login=Login("root", "plum"), deadline=Deadline(0.0), changes=UnconfirmedChanges())
+        channels = Channels(tls=Tls(), login=login, deadline=Deadline(0.0), changes=UnconfirmedChanges())
         try:
             with pytest.raises(CtlError) as failed:
-                channels.read(url, "Maintenance/Status", within_s=_LIMIT_S)
+                (channels.change if is_change else channels.read)(url, "Maintenance/Status", within_s=_LIMIT_S)
         finally:
             channels.close()
             server.stop(None).wait()
-    assert failed.value.code == code
+    return failed.value
+
+
+@pytest.mark.parametrize(("answer", "code"), [("request timed out", "no_leader"), ("authentication failed", "unauthorized")])
+def test_a_login_without_a_leader_is_no_wrong_password(answer, code):
+    def text(method):
+        return f"etcdserver: {answer if method.endswith('Authenticate') else 'user name is empty'}"
+
+    assert error_of(text, login=Login("root", "plum")).code == code
+
+
+@pytest.mark.parametrize(
+    ("answer", "code"),
+    [
+        ("write db.tmp.1: no space left on device", "outcome_unknown"),
+        ("open db.tmp.1: permission denied", "outcome_unknown"),
+        ("etcdserver: too many learner members in cluster", "refused"),
+        ("etcdserver: user name not found", "unauthorized"),
+    ],
+)
+def test_a_failure_in_the_middle_of_a_change_is_no_refusal(answer, code):
+    assert error_of(lambda _method: answer, is_change=True).code == code
 
 
 def test_status_of_a_member_that_hangs_does_not_advise_status(raftctl):

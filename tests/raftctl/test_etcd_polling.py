@@ -10,15 +10,20 @@ from raftctl.checks.advice import workable
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
 from raftctl.checks.etcd.rebuild import data_agrees
+from raftctl.checks.health import health_of
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import decode, encode, number
 from raftctl.cluster.models import Expect
+from raftctl.config.known_clusters import recall
 from raftctl.errors import CtlError
 
 MEMBERS = encode({2: [encode({1: 10 + n, 2: f"m{n}", 4: f"http://m{n}:2379", 5: int(n == 3)}) for n in (1, 2, 3)]})
+
+
+ALONE = encode({2: [encode({1: 11, 2: "m1", 4: "http://m1:2379"})]})
 
 
 class Replies:
@@ -33,12 +38,16 @@ class Replies:
         self.members = MEMBERS
         self.hash_of = None
         self.behind = {}
+        self.empty = set()
 
     def read(self, url: str, method: str, request: bytes = b"", *, within_s: float) -> bytes:
         name = url.removeprefix("http://").removesuffix(":2379")
         name = next(self.behind[name]) if name in self.behind else name
         if name not in self.applied:
             raise CtlError("unreachable", f"{url}: Connection refused")
+        if name in self.empty:
+            header = encode({1: encode({1: self.cluster, 2: 11, 3: 1})})
+            return header + (ALONE if method == "Cluster/MemberList" else encode({4: 11, 5: 4, 6: 9, 7: 4}))
         if method == "Cluster/MemberList":
             assert name != "m3", "a learner does not answer that"
             return encode({1: encode({2: 10 + int(name[1])})}) + self.members
@@ -107,6 +116,22 @@ def test_a_context_remembers_its_cluster_and_its_members(tmp_path, monkeypatch):
     (row,) = observe(replies, "m2", context="cp").nodes
     assert row.error.code == "other_cluster"
     assert str(row.error.hint).endswith("raftctl context use cp")
+
+
+def test_an_empty_first_member_with_the_old_ids_is_not_the_cluster(tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path))
+    replies = Replies({"m1": 90, "m2": 90})
+    observe(replies, "m1", context="cp")
+    replies.empty, replies.applied = {"m1"}, {"m1": 4}
+    for _ in range(2):
+        seen = observe(replies, "m1", context="cp")
+        assert (health_of(seen).condition, sorted(recall("cp").peers)) == ("degraded", [1, 2])
+    assert [one.severity for one in examine(DoctorInput(before=seen, now=seen)).found if one.rule == "revision"] == ["bad"]
+
+    replies.applied["m2"] = 90
+    seen = observe(replies, "m1", context="cp")
+    assert (seen.went_back_from, seen.status(1), seen.status(2).etcd.revision) == (0, None, 40)
+    assert "cluster of its own" in seen.report(1).error.detail
 
 
 def test_every_client_url_of_a_member_is_tried():

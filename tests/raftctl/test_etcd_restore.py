@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import json
 import random
 import struct
@@ -12,6 +13,8 @@ import tarfile
 import msgspec
 import pytest
 
+from raftctl.actions.backup_retention import Retention
+from raftctl.actions.etcd.backups import SnapshotTarget
 from raftctl.actions.etcd.snapshot_members import members_in
 from raftctl.checks.etcd.restore import etcdutl_rules, liveness_rules, same_cluster
 from raftctl.checks.findings import refusal
@@ -65,6 +68,16 @@ def test_a_damaged_database_raises_nothing():
         for _ in range(3):
             data[generator.randrange(7) * PAGE + generator.randrange(100)] = generator.randrange(256)
         assert len(members_in(bytes(data[: generator.randrange(2 * len(data))]))) <= 1000
+
+
+def test_keep_deletes_no_recent_backup_after_the_revision_went_back(tmp_path):
+    paths = [
+        tmp_path / f"cp-7-2026010{day}T000000Z-{revision}.db" for day, revision in enumerate((40, 42, 44, 10, 12, 14), 1)
+    ]
+    for path in paths:
+        path.write_bytes(database() + hashlib.sha256(database()).digest())
+    target = SnapshotTarget(tmp_path, str(tmp_path))
+    assert target.expendable("cp", "7", Retention(2), None, saved=paths[-1], current=True) == [paths[3], paths[0]]
 
 
 def test_a_snapshot_with_other_or_no_members_is_refused():

@@ -1,11 +1,13 @@
 """`backup save` on etcd: snapshots in a directory, with the retention and record of every backup.
 
 A snapshot says nothing about itself, so its name carries cluster, time and revision. The revision
-takes the place of a log id.
+takes the place of a log id. It goes back when etcd is restored without raftctl, so a backup is deleted only
+if it is among the oldest both by revision and by time.
 """
 
 from __future__ import annotations
 
+import contextlib
 import datetime as dt
 import re
 from collections.abc import Iterator
@@ -16,11 +18,10 @@ import msgspec
 
 from raft_engine.storage.backup_format import BackupDescription, file_stem
 from raftctl.actions.backup_file import Summary
-from raftctl.actions.backup_retention import Stored
+from raftctl.actions.backup_retention import Retention, Stored
 from raftctl.actions.backup_save import Recording, Saved, SavePlan, Saver, now, record
 from raftctl.actions.backup_target import Target
 from raftctl.actions.etcd.snapshot import checked, save, source_of, verify
-from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output import streams
@@ -43,6 +44,18 @@ class SnapshotTarget(Target):
                 revision, is_current = int(found["revision"]), not found["stale"]
                 yield Stored(path, _description(cluster, found["id"], 0, found["time"], revision, current=is_current))
 
+    def expendable(
+        self, cluster: str, cluster_id: str, keep: Retention, forget: str | None, *, saved: Path | None, current: bool
+    ) -> list[Path]:
+        by_revision = super().expendable(cluster, cluster_id, keep, forget, saved=saved, current=current)
+        stored = sorted(self.backups(cluster).get(cluster_id, []), key=lambda each: each.about.taken_at)
+        if saved is None and stored:
+            stored.append(
+                Stored(self.path, msgspec.structs.replace(stored[-1].about, taken_at=now().isoformat(), current=current))
+            )
+        kept = {each.path for each in stored} - {*keep.expired(stored, saved or self.path, now(), self._is_intact)}
+        return [path for path in by_revision if path not in kept]
+
     def _verifies(self, path: Path) -> bool:
         try:
             with path.open("rb") as file:
@@ -62,8 +75,18 @@ class SnapshotSaver(Saver):
         recording = Recording(is_recorded=False, failure="there is no quorum")
         if about.current:
             recording = record(self._session, summary, str(path.absolute()))
+        self._warn_if_older(target, about)
         removed, others = self._pruned(target, about, path, plan, [] if recording.failure else plan.removed)
         return Saved(about.node_id, summary, path, recording, removed, others, target.damaged, False, about.current)
+
+    def _warn_if_older(self, target: Target, about: BackupDescription) -> None:
+        with contextlib.suppress(OSError):
+            stored = target.backups(about.cluster).get(about.cluster_id, []) if target.is_directory else []
+            if about.current and stored and (highest := stored[-1].about.last_log_id.index) > about.last_log_id.index:
+                self._session.output.warn(
+                    f"the revision went back: {stored[-1].path.name} has {highest}, and this backup {about.last_log_id.index}; "
+                    "the backups with the highest revisions are kept besides the latest ones"
+                )
 
     def to_stdout(self) -> tuple[int, BackupDescription, str]:
         about, pieces = self._snapshot()
@@ -76,7 +99,7 @@ class SnapshotSaver(Saver):
         return source_of(observed, self._node).node_id
 
     def _snapshot(self) -> tuple[BackupDescription, Iterator[bytes]]:
-        client = cast("EtcdClient", self._session.client)
+        client = self._session.etcd
         observed, taken_at = client.observe(), now().strftime("%Y-%m-%dT%H:%M:%SZ")
         source = source_of(observed, self._node)
         confirmed = client.confirmed_revision(source.node_id) if observed.leader is not None else None

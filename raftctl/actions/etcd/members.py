@@ -7,6 +7,7 @@ from typing import Final
 
 from raftctl.actions.action import Action
 from raftctl.actions.triggers import leader_of, transfer_leader
+from raftctl.advice import Advice, Command, N
 from raftctl.checks.findings import finding
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
@@ -56,7 +57,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
                 not membership.learners,
                 f"learners: {listed(membership.learners)}",
                 "no other learner",
-                hint="promote or remove it first: raftctl member promote N",
+                hint=Advice("promote or remove it first", Command("member promote", N)),
                 overridable=True,  # etcd 3.6 has --max-learners
             ),
             finding(
@@ -68,7 +69,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
                 overridable=True,
             ),
         ],
-        steps=["no quorum changes; start it with the options that are printed, then: raftctl member promote N"],
+        steps=[Advice("no quorum changes; start it with the options that are printed, then", Command("member promote", N))],
     )
 
 

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from raftctl.actions.action import Action
 from raftctl.actions.digest_comparison import WAIT_S_MAX
+from raftctl.advice import Advice, Command, Placeholder, see
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
 from raftctl.checks.etcd.rebuild import alarm_names, data_agrees
 from raftctl.checks.etcd.space import defragment_rules
@@ -44,7 +45,7 @@ def compact(client: EtcdClient, observed: Observation, upto: int) -> Action:
         ],
         steps=[
             f"the latest revision is {revision}; every key keeps its latest value",
-            "watches and reads of older revisions fail afterwards; the file shrinks with raftctl defragment",
+            Advice("watches and reads of older revisions fail afterwards; to shrink the file", Command("defragment")),
         ],
     )
 
@@ -78,12 +79,12 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
     learners = observed.membership.learners
     if node in learners:
         message = f"node {node} is a learner, which etcd does not defragment"
-        raise CtlError("refused", message, hint=f"promote it first: raftctl member promote {node}")
+        raise CtlError("refused", message, hint=Advice("promote it first", Command("member promote", node)))
     leader = observed.leader.node_id if observed.leader is not None else None
     voters = [status for status in observed.of_members if status.node_id not in learners]
     chosen = sorted((status for status in voters if node in {None, status.node_id}), key=lambda one: one.leads)
     if not chosen:
-        raise CtlError("node_not_found", f"no member {node} answers", hint="see: raftctl nodes")
+        raise CtlError("node_not_found", f"no member {node} answers", hint=see("nodes"))
 
     def action(status: NodeStatus) -> Action:
         size = human_bytes(_etcd(status).size_bytes)
@@ -98,7 +99,10 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
             send=lambda: client.defragment(status.node_id),
             seen=lambda _after: None,
             findings=defragment_rules(observed),
-            steps=[f"{first}node {status.node_id} serves nothing while it rewrites its database of {size}"],
+            steps=[
+                f"{first}node {status.node_id} serves nothing while it rewrites its database of {size}",
+                f"its disk must have {human_bytes(_etcd(status).in_use_bytes)} free for the copy",
+            ],
         )
 
     # etcd counts space as unused only after further writes, which a full database refuses
@@ -113,7 +117,7 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
         for status in observed.statuses
         if (etcd := _etcd(status)).quota_bytes and etcd.in_use_bytes > QUOTA_SHARE_MAX * etcd.quota_bytes
     ]
-    revision = _etcd(observed.leader).revision if observed.leader is not None else "REVISION"
+    revision = _etcd(observed.leader).revision if observed.leader is not None else Placeholder("REVISION")
     return Action(
         name="clear_alarms",
         what=f"clearing the alarms of cluster {observed.cluster}",
@@ -130,8 +134,12 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
                 not full,
                 listed(full) if full else "enough",
                 f"less than {QUOTA_SHARE_MAX:.0%} of the quota in use",
-                hint=f"raftctl compact --upto {revision}, then raftctl defragment; if that frees too little, "
-                "delete keys and repeat both, or start the members with a larger --quota-backend-bytes",
+                hint=Advice(
+                    Command("compact", upto=revision),
+                    "then",
+                    Command("defragment"),
+                    "if that frees too little, delete keys and repeat both, or start the members with a larger --quota-backend-bytes",
+                ),
             ),
             _has_equal_data(client, observed, is_doubted=any(code == "corrupt" for _node, code in alarms)),
         ],

@@ -4,22 +4,30 @@ from __future__ import annotations
 
 import contextlib
 import math
+from collections import Counter
 from collections.abc import Iterator
-from typing import Final, cast
+from typing import Final
+
+import msgspec
 
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.tls import read_credentials
 from raftctl.checks.etcd.doctor import is_nearly_full
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.http_types import Tls
-from raftctl.client.parallel import call_all
+from raftctl.client.listening import accepts_connections
+from raftctl.client.parallel import ask_each, call_all
 from raftctl.client.tls import presented
 from raftctl.client.transport import NotSentError
-from raftctl.cluster.etcd_vitals import CertificateInUse, PrefixUsage, Vitals
+from raftctl.cluster.etcd_vitals import CertificateInUse, Metrics, PeerUrl, PrefixUsage, Vitals
+from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import Observation
+from raftctl.config.manifest import read_manifest
+from raftctl.config.paths import config_path, path_of
 from raftctl.errors import CtlError
 from raftctl.session import Session
 
+_OWN_OPTIONS: Final = ("name", "initial-advertise-peer-urls", "initial-cluster", "initial-cluster-state")
 _READ_FOR_S: Final = 1.0
 """A cluster in trouble should not be given more work than the question is worth."""
 
@@ -30,12 +38,21 @@ def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> 
     Args:
         only_judged: leave out what is shown, and read by no rule: usage, and this machine's certificates.
     """
-    client = cast("EtcdClient", session.client)
+    client = session.etcd
     nodes = [status.node_id for status in observed.of_members]
-    metrics = {node: one for node, one in zip(nodes, call_all(client.metrics, nodes), strict=True) if one is not None}
-    served = _served_certificates(session, client, observed)
+    found = ask_each(client.metrics, nodes)
+    peers = {node: one.peer_urls[0] for node, one in client.listed_members().items() if node in nodes and one.peer_urls}
+    is_open = ask_each(lambda node: accepts_connections(peers[node], session.settings.poll_timeout_s), [*peers])
+    judged = Vitals(
+        metrics={node: one for node, one in found.items() if isinstance(one, Metrics)},
+        metrics_error=next((one.message for one in found.values() if isinstance(one, CtlError)), ""),
+        certificates=_served_certificates(session, client, observed),
+        peer_urls={node: PeerUrl(url, is_open[node] is True) for node, url in peers.items()},
+        own_options=_own_options(session),
+        differing=_differing(client, observed),
+    )
     if only_judged:
-        return Vitals(metrics=metrics, certificates=served)
+        return judged
     usage: list[PrefixUsage] = []
     why = "no member answers"
     if source := min(observed.of_members, key=lambda one: (observed.lag(one.node_id) or 0, one.leads), default=None):
@@ -45,7 +62,30 @@ def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> 
             usage, why = client.usage(source.node_id, read_for_s), ""
         except CtlError as error:
             why = error.message
-    return Vitals(usage=usage, usage_error=why, metrics=metrics, certificates=[*_own_certificates(session), *served])
+    certificates = [*_own_certificates(session), *judged.certificates]
+    return msgspec.structs.replace(judged, usage=usage, usage_error=why, certificates=certificates)
+
+
+def _differing(client: EtcdClient, observed: Observation) -> int | None:
+    """Return the member to rebuild during the alarm `corrupt`, which may name the wrong member or none."""
+    if not any(alarm.code == "corrupt" for status in observed.statuses for alarm in status.alarms):
+        return None
+    voters = observed.membership.voters
+    found = client.digests([node for node in voters if observed.status(node)], None, wait_s=0.0)
+    hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
+    counts = Counter(hashes.values())
+    is_one_apart = len(voters) > 2 and sorted(counts.values()) == [1, len(voters) - 1]
+    return next(node for node, digest in hashes.items() if counts[digest] == 1) if is_one_apart else None
+
+
+def _own_options(session: Session) -> dict[str, str]:
+    """Return the options of this machine's static pod that say who its member is; none if it cannot be read."""
+    entry = session.settings.context
+    with contextlib.suppress(CtlError):
+        if entry is not None and entry.manifest:
+            options = read_manifest(path_of(entry.manifest, "manifest", config_path().parent, code="config")).options
+            return {name: value for name, value in options.items() if name in _OWN_OPTIONS}
+    return {}
 
 
 def _own_certificates(session: Session) -> Iterator[CertificateInUse]:

@@ -12,10 +12,14 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raft_engine.common.certificates import renewal_due, seconds
+from raftctl.advice import FILE, NAME, Advice, Command, Hint, N, Placeholder
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.checks.etcd.revision import went_back
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader
+from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import NodeStatus, index_of
+from raftctl.config.endpoint_url import is_loopback
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.text import expiry, human_bytes, human_ms, human_seconds, listed, node_list, printable
 
@@ -31,21 +35,27 @@ _DISK_LIMITS: Final = (("wal_fsync_p99_s", "log syncs", 0.010, 0.5), ("commit_p9
 _LEADER_CHANGES_ALERT: Final = (4, 900.0)
 """Changes in seconds at which etcd's alerting rules warn."""
 _LAST_DAY_S: Final = 86400.0
-_TO_REBUILD: Final = "raftctl rejoin-node N"
 _UPDATE: Final = "update to the latest patch release"
-_KNOWN_FAULTS: Final = (
+_Version = tuple[int, ...]
+_KNOWN_FAULTS: Final[tuple[tuple[list[tuple[_Version, _Version]], Severity, str, Hint], ...]] = (
     (
         [((3, 5, 0), (3, 5, 6))],
         Severity.BAD,
         "from 3.5.0 to 3.5.5, which can corrupt data",
-        f"{_UPDATE}; then: raftctl verify digest",
+        Advice(_UPDATE, "then", Command("verify digest")),
     ),
     ([((3, 4, 0), (3, 4, 22))], Severity.WARN, "before 3.4.22, which etcd does not recommend for production", _UPDATE),
     (
         [((3, 4, 0), (3, 4, 38)), ((3, 5, 0), (3, 5, 23)), ((3, 6, 0), (3, 6, 5))],
         Severity.INFO,
         "in which defragmenting a member that is catching up can corrupt data",
-        f"{_UPDATE}; until then use raftctl defragment, which checks that none is",
+        Advice(_UPDATE, "until then, use the command that checks for such a member", Command("defragment")),
+    ),
+    (
+        [((3, 4, 0), (3, 4, 35)), ((3, 5, 0), (3, 5, 17))],
+        Severity.INFO,
+        "that crashes if its disk fills up during a defragmentation",
+        Advice(_UPDATE, "until then, keep as much disk space free as the database has"),
     ),
     (
         [((3, 5, 0), (3, 5, 26))],
@@ -57,25 +67,84 @@ _KNOWN_FAULTS: Final = (
 """Ranges of versions (the first with the fault, the first without), severity, fault and remedy."""
 
 
-def _to_free_space(facts: DoctorInput) -> str:
-    """Every key keeps its latest value, so the latest revision is always a safe one to name."""
+def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
+    """Return how to shrink the databases. Every key keeps its latest value, so the latest revision is safe to name.
+
+    A compaction deletes history that clients may need. So the fix is automatic only if none is needed.
+    """
+    sizes = [status.etcd for status in facts.now.statuses if status.etcd is not None]
     known = facts.now.leader or next(iter(facts.now.statuses), None)
-    revision = known.etcd.revision if known is not None and known.etcd is not None else 0
-    return f"raftctl compact --upto {revision or 'REVISION'}, then raftctl defragment, then raftctl alarm clear"
+    compact = Command("compact", upto=(known.etcd.revision if known and known.etcd else 0) or Placeholder("REVISION"))
+    if is_full and all(0 < etcd.in_use_bytes <= QUOTA_SHARE_MAX * (etcd.quota_bytes or 0) for etcd in sizes):
+        shrink = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
+        return Advice(shrink, "to free more, begin with", compact)
+    return Advice(compact, "then", Command("defragment"), "then", Command("alarm clear"))
+
+
+def _to_rebuild(node: int | None) -> Advice:
+    """Return the fix for different data. `node` is the one member that differs from a majority, if that is known."""
+    if node is not None:
+        return Advice(Command("rejoin-node", node).automatic())
+    return Advice(
+        "to see which members differ",
+        Command("verify digest"),
+        "to rebuild one",
+        Command("rejoin-node", N),
+        Advice(IF_ALL_CORRUPT),
+    )
 
 
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
         if node.error is not None and not node.is_misplaced and not is_retired(facts.now, node):
-            start = "start it with its old data directory"
-            start += "" if facts.now.quorum.is_lost else f"; if that is lost: raftctl rejoin-node {node.node_id}"
-            fix = start if node.error.code == "unreachable" and node.node_id is not None else ""
+            rebuild = Advice("if that is lost", Command("rejoin-node", node.node_id))
+            start = Advice("start it with its old data directory", None if facts.now.quorum.is_lost else rebuild)
             yield Diagnosis(
                 severity=Severity.WARN if node.is_unknown else Severity.BAD,
                 node=node.node_id,
                 evidence=node.error.detail,
-                fix=fix or node.error.hint,
+                fix=start if node.error.code == "unreachable" and node.node_id is not None else node.error.hint,
             )
+
+
+def _revision(facts: DoctorInput) -> Iterator[Diagnosis]:
+    if facts.now.went_back_from:
+        fix = Advice(
+            "stop the members that have started empty, and start the others with their old data",
+            "if that data is lost",
+            Command("backup restore", FILE),
+            "if the cluster was restored on purpose, restart its clients, and accept it",
+            Command("context use", facts.context or NAME),
+        )
+        yield Diagnosis(severity=Severity.BAD, evidence=went_back(facts.now), fix=fix)
+
+
+def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """A firewall may keep raftctl from a peer URL, so a closed one alone is only a remark."""
+    own = facts.etcd.own_options
+    for status in facts.now.statuses:
+        if status.etcd is None or (peer := facts.etcd.peer_urls.get(status.node_id)) is None:
+            continue
+        wanted = own.get("initial-advertise-peer-urls") if own.get("name") == status.etcd.name else None
+        fix = f"register its real one: etcdctl member update {status.incarnation} --peer-urls={wanted or 'URL'}"
+        evidence = f"is registered with the peer URL {peer.url}"
+        if wanted and peer.url not in wanted.split(","):
+            evidence += f", but its manifest has {wanted}: other members do not reach it"
+            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=printable(evidence), fix=printable(fix))
+        elif not peer.is_open:
+            is_wrong = is_loopback(peer.url) and not is_loopback(status.advertised.management)
+            evidence += ", which no other machine reaches" if is_wrong else ", which accepts no connection from here"
+            severity, fix = (Severity.WARN, fix) if is_wrong else (Severity.INFO, f"unless a firewall is the cause, {fix}")
+            yield Diagnosis(severity=severity, node=status.node_id, evidence=printable(evidence), fix=printable(fix))
+
+
+def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
+    own = facts.etcd.own_options
+    is_first = own.get("initial-cluster-state") != "existing" and "," not in own.get("initial-cluster", "")
+    if own and is_first and len(facts.now.membership.nodes) > 1:
+        evidence = "if the member of this machine loses its data, its manifest starts an empty cluster of its own"
+        fix = "add --initial-cluster-state=existing to the manifest; the kubelet then restarts the member"
+        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
 
 
 def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -94,10 +163,12 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         for alarm in status.alarms:
-            rebuild = _TO_REBUILD.replace("N", str(alarm.node or "N"))
-            fix = {"nospace": _to_free_space(facts), "corrupt": f"raftctl verify digest; {rebuild}; {IF_ALL_CORRUPT}"}.get(
-                alarm.code, alarm.hint
-            )
+            fixes = {
+                "nospace": _to_free_space(facts, is_full=True),
+                "corrupt": _to_rebuild(facts.etcd.differing),
+                LEFTOVER_ALARM: Advice(Command("alarm clear")),
+            }
+            fix = fixes.get(alarm.code, alarm.hint)
             evidence = f"{alarm.code}: {alarm.detail}"
             yield Diagnosis(severity=Severity.BAD, node=alarm.node, evidence=evidence, fix=fix)
 
@@ -119,7 +190,7 @@ def _space(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=_to_free_space(facts))
         if etcd.size_bytes >= FRAGMENTED_BYTES_MIN and etcd.in_use_bytes * 2 < etcd.size_bytes:
             evidence = f"uses {human_bytes(etcd.in_use_bytes)} of the {human_bytes(etcd.size_bytes)} of its database"
-            fix = f"raftctl defragment --node {status.node_id}; it serves nothing meanwhile"
+            fix = Advice(Command("defragment", node=status.node_id), "it serves nothing meanwhile")
             yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
 
 
@@ -128,6 +199,7 @@ def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
     if not facts.has_two_polls:
         return
     leader = facts.now.leader or next(iter(facts.now.statuses), None)
+    apart = {}
     for status in facts.now.statuses:
         if leader is None or status.node_id == leader.node_id:
             continue
@@ -137,9 +209,15 @@ def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
             old is not None and old.applied == new.applied for old, new in zip(before, (status, leader), strict=True)
         )
         if min(gaps) > (0 if is_idle else _DIVERGED_REVISIONS):
-            evidence = f"is {gaps[1]} revisions apart from node {leader.node_id} at the same log entry: their data differs"
-            fix = f"raftctl verify digest shows which differ; to rebuild one: {_TO_REBUILD}"
-            yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
+            apart[status.node_id] = (
+                f"is {gaps[1]} revisions apart from node {leader.node_id} at the same log entry: their data differs"
+            )
+    voters = facts.now.membership.voters
+    for node, evidence in apart.items():  # rejoin-node compares the hashes of the others before it acts
+        odd = node if len(apart) == 1 else leader.node_id if leader and len(apart) == len(voters) - 1 else None
+        yield Diagnosis(
+            severity=Severity.BAD, node=node, evidence=evidence, fix=_to_rebuild(odd if len(voters) > 2 else None)
+        )
 
 
 def _revisions_apart(one: NodeStatus | None, other: NodeStatus | None) -> int:
@@ -206,20 +284,24 @@ def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
     if often := [(up_s, changes) for up_s, changes in seen if changes >= most * max(1.0, up_s / period_s)]:
         up_s, changes = min(often)
         evidence = f"the leader changed {changes} times in {human_seconds(up_s)}; etcd alerts at {most} in 15 minutes"
-        fix = "unless they were planned, look for a slow disk, a starved processor or lost packets; raftctl watch shows each"
+        fix = Advice(
+            "unless they were planned, look for a slow disk, a starved processor or lost packets",
+            "to see each one",
+            Command("watch"),
+        )
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
 
 
 def _members(facts: DoctorInput) -> Iterator[Diagnosis]:
     membership = facts.now.membership
     for node in membership.learners:
-        fix = f"raftctl member promote {node} once it has caught up, or raftctl member remove {node}"
+        fix = Advice("once it has caught up", Command("member promote", node), "or", Command("member remove", node))
         evidence = "is a learner: it does not vote, and no other one can be added"
         yield Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=fix)
     places = Counter(address.raft for address in membership.nodes.values())
     for place in [place for place, count in places.items() if count > 1]:
         twice = [node for node, address in membership.nodes.items() if address.raft == place]
-        fix = "remove the one that does not answer: raftctl member remove N"
+        fix = Advice("remove the one that does not answer", Command("member remove", N))
         evidence = f"{node_list(twice, 'has', 'have')} the same peer URL {place}"
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
 
@@ -227,11 +309,14 @@ def _members(facts: DoctorInput) -> Iterator[Diagnosis]:
 RULES: Final[Mapping[str, Rule]] = {
     "leader": _leader,
     "quorum": _quorum,
+    "revision": _revision,
     "diverged": _diverged,
     "alarms": _alarms,
     "space": _space,
     "versions": _versions,
     "members": _members,
+    "peer-urls": _peer_urls,
+    "first-member": _first_member,
     "own-certificates": _own_certificates,
     "certificates": _certificates,
     "slow-disk": _disks,

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from raft_engine.common.limits import LAG_MAX
+from raftctl.advice import Advice, Command, see
+from raftctl.checks.etcd.revision import revision_kept
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.recovery_advice import IF_ALL_CORRUPT, TO_RESTORE_ETCD
@@ -39,23 +41,24 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
             len(up) >= needed,
             f"{counted(len(up), 'other voter')} up",
             f"at least {needed}: etcd removes a member only with a quorum",
-            hint=f"start the other members first; if they are lost: {TO_RESTORE_ETCD}",
+            hint=Advice("start the other members first", Advice(TO_RESTORE_ETCD).under("if they are lost")),
         ),
         finding(
             "members-settled",
             not membership.learners and not twice,
             f"learners: {listed(membership.learners)}; peer URLs twice: {listed(twice)}",
             "no learner, and every peer URL once",
-            hint="raftctl doctor names what is left over",
+            hint=Advice("for what is left over", Command("doctor")),
         ),
         finding(
             "others-healthy",
             not behind and not alarms,
             f"behind: {listed(behind)}; alarms: {alarm_names(alarms)}",
             f"the others are at most {LAG_MAX} entries behind and have no alarm",
-            hint="raftctl doctor",
+            hint=see("doctor"),
         ),
         data_agrees(digests, "the others have the same data: otherwise it is unknown which is right"),
+        revision_kept(observed),
         no_lock(observed, target, lock_holder),
     ]
 
@@ -68,11 +71,11 @@ def data_agrees(digests: Digests, threshold: str, *, overridable: bool = False) 
     """Return the rule that members have equal hashes. It is unknown while one is missing."""
     hashes = {reply.digest for reply in digests.values() if isinstance(reply, DigestReply)}
     missing = [f"node {node} ({reply.message})" for node, reply in digests.items() if isinstance(reply, CtlError)]
-    hint = "raftctl verify digest"
+    hint = Command("verify digest")
     if len(hashes) > 1 or (hashes and not missing):
         measured = "equal hashes" if len(hashes) == 1 else f"{len(hashes)} different hashes"
         return finding(
-            "data-agrees", len(hashes) == 1, measured, threshold, hint=f"{hint}; {IF_ALL_CORRUPT}", overridable=overridable
+            "data-agrees", len(hashes) == 1, measured, threshold, hint=Advice(hint, IF_ALL_CORRUPT), overridable=overridable
         )
     why = f"no hash of {listed(missing) if missing else 'any member'}"
     return unknown("data-agrees", why, threshold, hint=hint, overridable=overridable)

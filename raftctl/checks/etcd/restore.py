@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from raftctl.advice import Advice
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -24,9 +24,9 @@ def quorum_lost(observed: Observation) -> Finding:
     quorum, wanted = observed.quorum, "too few voters answer to elect a leader"
     measured = f"{quorum.reachable} of {quorum.voters} voters answer"
     if quorum.reached:
-        return finding("quorum-lost", False, measured, wanted, hint="raftctl doctor names the members to rebuild")
+        return finding("quorum-lost", False, measured, wanted, hint=Advice("for the members to rebuild", Command("doctor")))
     if observed.doubt_of_lost_quorum or not quorum.is_lost:
-        return unknown("quorum-lost", observed.doubt_of_lost_quorum or measured, wanted, hint="raftctl status")
+        return unknown("quorum-lost", observed.doubt_of_lost_quorum or measured, wanted, hint=see("status"))
     return finding("quorum-lost", True, measured, wanted)
 
 

@@ -9,16 +9,16 @@ from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.observation import Observation
 from raftctl.text import listed
 
-LAG_MAX: Final = 100
+CAUGHT_UP_LAG: Final = 100
 """Entries that a member of etcd may lack and count as caught up. Defragmenting a member while another
 one catches up has corrupted data before etcd 3.5.23.
 """
 
 
 def defragment_rules(observed: Observation) -> list[Finding]:
-    slow = [status.node_id for status in observed.statuses if (observed.lag(status.node_id) or 0) > LAG_MAX]
+    slow = [status.node_id for status in observed.statuses if (observed.lag(status.node_id) or 0) > CAUGHT_UP_LAG]
     return [
         has_leader(observed),
         finding("all-answer", not observed.down, f"silent: {listed(observed.down)}", "every member answers"),
-        finding("all-caught-up", not slow, f"behind: {listed(slow)}", f"at most {LAG_MAX} entries behind"),
+        finding("all-caught-up", not slow, f"behind: {listed(slow)}", f"at most {CAUGHT_UP_LAG} entries behind"),
     ]

@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Container, Iterator, Mapping
 from typing import Final
 
+from raftctl.advice import Advice, Command
 from raftctl.client.etcd.messages import Status
+from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import Alarm
 
-LEFTOVER: Final = "leftover"
-"""The code for the alarm of a member that was removed."""
 NUMBERS: Final[Mapping[int, str]] = {1: "nospace", 2: "corrupt"}
 _ABOUT: Final[Mapping[str, tuple[str, str]]] = {
-    "nospace": ("the quota is used up: the cluster refuses writes", "raftctl doctor has the steps"),
-    "corrupt": ("its data differs from that of the other members", "raftctl verify digest"),
+    "nospace": ("the quota is used up: the cluster refuses writes", str(Advice("for the steps", Command("doctor")))),
+    "corrupt": ("its data differs from that of the other members", str(Command("verify digest"))),
 }
 _OTHER: Final = ("etcd raised it", "etcdctl alarm list")
 
@@ -26,7 +26,7 @@ def code_of(member: int, name: str, numbers: Mapping[int, int]) -> tuple[int | N
     tell which member it is, or that member was removed.
     """
     node = numbers.get(member)
-    return node, name if node is not None or not member else LEFTOVER
+    return node, name if node is not None or not member else LEFTOVER_ALARM
 
 
 def alarms_of(
@@ -43,8 +43,11 @@ def alarms_of(
         elif include_absent and member not in answering:
             if node is not None:
                 detail = f"of node {node}, which does not answer: {detail}"
-            elif code == LEFTOVER:
-                detail, hint = f"{name.lower()} of the removed member {member:x}: writes are refused", "raftctl alarm clear"
+            elif code == LEFTOVER_ALARM:
+                detail, hint = (
+                    f"{name.lower()} of the removed member {member:x}: writes are refused",
+                    str(Command("alarm clear")),
+                )
             elif code == "corrupt":
                 detail = "members have different data, and etcd cannot tell which is right"
             yield Alarm(code, detail, hint, node)

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.etcd.metrics import metrics_of
 from raftctl.client.etcd.protobuf import decode, encode, texts
 from raftctl.client.http import Http
@@ -33,7 +34,7 @@ _OF_TLS: Final = re.compile(r"SSL|TSI|[Hh]andshake|verification")
 _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNORECASE)
 _PROBE_TIMEOUT_S: Final = 2.0
 _LOG_IN_S: Final = 3.0
-_MAY_BE_DONE: Final = "it may have been carried out; see: raftctl status"
+_MAY_BE_DONE: Final = Advice("it may have been carried out", see("status"))
 _SILENT: Final = "it may hang, or was started without a quorum: check its log, and start the other members"
 _LOGIN: Final = "see --user with --password-file, and --cert with --key"
 _NO_LEADER: Final = (
@@ -42,19 +43,21 @@ _NO_LEADER: Final = (
     "start the members that are down; a client certificate needs no login: --cert FILE --key FILE",
 )
 _NO_VOTER: Final = ("not_an_endpoint", "needs a login, which a learner cannot give", "name a voter: --endpoint URL")
-_BY_TEXT: Final = (
-    ("no leader", "no_leader", "see: raftctl doctor"),
+_BY_TEXT: Final[tuple[tuple[str, str, Hint], ...]] = (
+    ("no leader", "no_leader", see("doctor")),
     ("leader changed", "no_leader", "run the command again"),
     ("not leader", "not_leader", "leadership has moved; run the command again"),
     ("user name is empty", "unauthorized", _LOGIN),
-    ("permission denied", "forbidden", "the user needs the role root"),
+    ("user name not found", "unauthorized", Advice("etcd has no user with the CN of the client certificate", _LOGIN)),
+    ("etcdserver: permission denied", "forbidden", "the user needs the role root"),
+    ("auth: permission denied", "forbidden", "the user needs the role root"),
     ("auth", "unauthorized", _LOGIN),
-    ("unhealthy cluster", "refused", "a voter is down, or returned less than 5 s ago; see: raftctl status"),
-    ("database space exceeded", "writes_refused", "raftctl doctor says how to free space"),
-    ("corrupt cluster", "writes_refused", "members have different data: raftctl doctor"),
-    ("member not found", "node_not_found", "see: raftctl nodes"),
-    ("in sync with leader", "refused", "wait until it has caught up; see: raftctl status"),
-    ("not enough started members", "refused", "start the members that were added, or remove them; see: raftctl status"),
+    ("unhealthy cluster", "refused", Advice("a voter is down, or returned less than 5 s ago", see("status"))),
+    ("database space exceeded", "writes_refused", Advice("for how to free space", Command("doctor"))),
+    ("corrupt cluster", "writes_refused", Advice("members have different data", Command("doctor"))),
+    ("member not found", "node_not_found", see("nodes")),
+    ("in sync with leader", "refused", Advice("wait until it has caught up", see("status"))),
+    ("not enough started members", "refused", Advice("start the members that were added, or remove them", see("status"))),
     ("has been compacted", "digest_not_available", "run the command again"),
     ("future revision", "digest_not_available", "run the command again"),
 )
@@ -120,11 +123,12 @@ class Channels:
             raise self._error(error, url, within_s, is_change=False) from None
 
     def metrics(self, url: str, within_s: float) -> Metrics | None:
-        """Return the metrics of a member; None if its client URL does not serve them."""
-        try:
-            reply = self._http.send("GET", f"{url}/metrics", within_s=within_s)
-        except CtlError:
-            return None
+        """Return the metrics of a member; None if its client URL does not serve them.
+
+        Raises:
+            CtlError: the member has not replied.
+        """
+        reply = self._http.send("GET", f"{url}/metrics", within_s=within_s)
         found = metrics_of(reply.body.decode("utf-8", "replace"), time.time())
         return found if found != Metrics() else None
 
@@ -247,7 +251,10 @@ class Channels:
                 return CtlError(known, f"{url}: {message}", hint=advice)
         if code in {"UNAUTHENTICATED", "PERMISSION_DENIED"}:
             return CtlError("unauthorized" if code == "UNAUTHENTICATED" else "forbidden", f"{url}: {message}", hint=_LOGIN)
-        return CtlError("refused", f"{url}: {message}")
+        has_begun = is_change and "etcdserver" not in message and code in {"UNKNOWN", "INTERNAL", "DATA_LOSS"}
+        return (
+            CtlError(kind, f"{url} failed: {message}", hint=hint) if has_begun else CtlError("refused", f"{url}: {message}")
+        )
 
     @functools.cached_property
     def _http(self) -> Http:

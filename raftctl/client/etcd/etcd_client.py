@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 import msgspec
 
 from raft_engine.common.backup_record import RECORD_KEY
-from raftctl.checks.etcd.space import LAG_MAX
+from raftctl.advice import Advice, Command, see
+from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.trigger_rules import best_successor
 from raftctl.client.etcd.alarms import NUMBERS, code_of
 from raftctl.client.etcd.channel import Channels
@@ -173,7 +174,11 @@ class EtcdClient:
                 if now[kind] != before[kind]:
                     yield RawEvent("", kind, msgspec.json.encode(now[kind]))
             for code in sorted(alarms ^ raised):
-                fields = {"code": code, "detail": "see raftctl doctor", "raised": code in alarms}
+                fields = {
+                    "code": code,
+                    "detail": "etcd has raised it" if code in alarms else "it was cleared",
+                    "raised": code in alarms,
+                }
                 yield RawEvent("", "alarm", msgspec.json.encode(fields))
             before, raised = now, alarms
             time.sleep(_POLL_S)
@@ -229,7 +234,9 @@ class EtcdClient:
         """
         member = self._poller.members[node]
         if not member.name:
-            raise CtlError("refused", f"node {node} has never started", hint=f"start it, or: raftctl member remove {node}")
+            raise CtlError(
+                "refused", f"node {node} has never started", hint=Advice("start it, or", Command("member remove", node))
+            )
         return {
             "name": member.name,
             "old_id": f"{member.id:x}",
@@ -309,7 +316,7 @@ class EtcdClient:
         again = poll(_ELECTED_S)
         while (now := self.observe().leader) is None or now.node_id == node:
             if not again():
-                raise CtlError("not_observed", f"no other member leads within {_ELECTED_S:g} s", hint="see: raftctl status")
+                raise CtlError("not_observed", f"no other member leads within {_ELECTED_S:g} s", hint=see("status"))
         return now
 
     # -- space -------------------------------------------------------------------------------------
@@ -341,24 +348,34 @@ class EtcdClient:
         return _done("compact", leader, f"deleted the history before revision {upto}; the other members follow")
 
     def defragment(self, node: int) -> ActionReply:
-        """Rewrite the database of a member; a leader hands over first. Raises: CtlError:
-        not_observed, it may still be at it.
+        """Rewrite the database of a member; a leader hands over first.
+
+        Raises:
+            CtlError: not_observed, it has failed in the middle, or may still be at it.
         """
         self._away_from(node)
-        before = self._status(node).size_bytes
+        before, url = self._status(node).size_bytes, self._poller.urls[node]
         try:
-            self._channels.change(self._poller.urls[node], "Maintenance/Defragment", within_s=_REWRITE_S)
+            self._channels.change(url, "Maintenance/Defragment", within_s=_REWRITE_S)
         except CtlError as error:
             if not error.outcome_unknown:
                 raise
-            hint = "wait until it answers before you defragment another one: raftctl status"
-            raise CtlError(
-                "not_observed", f"node {node} may still be rewriting its database: {error.message}", hint=hint
-            ) from error
+            state = (
+                "does not answer now, so it may be rewriting its database or have crashed"
+                if self.is_silent(url)
+                else "answers"
+            )
+            hint = Advice(
+                "read its log; if its disk is full, free space, delete member/snap/db.tmp* there, and restart it",
+                "defragment no other member until it accepts writes",
+                see("status"),
+            )
+            message = f"the defragmentation of node {node} has not finished: {error.message}; the member {state}"
+            raise CtlError("not_observed", message, hint=hint) from error
         again = poll(_ELECTED_S)
-        while (lag := self.observe().lag(node)) is None or lag > LAG_MAX:
+        while (lag := self.observe().lag(node)) is None or lag > CAUGHT_UP_LAG:
             if not again():
-                raise CtlError("not_observed", f"node {node} is defragmented, but has not caught up", hint="raftctl status")
+                raise CtlError("not_observed", f"node {node} is defragmented, but has not caught up", hint=see("status"))
         after = self._status(node).size_bytes
         leader = self._leader()
         message = f"its database had {human_bytes(before)}, and has {human_bytes(after)}"
@@ -406,7 +423,7 @@ class EtcdClient:
         """Return the leader, as last seen or polled again. Raises: CtlError: no_leader."""
         leader = (self._seen or self.observe()).leader or self.observe(full_timeout_for=ALL_NODES).leader
         if leader is None:
-            raise CtlError("no_leader", "no member of etcd leads", hint="raftctl doctor")
+            raise CtlError("no_leader", "no member of etcd leads", hint=see("doctor"))
         return leader
 
     def _leader_as_planned(self, expect: Expect | None) -> NodeStatus:

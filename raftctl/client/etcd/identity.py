@@ -1,11 +1,24 @@
-"""Which etcd cluster a command is meant for, and where its members were last seen."""
+"""Which etcd cluster a command is meant for, and where its members were last seen.
+
+The id of a cluster is no proof of identity. etcd derives it from the first members, so a first member that
+starts empty, and a cluster that etcdutl has restored, have the old id. Their revision has gone back,
+however. So the highest revision is remembered too, and the members of before are kept while it is missing.
+"""
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
+import msgspec
+
+from raftctl.advice import Advice, Command, Hint
 from raftctl.config.known_clusters import KnownCluster, recall, remember
+
+_REMEMBER_EVERY_S: Final = 10.0
+"""A command that polls does not write the file for each new revision."""
 
 
 class Identity:
@@ -23,6 +36,7 @@ class Identity:
         self._known = known if known is not None and named in {None, known.id} else None
         self.id = named or (self._known.id if self._known is not None else "")
         self.urls: tuple[str, ...] = tuple(self._known.nodes) if self._known is not None else ()
+        self._remember_at = 0.0
         self.is_in_use = False
         """Whether this process, or the run that it continues, has worked with the cluster."""
 
@@ -35,17 +49,40 @@ class Identity:
             self.id = most
         return most
 
-    def learn(self, nodes: Mapping[str, int], peers: Mapping[int, tuple[str, ...]]) -> None:
-        """Take note of the current members: the node number at each client URL, and the peer URLs
-        of each voter.
+    @property
+    def known(self) -> KnownCluster:
+        """What was last seen of the cluster; no members if it was never seen."""
+        return self._known if self._known is not None and self._known.id == self.id else KnownCluster(self.id, "", {})
+
+    def learn(
+        self, nodes: Mapping[str, int], peers: Mapping[int, tuple[str, ...]], revision: int, *, is_latest: bool
+    ) -> int:
+        """Take note of a poll. Return the revision from which the cluster has gone back; 0 if it has not.
+
+        Args:
+            nodes: The node number at each client URL.
+            peers: The peer URLs of each voter.
+            revision: The highest one of the members that answer.
+            is_latest: Whether a leader shows that there is no higher one.
         """
         if not self.id:
-            return
-        self.urls, self.is_in_use = tuple(nodes), True
-        known = KnownCluster(self.id, self._context or self.id, dict(nodes), peers=dict(peers))
-        if self._context is not None and known != self._known:
+            return 0
+        before = self.known
+        has_members = 2 * sum(urls in peers.values() for urls in before.peers.values()) > len(before.peers)
+        if (is_latest and revision < before.revision) or (
+            before.went_back and not (has_members and revision >= before.revision)
+        ):
+            known = msgspec.structs.replace(before, went_back=True)
+        else:
+            known = KnownCluster(
+                self.id, self._context or self.id, dict(nodes), "", dict(peers), max(revision, before.revision)
+            )
+        self.urls, self.is_in_use, self._known = tuple({**nodes, **known.nodes}), True, known
+        is_due = time.monotonic() >= self._remember_at or known != msgspec.structs.replace(before, revision=known.revision)
+        if self._context is not None and is_due:
             remember(self._context, known)
-        self._known = known
+            self._remember_at = time.monotonic() + _REMEMBER_EVERY_S
+        return known.revision if known.went_back else 0
 
     def resume(self, cluster_id: str, urls: Iterable[str]) -> None:
         """Add the members from the journal of a run, unless another cluster is meant."""
@@ -57,12 +94,14 @@ class Identity:
         self.id, self.urls, self.is_in_use = cluster_id, tuple(urls), True
 
     @property
-    def hint(self) -> str:
+    def hint(self) -> Hint:
         """What to do if the endpoints belong to another cluster."""
         if self._is_named:
             return "correct the endpoints or the cluster-id of the context; a restore changes the id"
         if self._context is None:
             return "name endpoints of one cluster only"
-        return (
-            f"correct the endpoints; if that is the right cluster, as after a restore: raftctl context use {self._context}"
+        return Advice(
+            "correct the endpoints",
+            "if that is the right cluster, as after a restore",
+            Command("context use", self._context),
         )

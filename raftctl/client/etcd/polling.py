@@ -6,13 +6,13 @@ less what the follower itself has applied.
 
 from __future__ import annotations
 
-import re
+import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
 
-from raftctl.advice import Advice
+from raftctl.advice import Advice, Command, Hint
 from raftctl.client.etcd.alarms import alarms_of
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.etcd.identity import Identity
@@ -20,8 +20,9 @@ from raftctl.client.etcd.messages import Member, Status, header_of, members_of, 
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.parallel import ask_each
 from raftctl.cluster import models
+from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.cluster.observation import NodeError, NodeReport, Observation
-from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.endpoint_url import host_and_port, is_loopback
 from raftctl.errors import CtlError
 
 _REPORTED: Final = (
@@ -29,7 +30,6 @@ _REPORTED: Final = (
     *("committed", "applied", "membership", "alarms", "replication", "etcd"),
 )
 """Fields of a status that have a meaning here."""
-_LOOPBACK: Final = re.compile(r"://(?:127\.|localhost\b|\[::1\])")
 _RESTORED_APART: Final = (
     "members that were restored one by one are clusters of their own: restore all of them from one snapshot"
 )
@@ -46,6 +46,11 @@ class Reply(msgspec.Struct, frozen=True):
     @property
     def cluster_id(self) -> str:
         return f"{self.status.header.cluster:x}"
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether the member leads a cluster that has no other member."""
+        return [member.id for member in self.members] == [self.status.leader] and not self.is_balancer
 
 
 class Poller:
@@ -91,7 +96,9 @@ class Poller:
             return [url for url in urls if host_and_port(url) not in asked]
 
         may_look_further = self.identity.is_in_use or all(reply.cluster_id == meant for reply in replies)
-        if may_look_further and not _listed(replies, meant):
+        known = self.identity.known
+        is_older = all(reply.status.header.revision < known.revision for reply in replies if reply.cluster_id == meant)
+        if may_look_further and (not _listed(replies, meant) or is_older or known.went_back):
             ask_also(not_asked(self.identity.urls))
         members = _listed(replies, meant)
         while True:
@@ -101,28 +108,47 @@ class Poller:
             if not urls:
                 break
             ask_also(urls)
+        alone = {reply.status.header.member: reply for reply in own if reply.is_alone and len(members) > 1}
+        own = [reply for reply in own if reply.status.header.member not in alone]
         numbers = self._numbering.of(members)
         self.members = {numbers[member.id]: member for member in members}
         at = {reply.status.header.member: reply for reply in sorted(own, key=lambda one: one.is_balancer)[::-1]}
         self.urls |= {numbers[member]: reply.url for member, reply in at.items() if member in numbers}
         members = tuple(msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in members)
-        if members:
-            peers = {numbers[member.id]: member.peer_urls for member in members if not member.is_learner}
-            self.identity.learn({url: numbers[member.id] for member in members for url in member.client_urls}, peers)
         view = _view(own, members, numbers)
-        rows = [self._row(member, at.get(member.id), failed, view) for member in members]
+        rows = [
+            _alone(alone[member.id], member, view)
+            if member.id in alone
+            else self._row(member, at.get(member.id), failed, view)
+            for member in members
+        ]
         absent = {url for member in members if member.id not in at for url in member.client_urls}
         hint = _RESTORED_APART if own else self.identity.hint
         foreign = [reply for reply in replies if reply.cluster_id != meant]
         rows += [_foreign(reply, meant, hint) for reply in foreign if reply.url in {*self._endpoints, *absent}]
         rows += [_unlisted(reply) for member, reply in at.items() if member not in numbers]
-        known = {host_and_port(url) for member in members for url in member.client_urls}
+        places = {host_and_port(url) for member in members for url in member.client_urls}
         rows += [
             NodeReport(node_id=None, management=url, error=error)
             for url, error in failed.items()
-            if url in self._endpoints and host_and_port(url) not in known
+            if url in self._endpoints and host_and_port(url) not in places
         ]
-        return Observation(nodes=tuple(sorted(rows, key=lambda row: row.node_id or 1 << 32)), is_etcd=True)
+        rows.sort(key=lambda row: row.node_id or 1 << 32)
+        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=self._learn(members, [one.status for one in own]))
+
+    def _learn(self, members: Sequence[Member], statuses: Sequence[Status]) -> int:
+        """Tell the identity of a poll, and return its answer."""
+        if not members:
+            return 0
+        numbers = self.numbers
+        return self.identity.learn(
+            {url: numbers[member.id] for member in members for url in member.client_urls},
+            {numbers[member.id]: member.peer_urls for member in members if not member.is_learner},
+            max((status.header.revision for status in statuses), default=0),
+            is_latest=any(
+                status.leader == status.header.member and status.applied >= status.committed for status in statuses
+            ),
+        )
 
     @property
     def numbers(self) -> dict[int, int]:
@@ -132,14 +158,16 @@ class Poller:
     def urls_of(self, member: Member) -> tuple[str, ...]:
         """Return the client URLs of a member: first where it has answered, last those of loopback."""
         answered = self.urls.get(self.numbers.get(member.id, 0))
-        return tuple(sorted(member.client_urls, key=lambda url: (url != answered, _LOOPBACK.search(url) is not None)))
+        return tuple(sorted(member.client_urls, key=lambda url: (url != answered, is_loopback(url))))
 
     def _ask(self, urls: Sequence[str], within_s: float) -> tuple[list[Reply], dict[str, NodeError]]:
         def ask(url: str) -> Reply:
             try:
                 status = status_of(self._channels.read(url, "Maintenance/Status", within_s=within_s))
-                if self._needs_quota and not status.quota_bytes and (metrics := self._channels.metrics(url, within_s)):
-                    status = msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
+                if self._needs_quota and not status.quota_bytes:
+                    with contextlib.suppress(CtlError):
+                        metrics = self._channels.metrics(url, within_s) or Metrics()
+                        status = msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
                 reply = b"" if status.is_learner else self._channels.read(url, "Cluster/MemberList", within_s=within_s)
                 members = members_of(reply)  # a learner does not answer that
                 return Reply(url, status, members, header_of(reply).member not in {0, status.header.member})
@@ -160,7 +188,7 @@ class Poller:
         if reply is None:
             silent = {host_and_port(url): error for url, error in failed.items()}
             error = next((silent[place] for url in member.client_urls if (place := host_and_port(url)) in silent), None)
-            start_it = f"start it with the options that were printed, or: raftctl member remove {number}"
+            start_it = Advice("start it with the options that were printed, or", Command("member remove", number))
             never = NodeError("not_started", "was added, but has never started", Advice(start_it))
             error = error or (never if not member.name else NodeError("unreachable", "is not the member that answers there"))
             return NodeReport(
@@ -247,22 +275,43 @@ def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int
     return _View(numbers, membership, replication, answering, alarm_source)
 
 
-def _foreign(reply: Reply, meant: str, hint: str) -> NodeReport:
+def _foreign(reply: Reply, meant: str, hint: Hint) -> NodeReport:
     message = f"answers as a member of the cluster {reply.cluster_id}; the expected cluster has the id {meant}"
     return NodeReport(node_id=None, management=reply.url, error=NodeError("other_cluster", message, Advice(hint)))
 
 
+def _alone(reply: Reply, member: Member, view: _View) -> NodeReport:
+    """Return the row of a first member that has started empty, and so has formed a cluster with the old ids."""
+    node, is_empty = view.numbers[member.id], reply.status.header.revision <= 1
+    rebuild = Command("rejoin-node", node)
+    advice = Advice("rebuild it at once", rebuild.automatic() if is_empty else rebuild)
+    lost = "" if is_empty else "what clients have written to it is not in the cluster"
+    error = NodeError(
+        "other_cluster", "answers as a cluster of its own: it has started without its data", Advice(advice, lost)
+    )
+    return NodeReport(
+        node_id=node, management=reply.url, raft=view.membership.nodes[node].raft, name=member.name, error=error
+    )
+
+
 def _unlisted(reply: Reply) -> NodeReport:
     """A learner that is the only endpoint, or a member that was removed a moment ago."""
-    message, hint = "answers, but is no longer a member", "raftctl context refresh"
+    message, hint = "answers, but is no longer a member", Advice(Command("context refresh"))
     if reply.status.is_learner:
-        message, hint = "is a learner, which cannot list the members", "name a voter: --endpoint URL"
+        message, hint = "is a learner, which cannot list the members", Advice("name a voter: --endpoint URL")
     return NodeReport(
         node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {message}", Advice(hint))
     )
 
 
 def _listed(replies: Sequence[Reply], cluster_id: str) -> tuple[Member, ...]:
-    """Return the newest list of the members of a cluster. A learner has none."""
+    """Return the newest list of the members of a cluster. A learner has none.
+
+    The revision comes first: a member that has started empty counts its own terms.
+    """
     telling = [reply for reply in replies if reply.cluster_id == cluster_id and reply.members]
-    return max(telling, key=lambda reply: (reply.status.term, reply.status.applied)).members if telling else ()
+    return (
+        max(telling, key=lambda reply: (reply.status.header.revision, reply.status.term, reply.status.applied)).members
+        if telling
+        else ()
+    )

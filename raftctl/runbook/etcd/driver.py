@@ -14,10 +14,11 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Final, NoReturn, cast
+from typing import Final, NoReturn
 
 import msgspec
 
+from raftctl.advice import Advice
 from raftctl.checks.findings import Finding, Verdict, finding
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import options_to_join
@@ -54,7 +55,7 @@ _CHECK_S: Final = 20.0
 
 
 def client_of(run: Run) -> EtcdClient:
-    return cast("EtcdClient", run.client)
+    return run.session.etcd
 
 
 def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool, loads: bool = False) -> str:
@@ -166,9 +167,9 @@ def drivers_work(session: Session, machines: Sequence[Machine], needs: Needs) ->
     checked = {one.node: one for one in machines if not one.asks and one not in lacking}
     found = ask_each(lambda node: check(checked[node]), [*checked])
     if errors := [error for error in found.values() if error is not None]:
-        hints = dict.fromkeys(error.hint or "mend that machine, or its commands in the context" for error in errors)
+        hints = dict.fromkeys(error.hint or Advice("mend that machine, or its commands in the context") for error in errors)
         measured = "; ".join(error.message for error in errors)
-        return finding(rule, False, measured, wanted, hint="; ".join(hints), overridable=True)
+        return finding(rule, False, measured, wanted, hint=Advice(*hints), overridable=True)
     asked = [one.node for one in machines if one.asks]
     parts = [f"the context has no command `check` for {node_list([one.node for one in lacking])}"] if lacking else []
     parts += [f"a person acts on {node_list(asked)}"] if asked else []

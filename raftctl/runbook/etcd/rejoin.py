@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import msgspec
 
@@ -21,10 +21,9 @@ from raft_engine.common.run_record import RunProgress
 from raftctl.actions.digest_comparison import WAIT_S_MAX, check_allowed
 from raftctl.actions.etcd.snapshot import save
 from raftctl.checks.etcd.rebuild import rebuild_rules
-from raftctl.checks.etcd.space import LAG_MAX
+from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.trigger_rules import check_member
-from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.messages import Member
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.cluster.models import DigestReply, index_of
@@ -91,7 +90,7 @@ class EtcdRejoin(Runbook):
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self.node
         findings = rules_before_removal(session, observed, node, lock_holder)
-        client = cast("EtcdClient", session.client)
+        client = session.etcd
         voters = len(observed.membership.voters)
         role = "voter" if voters % 2 else "learner"
         facts = {"cluster": observed.cluster, "as_learner": role == "learner"}
@@ -362,7 +361,7 @@ def catch_up(run: Run, what: str, timeout_s: float) -> tuple[int, int | None]:
         return _listed(run, lambda member: f"{member.id:x}" == run.facts["new_id"])
 
     def is_close(observed: Observation, role: str) -> bool:
-        return (lag := observed.lag(new())) is not None and lag <= LAG_MAX and observed.role(new()) == role
+        return (lag := observed.lag(new())) is not None and lag <= CAUGHT_UP_LAG and observed.role(new()) == role
 
     def promote(observed: Observation) -> None:
         if is_close(observed, "learner"):

@@ -10,14 +10,13 @@ member).
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
 from raftctl.actions.etcd.members import has_peer_url, parse_member
 from raftctl.checks.findings import LockHolder, finding
-from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.cluster.observation import Observation
 from raftctl.runbook.etcd.driver import client_of
@@ -69,7 +68,7 @@ class EtcdReplace(Runbook):
         facts: Facts = {"cluster": observed.cluster, "old_first": old_first, "name": name, "peer_url": url}
         facts["as_learner"] = not old_first or len(observed.membership.voters) % 2 == 0
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
-            facts["old_id"] = cast("EtcdClient", session.client).place_of(old)["old_id"]
+            facts["old_id"] = session.etcd.place_of(old)["old_id"]
         leave, join = f"remove node {old}", [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"]
         is_free = not has_peer_url(observed, url) and name not in names
         return Plan(

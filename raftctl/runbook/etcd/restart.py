@@ -9,15 +9,14 @@ time).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, cast
+from typing import Final
 
 from raft_engine.common.run_record import RunProgress
 from raftctl.checks.etcd.rebuild import alarm_names
-from raftctl.checks.etcd.space import LAG_MAX
+from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.trigger_rules import check_member, has_leader
-from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -57,7 +56,7 @@ class EtcdRestart(RollingRestart):
         findings = _rules(observed, order, lock_holder)
         facts: Facts = {"cluster": observed.cluster, "order": order}
         if observed.leader is not None and observed.quorum.reached:
-            client = cast("EtcdClient", session.client)
+            client = session.etcd
             facts["members"] = {str(node): client.place_of(node) for node in order}
             facts["initial_cluster"] = initial_cluster_of(client.listed_members().values())
             for node in order:
@@ -132,7 +131,7 @@ def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder 
             "all-healthy",
             not lacking,
             "; ".join(lacking) or "every member answers and follows",
-            f"every member answers, at most {LAG_MAX} entries behind",
+            f"every member answers, at most {CAUGHT_UP_LAG} entries behind",
             hint="raftctl doctor",
         ),
         finding("no-alarm", not alarms, alarm_names(alarms), "no alarm other than nospace", hint="raftctl doctor"),
@@ -150,5 +149,5 @@ def _lacking(observed: Observation) -> list[str]:
         return ["no member leads"]
     members = [*observed.membership.voters, *observed.membership.learners]
     silent = [node for node in members if observed.status(node) is None]
-    behind = [f"node {node} is {lag} entries behind" for node in members if (lag := observed.lag(node) or 0) > LAG_MAX]
+    behind = [f"node {node} is {lag} entries behind" for node in members if (lag := observed.lag(node) or 0) > CAUGHT_UP_LAG]
     return [f"node {node} does not answer" for node in silent] + behind

@@ -1,0 +1,21 @@
+"""The rule that the revision of etcd has not gone back; `client/etcd/identity.py` says how that is seen."""
+
+from __future__ import annotations
+
+from raftctl.advice import see
+from raftctl.checks.findings import Finding, finding
+from raftctl.cluster.observation import Observation
+
+
+def went_back(observed: Observation) -> str:
+    """Return the evidence that the revision has gone back."""
+    now = max((status.etcd.revision for status in observed.statuses if status.etcd), default=0)
+    return f"the revision went back from {observed.went_back_from}, and is {now}: members started empty, or were restored"
+
+
+def revision_kept(observed: Observation) -> Finding:
+    """Return the rule for a step that trusts the data of the members that answer."""
+    holds, wanted = not observed.went_back_from, "the cluster has the highest revision that was seen"
+    return finding(
+        "revision-kept", holds, "it has" if holds else went_back(observed), wanted, hint=see("doctor"), overridable=True
+    )
