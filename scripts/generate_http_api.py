@@ -47,6 +47,9 @@ EXAMPLES: Final = {
     '"recover_until": {"term": 4, "node_id": 1, "index": 3731}}\' $NODE/v1/node/wipe',
     "POST /v1/node/restore": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
     '"retired": "retired-20260101T000000Z"}\' $NODE/v1/node/restore',
+    "POST /v1/node/retire": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
+    '"incarnation": "56c0822f3d0e4b6f9a1c7e52b8d4f013"}\' $NODE/v1/node/retire',
+    "GET /v1/settings/may-write": "$NODE/v1/settings/may-write",
     "GET /v1/node/retired": "$NODE/v1/node/retired",
     "POST /v1/node/remove-retired": '--json \'{"confirm_node": 3, "confirm_cluster": "orders", '
     '"retired": "retired-20260101T000000Z"}\' $NODE/v1/node/remove-retired',

@@ -33,8 +33,9 @@ from raft_engine.lifecycle.replaced_clusters import ReplacedClusters
 from raft_engine.lifecycle.stopped_status import StoppedStatus
 from raft_engine.storage.directory.address_file import read_moved, write_moved
 from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.new_cluster import join_cluster
 from raft_engine.storage.files import Files
-from raft_engine.storage.identity import Identity, bootstrap_state
+from raft_engine.storage.identity import Identity, bootstrap_state, new_incarnation
 from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.bootstrap import ClosedError, bootstrap_call
 from raft_engine.transport.codec import WIRE_VERSION
@@ -242,6 +243,24 @@ class Member:
             self.last_metrics = msgspec.structs.replace(self.last_metrics, recovery=await self._stored_recovery())
         return aside
 
+    async def retire(self) -> str:
+        """Set all data aside, and start as an empty node with a new incarnation that only this
+        cluster can admit. Return the name of the directory with the old data.
+
+        Raises:
+            StorageFailed: The disk failed.
+        """
+        names: list[str] = []
+
+        def replace() -> None:
+            old, path, files = self.identity, self.data_dir.path, Files()
+            new = Identity(old.cluster, old.node_id, new_incarnation(files), cluster_id=old.cluster_id)
+            self.data_dir.check_in_place()
+            names.append(join_cluster(path, new, files))
+
+        await self.replace_data(replace)
+        return names[0]
+
     async def replace_data(self, replace: Callable[[], None]) -> None:
         """Stop the engine, run `replace` in a thread to replace the data, and start with the new
         data.
@@ -249,9 +268,10 @@ class Member:
         async with self._lock:
             await self._stop("the data of this node is replaced")
             try:
-                await asyncio.to_thread(replace)
+                await asyncio.to_thread(self.data_dir.start_anew, replace)
+                self._boots.refused_by.clear()  # they refused the old incarnation
+                self._boots.displaced_by.clear()
             finally:
-                await asyncio.to_thread(self.data_dir.start_anew)
                 self._is_boot_named = False
                 await self._start()
 

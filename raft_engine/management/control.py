@@ -160,6 +160,11 @@ class NodeControl(Protocol):
         Raises: StorageError: there is no such data, or the node has continued since.
         """
 
+    async def retire(self) -> str:
+        """Set all data aside, also vote and identity, and start empty with a new incarnation. Return
+        the directory with the old data. May raise StorageFailed.
+        """
+
     async def retired(self) -> list[Retired]:
         """Return the directories with retired data, oldest first. May raise StorageFailed."""
 

@@ -320,6 +320,14 @@ class RemoveRetiredRequest(RestoreRequest, frozen=True, kw_only=True):
     """A request to delete the directory `retired`."""
 
 
+class RetireRequest(Mutation, frozen=True, kw_only=True):
+    """A request to set the whole data directory aside. It applies only while the node has this `incarnation`."""
+
+    confirm_node: Id
+    confirm_cluster: Name
+    incarnation: Name
+
+
 class PutOperation(msgspec.Struct, frozen=True, kw_only=True, tag_field="op", tag="put", forbid_unknown_fields=True):
     """An operation that writes a value. A key that is not UTF-8 is given as `key_base64`."""
 

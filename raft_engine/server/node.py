@@ -435,6 +435,9 @@ class Node:
     async def restore(self, retired: str) -> str:
         return await self.member.restore(retired)
 
+    async def retire(self) -> str:
+        return await self.member.retire()
+
     async def retired(self) -> list[Retired]:
         return await asyncio.to_thread(list_retired, self.data_dir.path, self.continues, Files())
 

@@ -303,6 +303,10 @@ class FakeNode:
     async def retired(self) -> list[Retired]:
         return [Retired("retired-1", 10, "rejoin", None), Retired("retired-2", 10, "recovery", "it is the only copy")]
 
+    async def retire(self) -> str:
+        await self._record("retire")
+        return "retired-20260101T000000Z"
+
     async def remove_retired(self, name) -> None:
         await self._record("remove_retired", name)
 

@@ -55,6 +55,7 @@ async def test_the_roles_are_those_of_the_contract():
         assert Role.ADMIN is role_of["POST", path]
     assert Role.OPERATE is role_of.pop(("GET", "/v1/backup/{id}"))
     assert Role.ADMIN is role_of.pop(("GET", "/v1/settings/compare"))
+    assert Role.WRITE is role_of.pop(("GET", "/v1/settings/may-write"))
     assert Role.OPERATE is role_of.pop(("GET", "/v1/history"))
     assert all(role <= Role.READ for (method, _), role in role_of.items() if method == "GET")
     keys = {role_of.pop((method, path)) for method, path in list(role_of) if method != "GET" and path.startswith("/v1/kv")}

@@ -947,3 +947,17 @@ async def test_only_retired_data_that_nothing_needs_is_removed(node, client, nam
     )
     assert status == reply.status_code
     assert ("remove_retired", name) not in node.calls
+
+
+@pytest.mark.parametrize(
+    ("is_present", "runs", "status", "retires"),
+    [(True, True, 409, False), (True, False, 200, True), (False, False, 200, False)],
+)
+async def test_only_the_named_incarnation_of_a_node_that_does_not_lead_is_retired(
+    node, client, is_present, runs, status, retires
+):
+    if not runs:
+        await node.stop_raft()
+    body = {"confirm_node": 1, "confirm_cluster": "demo", "incarnation": node.incarnation if is_present else "other"}
+    assert (await client.post("/v1/node/retire", json=body)).status_code == status
+    assert (("retire",) in node.calls) is retires

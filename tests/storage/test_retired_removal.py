@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import shutil
 
+from raft_engine.storage.directory.new_cluster import join_cluster
 from raft_engine.storage.directory.replacement import begin_incoming, replace_data
 from raft_engine.storage.directory.retired import list_retired, remove_retired
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
+from raft_engine.storage.identity import Identity, load_identity, new_incarnation
 from raft_engine.testing.storage_cases.given import log_id
 from raft_engine.types.log_id import BEFORE_LOG
 from tests.storage.test_data_dir import BARRIER, open_dir, used
@@ -66,3 +68,11 @@ def test_a_wipe_in_an_earlier_cluster_stays_unless_its_barrier_is_continued(tmp_
     replace(tmp_path / "n1")
     assert [False, False] == removable(tmp_path / "n1", c1=log_id(1, 5))
     assert [True, True] == removable(tmp_path / "n1", c1=BARRIER)
+
+
+def test_an_earlier_incarnation_in_the_same_cluster_need_not_stay(tmp_path):
+    path = tmp_path / "n1"
+    wiped(path)
+    old = load_identity(path, Files())
+    join_cluster(path, Identity(old.cluster, old.node_id, new_incarnation(Files()), cluster_id=old.cluster_id), Files())
+    assert [True, True] == removable(path)

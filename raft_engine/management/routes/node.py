@@ -1,4 +1,4 @@
-"""Routes that stop, start, wipe or restore the engine of this node, list and remove its retired data,
+"""Routes that stop, start, wipe or restore the engine of this node, retire its directory, list and remove its retired data,
 or end its process.
 """
 
@@ -59,6 +59,22 @@ async def restore(call: Call) -> Reply:
         _check_stopped(context, "restored")
         context.check_expectation(body.expect)
         return json_reply(schema.RestoreReply(await context.node.restore(body.retired)))
+
+
+async def retire(call: Call) -> Reply:
+    """A repeated request finds another incarnation, and changes nothing."""
+    body: schema.RetireRequest = call.body
+    context = call.context
+    node, retired = context.node, ""
+    async with context.lifecycle_lock:
+        _check_confirmation(context, body.confirm_node, body.confirm_cluster)
+        context.check_expectation(body.expect)
+        if node.incarnation == body.incarnation:
+            if node.raft is not None and metrics_of(node).leader == node.node_id:
+                raise ProblemError("is_leader", f"node {node.node_id} leads, so its data is in use; nothing was changed")
+            retired = await node.retire()
+    detail = f"the old data is kept in {retired}" if retired else "the node has another incarnation already"
+    return acted(call, "retire", {"incarnation": body.incarnation}, TriggerOutcome(bool(retired), True, detail))
 
 
 async def list_retired(call: Call) -> Reply:
@@ -164,6 +180,17 @@ NODE_ENDPOINTS: Final = (
         query=("forward",),
         replies={200: schema.RestoreReply},
         codes=("raft_running", "confirmation_mismatch", "precondition_failed", "would_lose", "storage_failed"),
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/node/retire",
+        role=Role.ADMIN,
+        summary="Retire the whole data directory, vote included, and start empty with a new incarnation. For an older copy.",
+        handle=retire,
+        request=schema.RetireRequest,
+        query=("forward",),
+        replies={200: schema.ActionReply},
+        codes=("is_leader", "confirmation_mismatch", "precondition_failed", "storage_failed"),
     ),
     Endpoint(
         method="GET",

@@ -51,4 +51,12 @@ SETTINGS_ENDPOINTS: Final = (
         codes=("precondition_failed",),
         has_tag=True,
     ),
+    Endpoint(
+        method="GET",
+        path="/v1/settings/may-write",
+        role=Role.WRITE,
+        summary="The same, but only for a client that may write. A dry run asks so, as it sends no write.",
+        handle=settings,
+        replies={200: schema.Settings},
+    ),
 )

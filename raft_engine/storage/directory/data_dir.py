@@ -18,7 +18,7 @@ Source: docs/rejoin.md; Raft paper figure 2.
 from __future__ import annotations
 
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
@@ -223,17 +223,20 @@ class DataDir:
             ended = msgspec.structs.replace(self._identity, ended_in_order=True, hard_state_created_at=created_at)
             self._save_identity(ended)
 
-    def start_anew(self) -> None:
-        """Load the present identity, as a start does: the content was replaced while the directory
-        stayed locked.
+    def start_anew(self, replace: Callable[[], None]) -> None:
+        """Let `replace` exchange the content of the locked directory, and load its identity as a
+        start does. No other thread writes the old identity over the new one meanwhile.
 
-        May raise Damaged, NewerFormat or StorageFailed.
+        May raise Damaged, NewerFormat, StorageFailed, and the errors of `replace`.
         """
         with self._identity_lock:
             try:
-                self._identity = open_or_create(self.path, self._identity.cluster, self._identity.node_id, self._files)
+                try:
+                    replace()
+                finally:
+                    self._identity = open_or_create(self.path, self._identity.cluster, self._identity.node_id, self._files)
             except OSError as error:
-                raise storage_failed(error, "opening the data directory", self.path) from error
+                raise storage_failed(error, "replacing the data directory", self.path) from error
 
     def mark_log_created(self) -> None:
         """Store durably that entries may be acknowledged from now on."""

@@ -1,6 +1,7 @@
 """Lists and deletes the directories `retired-<time>`, which wipes and new clusters leave behind.
 
-The cluster holds every write that a wipe has retired, as the wipe followed a barrier. That is not
+The cluster holds every write that a wipe has retired, as the wipe followed a barrier, and
+every write of an earlier incarnation, as a quorum of the others has admitted the present one. That is not
 so for the data of an earlier cluster, which the present one may continue only in part, or not at all.
 A directory that an operator has renamed or replaced by a link is left alone.
 """
@@ -48,7 +49,9 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
                 continue
             kept: str | None = "it does not say why it was retired"
             reason = why_replaced(directory, files) or ""
-            if is_replaced(directory, files):
+            if is_replaced(directory, files) and _is_of_present_cluster(directory, path, files):
+                kept = None if held is None else _ONLY_COPY
+            elif is_replaced(directory, files):
                 held, kept = BEFORE_LOG, _ONLY_COPY
                 with suppress(StorageError, FileNotFoundError):
                     if (identity := load_identity(directory, files)) is not None:
@@ -64,6 +67,15 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
     except OSError as error:
         raise storage_failed(error, "listing retired data", path) from error
     return found[::-1]
+
+
+def _is_of_present_cluster(directory: Path, path: Path, files: Files) -> bool:
+    """Return whether a replaced directory is an earlier incarnation of the node in the same cluster."""
+    with suppress(StorageError, FileNotFoundError):
+        old, present = load_identity(directory, files), load_identity(path, files)
+        if old is not None and present is not None:
+            return "" != old.cluster_id == present.cluster_id and old.incarnation != present.incarnation
+    return False
 
 
 def _kept_if_replaced(path: Path, one: Retired, files: Files) -> Retired:
