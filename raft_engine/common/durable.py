@@ -1,11 +1,13 @@
-"""Waits until files and the names of files are on the disk."""
+"""Waits until files and the names of files are on the disk, and keeps the attributes of replaced files."""
 
 from __future__ import annotations
 
 import ctypes
 import errno
 import os
+import stat
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -15,6 +17,7 @@ WRITE_BEHIND_BYTES: Final = 2 * 1024 * 1024
 writes: 3 to 7 ms for 4 MiB, measured, and hundreds for a whole snapshot."""
 _WAIT_BEFORE_AND_WRITE: Final = 1 | 2
 """Source: sync_file_range(2)."""
+_ACCESS_LIST: Final = "system.posix_acl_access"
 _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOTSUP})
 """What some network file systems answer, which write without being asked or cannot say when."""
 
@@ -62,3 +65,27 @@ def sync_directory(path: Path) -> None:
         sync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def keep_attributes(descriptor: int, target: Path) -> bool:
+    """Give an open new file the owner, group, mode and access control list of the file that it will replace.
+
+    Returns:
+        False if this user may not give the file that owner. True also if there is no regular file to replace.
+
+    Raises:
+        OSError: A system call failed.
+    """
+    try:
+        old = target.lstat()
+    except FileNotFoundError:
+        return True
+    if not stat.S_ISREG(old.st_mode):
+        return True
+    for owner, group in ((-1, old.st_gid), (old.st_uid, -1)):
+        with suppress(OSError):
+            os.fchown(descriptor, owner, group)
+    with suppress(OSError):  # most files have no list, and some file systems no modes
+        os.fchmod(descriptor, stat.S_IMODE(old.st_mode) & 0o777)
+        os.setxattr(descriptor, _ACCESS_LIST, os.getxattr(target, _ACCESS_LIST))
+    return os.fstat(descriptor).st_uid == old.st_uid

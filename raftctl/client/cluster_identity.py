@@ -107,8 +107,7 @@ class ClusterIdentity:
             self._known = KnownCluster(self.id, newest.cluster, members | answered, lost)
         if self._context is None or not is_sure:
             return
-        remember(self._context, self._known)
-        if self._remembered != self.id:
+        if remember(self._context, self._known) and self._remembered != self.id:
             self._remembered = self.id
             self._report(
                 f"context {printable(self._context)} now belongs to cluster {printable(newest.cluster)} (id {self.id})"

@@ -1,12 +1,11 @@
 """Remembers which cluster each context has reached, as a configuration file seldom says so.
 
-One JSON file in the state directory. It is a convenience: without it, or where it cannot be
-written, nothing is remembered.
+One JSON file in the state directory. Where it cannot be written, nothing is remembered, and a
+warning says so.
 """
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
 from typing import Final
@@ -16,8 +15,11 @@ import msgspec
 from raftctl.config.file import read_config
 from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import config_path, state_path
+from raftctl.config.reading import read_bytes
+from raftctl.config.warning import warn
 
 _FILE: Final = "known-clusters.json"
+_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -47,30 +49,52 @@ def recall(context: str) -> KnownCluster | None:
     return found if found is not None and found.id else None
 
 
+def last_reached(context: str) -> KnownCluster | None:
+    """Return the cluster that a context has reached, even if `context use` has unbound it since."""
+    found = _read().get(_key(context))
+    return found if found is not None and found.name else recall(context)
+
+
 def known_members() -> list[list[str]]:
     """Return the URLs of the members of each cluster that a context has reached."""
     return [list(cluster.nodes) for cluster in _read().values()]
 
 
-def unbind(context: str) -> None:
+def unbind(context: str, *, is_same: bool = False) -> None:
     """Let a context reach any cluster. The URLs of the members stay known until it does: one of
     them may have lost its disk, and must not begin a second cluster.
 
     The entry without an id also hides one of version 0.2, which may belong to a context of another
     file.
+
+    Args:
+        context: Its name.
+        is_same: Whether the context stays as it is, and is neither new nor removed.
     """
     known = _read()
     if (found := known.get(_key(context)) or known.get(context)) is not None:
-        remember(context, KnownCluster("", "", found.nodes))
+        remember(context, KnownCluster("", found.name if is_same else "", found.nodes))
 
 
-def remember(context: str, cluster: KnownCluster) -> None:
-    """Keep the cluster of a context."""
+def remember(context: str, cluster: KnownCluster) -> bool:
+    """Store the cluster of a context, and return whether that has succeeded."""
     key, path = _key(context), state_path() / _FILE
     if _read().get(key) == cluster:
-        return
-    with exclusive(path), contextlib.suppress(OSError):
-        replace_file(path, msgspec.json.encode(_read() | {key: cluster}))
+        return True
+    try:
+        with exclusive(path):
+            replace_file(path, msgspec.json.encode(_read() | {key: cluster}))
+    except OSError as error:
+        if not cluster.id:
+            warn(f"context {context} stays bound to its earlier cluster, as {path} cannot be written: {error.strerror}")
+        elif (known := recall(context)) is None or known.id != cluster.id:
+            warn(
+                f"the cluster of context {context} cannot be remembered, so another cluster at its addresses would not be "
+                f"noticed: {path} cannot be written: {error.strerror}; set RAFTCTL_STATE to a writable directory, "
+                f'or write cluster-id = "{cluster.id}" into the context'
+            )
+        return False
+    return True
 
 
 def _key(context: str) -> str:
@@ -88,6 +112,6 @@ def _has_endpoint_in(context: str, cluster: KnownCluster) -> bool:
 
 def _read() -> dict[str, KnownCluster]:
     try:
-        return msgspec.json.decode((state_path() / _FILE).read_bytes(), type=dict[str, KnownCluster])
+        return msgspec.json.decode(read_bytes(state_path() / _FILE, _BYTES_MAX), type=dict[str, KnownCluster])
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
         return {}

@@ -12,6 +12,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.durable import keep_attributes
+from raftctl.config.warning import warn
+
 _ONLY_THE_FILE: Final = frozenset({errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS})
 """What a directory says whose files can be written, but not replaced."""
 _held: Final[set[tuple[int, Path]]] = set()
@@ -22,8 +25,8 @@ _held: Final[set[tuple[int, Path]]] = set()
 def exclusive(path: str | Path) -> Iterator[None]:
     """Wait for other processes and threads that edit a file, and keep them out. Reentrant.
 
-    The lock is on the file's directory, as the file itself is replaced. Where there is no such lock
-    the edit goes ahead, and reports its own errors.
+    The lock is on the file's directory, as the file itself is replaced. If the directory cannot be
+    opened, the edit goes ahead and reports its own errors. A file system without locks is a warning.
     """
     folder = Path(os.path.realpath(path)).parent
     mine = threading.get_ident(), folder
@@ -37,23 +40,34 @@ def exclusive(path: str | Path) -> Iterator[None]:
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
             held.callback(os.close, handle)
-            fcntl.flock(handle, fcntl.LOCK_EX)
+            try:
+                fcntl.flock(handle, fcntl.LOCK_EX)
+            except OSError as error:
+                warn(
+                    f"{folder} cannot be locked ({error.strerror}); of two commands that change it at once, one may be lost"
+                )
         yield
 
 
+def inherit(descriptor: int, target: Path) -> None:
+    """Give an open new file the attributes of the file that it will replace, or warn of its new owner."""
+    if not keep_attributes(descriptor, target):
+        owner = target.stat().st_uid
+        warn(f"{target} belonged to user {owner} and now belongs to you; if that user needs it, change it back with chown")
+
+
 def replace_file(target: Path, data: bytes) -> None:
-    """Replace a file at once, with its permissions. One that is mounted by itself can only be
+    """Replace a file at once, with its owner, group and mode. One that is mounted by itself can only be
     written over.
     """
     try:
         handle, name = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}-")
         try:
             with os.fdopen(handle, "wb") as file:
+                inherit(handle, target)
                 file.write(data)
                 file.flush()
                 os.fsync(file.fileno())
-                if target.exists():
-                    os.fchmod(file.fileno(), target.stat().st_mode & 0o777)
             Path(name).replace(target)
         except BaseException:
             Path(name).unlink(missing_ok=True)

@@ -3,22 +3,34 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
 from raft_engine.common import text as common
+from raft_engine.common.quantities import human_bytes
 from raft_engine.common.tls import TlsFileError
 from raftctl.errors import CtlError
 
 STANDARD_INPUT: Final = "-"
 """The file name that means standard input."""
+BYTES_MAX: Final = 4 * 1024 * 1024
+"""Enough for a configuration file with thousands of contexts."""
 
 
-def read_bytes(path: Path | str) -> bytes:
-    """Return the contents of a file; `-` is standard input. Raises: OSError."""
-    return sys.stdin.buffer.read() if str(path) == STANDARD_INPUT else Path(path).read_bytes()
+def read_bytes(path: Path | str, limit: int = BYTES_MAX) -> bytes:
+    """Return the contents of a file; `-` is standard input.
+
+    Raises:
+        OSError: It cannot be read, or has more than `limit` bytes. The rest is then not read.
+    """
+    with contextlib.nullcontext(sys.stdin.buffer) if str(path) == STANDARD_INPUT else Path(path).open("rb") as file:
+        data = file.read(limit + 1)
+    if len(data) > limit:
+        raise OSError(errno.EFBIG, f"it is larger than the limit of {human_bytes(limit)}", str(path))
+    return data
 
 
 def read_text(path: Path | str) -> str:

@@ -1,7 +1,8 @@
 """Writes keys, certificates and tokens: several files together, and never half of one.
 
 Everything is on the disk under other names first, so that a full disk leaves the old files in
-place. What exists is kept unless it is to be replaced.
+place. What exists is kept unless it is to be replaced. A replaced file keeps its owner, group and
+mode, and a link to it stays a link.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from typing import Final, NamedTuple
 
 from raft_engine.common.durable import sync_directory
 from raftctl import signals
+from raftctl.advice import Hint
+from raftctl.config.locking import inherit
 from raftctl.errors import CtlError
 from raftctl.text import listed
 
@@ -30,7 +33,7 @@ class NewFile(NamedTuple):
     mode: int = SECRET
 
 
-def check_absent(paths: Sequence[Path], hint: str) -> None:
+def check_absent(paths: Sequence[Path], hint: Hint) -> None:
     """Raises: CtlError: refused, naming the files that exist."""
     found = [path for path in paths if os.path.lexists(path)]
     if found:
@@ -40,7 +43,7 @@ def check_absent(paths: Sequence[Path], hint: str) -> None:
 
 
 def write(
-    files: Sequence[NewFile], *, replaces: bool = False, hint: str = "", first: Sequence[Callable[[], None]] = ()
+    files: Sequence[NewFile], *, replaces: bool = False, hint: Hint = "", first: Sequence[Callable[[], None]] = ()
 ) -> None:
     """Write the files; their directories are made for this user alone.
 
@@ -51,6 +54,8 @@ def write(
     """
     if not replaces:
         check_absent([file.path for file in files], hint)
+    targets = [file._replace(path=_behind_link(file.path)) for file in files]
+    files = list({(os.path.realpath(file.path.parent), file.path.name): file for file in targets}.values())
     drafts = [(file.path.with_name(f".{file.path.name}.{os.getpid()}"), file) for file in files]
     new_directories = {file.path.parent for file in files if not os.path.lexists(file.path.parent)}
     try:
@@ -78,10 +83,21 @@ def write(
                 directory.rmdir()  # only an empty one, after a failure
 
 
+def _behind_link(path: Path) -> Path:
+    """Return the file that a link leads to. Another user's link leads only to that user's own files,
+    so that it cannot make root overwrite any other.
+    """
+    with contextlib.suppress(OSError):
+        if path.is_symlink() and path.lstat().st_uid in {0, os.geteuid(), path.stat().st_uid}:
+            return path.resolve()
+    return path
+
+
 def _write_one(path: Path, file: NewFile) -> None:
     path.unlink(missing_ok=True)  # of a process with the same id that was killed
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, file.mode)
     with os.fdopen(descriptor, "wb") as opened:
+        inherit(descriptor, file.path)
         opened.write(file.contents)
         opened.flush()
         os.fsync(opened.fileno())
