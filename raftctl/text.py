@@ -36,6 +36,13 @@ def _as_typed(character: str) -> str:
     return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
 
 
+def typed_bytes(typed: str) -> bytes:
+    """Return the bytes of a key or value that was typed: UTF-8, whatever the locale. Bytes that are
+    no characters in the locale stay as they are.
+    """
+    return typed.encode("utf-8", "surrogateescape")
+
+
 def human_ms(millis: float | None) -> str:
     """Return `12 ms`, `3.4 s`; a dash when it is not known."""
     if millis is None:

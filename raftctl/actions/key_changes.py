@@ -50,20 +50,23 @@ class Change(NamedTuple):
 
 
 class Keys:
-    """A number of keys, and the names of the first ones."""
+    """A number of keys, and the names of the first ones and of the last."""
 
     def __init__(self) -> None:
         self.count = 0
         self.names: list[str] = []
+        self._last = b""
 
     def add(self, key: bytes) -> None:
         self.count += 1
+        self._last = key
         if len(self.names) < NAMES_MAX:
             self.names.append(key.decode("utf-8", "backslashreplace"))
 
     def line(self, what: str) -> str:
-        """Return `7 keys WHAT: a, b, c, d, e and 2 more`."""
-        more = f" and {self.count - _NAMES_IN_TEXT:,} more" if self.count > _NAMES_IN_TEXT else ""
+        """Return `7 keys WHAT: a, b, c, d, e and 2 more, up to g`. The last one shows how far a prefix reaches."""
+        last = printable(self._last.decode("utf-8", "backslashreplace"))
+        more = f" and {self.count - _NAMES_IN_TEXT:,} more, up to {last}" if self.count > _NAMES_IN_TEXT else ""
         return f"{counted(self.count, 'key')} {what}: {', '.join(map(printable, self.names[:_NAMES_IN_TEXT]))}{more}"
 
 

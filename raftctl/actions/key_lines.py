@@ -1,7 +1,9 @@
 """Keys and values as lines of JSON, the format of `kv export` and `kv import`.
 
-A line has `key` or `key_base64`, and `value` or `value_base64`. A file is read to its end before
-any of it is used. SQLite sorts it in a temporary file, so it may be a pipe, and larger than memory.
+A line has `key` or `key_base64`, and `value` or `value_base64`. The first line of an export also has
+`first`, and its last line `total`, so that a cut export can be noticed, while every line is still a key.
+
+A file is read to its end before any of it is used. SQLite sorts it in a temporary file, so it may be a pipe, and larger than memory.
 Described in docs/formats.md.
 """
 
@@ -9,7 +11,7 @@ from __future__ import annotations
 
 import io
 import sqlite3
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import BinaryIO, Final, cast
 
 import msgspec
@@ -26,22 +28,72 @@ _FORM: Final = """each line is one object, as {"key": "a", "value": "text"}; for
 
 
 class _Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):
-    """Base64 takes precedence and `revision` is ignored, so that the items of a list can be read."""
+    """Base64 takes precedence and `revision` is ignored, so that the items of a list can be read.
+    `kv list -o jsonl` has them in `data`, beside the fields of its document.
+    """
 
     key: str | None = None
     key_base64: bytes | None = None
     value: str | None = None
     value_base64: bytes | None = None
-    revision: int | None = None
+    first: bool = False
+    total: int | None = None
+    revision: int | str | None = None
+    data: _Line | None = None
+    schema: str = ""
+    kind: str = ""
+    context: str | None = None
+    observed_at: str = ""
+    warnings: tuple[str, ...] = ()
+
+
+class Completeness(msgspec.Struct):
+    """What the lines of a file say about the exports in it. Files may have been joined or sorted.
+
+    Attributes:
+        keys: The lines with a key.
+        begun: The first lines of exports.
+        ended: The last lines of exports.
+        promised: The sum of their totals.
+    """
+
+    keys: int = 0
+    begun: int = 0
+    ended: int = 0
+    promised: int = 0
+
+    @property
+    def is_cut(self) -> bool:
+        return self.begun > self.ended
 
 
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(_Line).decode
 
 
-def encode_line(key: bytes, value: bytes) -> bytes:
+def encode_line(key: bytes, value: bytes, *, first: bool = False, total: int | None = None) -> bytes:
     """Return the line of a key, with its line feed."""
-    return _encode(_Line(*_text_or_bytes(key), *_text_or_bytes(value))) + b"\n"
+    return _encode(_Line(*_text_or_bytes(key), *_text_or_bytes(value), first, total)) + b"\n"
+
+
+class ExportWriter:
+    """Writes the lines of an export. The latest key is held back, as only `finish` knows that it is the last."""
+
+    def __init__(self, write: Callable[[bytes], None]) -> None:
+        self._write = write
+        self._held: list[tuple[bytes, bytes]] = []
+        self.count = 0
+
+    def add(self, items: Iterable[tuple[bytes, bytes]]) -> None:
+        ready = [*self._held, *items]
+        ready, self._held = ready[:-1], ready[-1:]
+        self._write(b"".join([encode_line(*item, first=not place) for place, item in enumerate(ready, self.count)]))
+        self.count += len(ready)
+
+    def finish(self) -> None:
+        for item in self._held:
+            self.count += 1
+            self._write(encode_line(*item, first=self.count == 1, total=self.count))
 
 
 def _text_or_bytes(data: bytes) -> tuple[str | None, bytes | None]:
@@ -51,19 +103,23 @@ def _text_or_bytes(data: bytes) -> tuple[str | None, bytes | None]:
         return None, data
 
 
-def read_sorted(stream: BinaryIO, name: str) -> Iterator[tuple[bytes, bytes]]:
+def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -> Iterator[tuple[bytes, bytes]]:
     """Yield the keys and values of a file in order, once all of it is known to be valid.
+
+    Args:
+        seen: Is filled in before the first key is yielded.
 
     Raises:
         CtlError: `usage` names the first wrong line; `target_failed`: there is no temporary space.
     """
     database, lines = sqlite3.connect(""), _lines(stream, name)
+    seen = seen or Completeness()
     try:
         database.execute("CREATE TABLE lines(key BLOB PRIMARY KEY, number INTEGER, value BLOB)")
         for number, text in enumerate(lines, 1):
             if text.isspace():
                 continue
-            key, value = _parsed(text, name, number)
+            key, value = _parsed(text, name, number, seen)
             if not database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", (key, number, value)).rowcount:
                 first, other = database.execute("SELECT number, value FROM lines WHERE key = ?", (key,)).fetchone()
                 if other != value:
@@ -91,7 +147,7 @@ def _lines(stream: BinaryIO, name: str) -> Generator[str, None, None]:
         raise usage(f"{name} cannot be read: {error}") from error
 
 
-def _parsed(text: str, name: str, number: int) -> tuple[bytes, bytes]:
+def _parsed(text: str, name: str, number: int, seen: Completeness) -> tuple[bytes, bytes]:
     if len(text) > LINE_CHARACTERS_MAX:
         raise _wrong(name, number, f"it has more than {LINE_CHARACTERS_MAX:,} characters")
     try:
@@ -101,6 +157,12 @@ def _parsed(text: str, name: str, number: int) -> tuple[bytes, bytes]:
         raise _wrong(name, number, "it is not UTF-8", hint) from error
     except (msgspec.MsgspecError, RecursionError) as error:
         raise _wrong(name, number, str(error)) from error
+    line = line.data or line
+    seen.keys += 1
+    seen.begun += line.first
+    if line.total is not None:
+        seen.ended += 1
+        seen.promised += line.total
     key = line.key.encode() if line.key_base64 is None and line.key is not None else line.key_base64
     value = line.value.encode() if line.value_base64 is None and line.value is not None else line.value_base64
     if key is None or value is None:

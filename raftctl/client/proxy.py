@@ -26,6 +26,8 @@ def proxy_for(host: str, port: int) -> str | None:
     login, _, address = rest.rpartition("@")
     if host_and_port(f"{scheme}://{address}") is None or not login.isprintable() or {*login} & {*"/?#"}:
         hint = f"write http://HOST:PORT, or add {host} to NO_PROXY"
+        if {*login} & {*"/?#"}:
+            hint = "in the proxy's user name and password, write # as %23, / as %2F and ? as %3F"
         raise CtlError("config", "HTTPS_PROXY is not the URL of an HTTP proxy", hint=hint)  # it may hold a password
     return f"{scheme}://{rest}"
 

@@ -230,7 +230,9 @@ class _Exchange(Generic[T]):
             connection = info["return_value"].get_extra_info("socket")
             connection.suppress_ragged_eofs = False  # anybody on the way can cut a reply short
             self.certificate = info["return_value"].get_extra_info("ssl_object").getpeercert(True)
-        elif event.endswith("send_request_headers.started") and info["request"].method != b"CONNECT":
+        elif event.endswith("send_request_headers.started") and info["request"].method == b"CONNECT":
+            _bracket_ipv6(info["request"])
+        elif event.endswith("send_request_headers.started"):
             with self._lock:
                 if self.is_abandoned or self._only_handshake:
                     raise NotSentError("abandoned")
@@ -261,6 +263,14 @@ class _Exchange(Generic[T]):
             return f"{NO_HOST} {self._host} ({cause.strerror})"
         text = (cause is not None and cause.strerror) or str(error)[:200].rstrip(".") or type(error).__name__
         return "connection refused" if "connection refused" in text.lower() else text
+
+
+def _bracket_ipv6(connect: Any) -> None:
+    """Correct a request for a tunnel: httpcore leaves out the brackets of an IPv6 address (RFC 9110, 9.3.6)."""
+    host, _, port = connect.url.target.rpartition(b":")
+    if b":" in host and not host.startswith(b"["):
+        connect.url.target = target = b"[%b]:%b" % (host, port)
+        connect.headers = [(name, target if name.lower() == b"host" else value) for name, value in connect.headers]
 
 
 def cause_of(error: BaseException | None) -> OSError | None:

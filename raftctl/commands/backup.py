@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import os
 import re
 import sys
 from pathlib import Path
@@ -33,7 +32,7 @@ from raftctl.config.settings import Engine, OutputFormat
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.session import Session
-from raftctl.text import counted, node_list, printable
+from raftctl.text import counted, node_list, printable, typed_bytes
 
 _SAVE_WITHIN_S: Final = 3600.0
 _KEPT_FOR_S_MIN: Final = 3600.0
@@ -218,7 +217,7 @@ def list_keys(
     after: Annotated[int, typer.Option("--after", min=0, metavar="REVISION", help="Only writes after this revision.")] = 0,
 ) -> None:
     """List the keys in a backup. Needs no cluster."""
-    wanted = os.fsencode(prefix)
+    wanted = typed_bytes(prefix)
     collects = session.settings.output is OutputFormat.JSON
     items: list[dict[str, Any]] = []
     with opened(file) as (stream, name):
@@ -269,7 +268,7 @@ def get(
     Exit code: 13 no such key, 14 the backup is damaged. The value is still printed if its
     own checksum matches.
     """
-    wanted = os.fsencode(key)
+    wanted = typed_bytes(key)
     found: Row | None = None
     damage: CtlError | None = None
     with opened(file) as (stream, name):

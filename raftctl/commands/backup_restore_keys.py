@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Final
@@ -17,7 +16,7 @@ from raftctl.actions.restore_plan import Fate, Planner, Request, RestorePlan
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.session import Session
-from raftctl.text import counted
+from raftctl.text import counted, typed_bytes
 
 _EACH_TRIED_FOR_S: Final = 10.0
 
@@ -54,8 +53,8 @@ def restore_keys(
         raise usage("choose the keys: one of --prefix, --only and --all")
     _refuse_contradictions(after, missing=missing, delete_newer=delete_newer, deletions=deletions)
     request = Request(
-        prefix=os.fsencode(prefix or ""),
-        only=frozenset(map(os.fsencode, only or ())),
+        prefix=typed_bytes(prefix or ""),
+        only=frozenset(map(typed_bytes, only or ())),
         after=after,
         missing=missing,
         deletes=delete_newer or deletions,

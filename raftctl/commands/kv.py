@@ -11,18 +11,20 @@ from typing import Annotated
 
 import typer
 
+from raftctl.actions.key_lines import VALUE_BYTES_MAX
 from raftctl.actions.key_requests import count_keys, pages, until_decided
+from raftctl.advice import KEY, Advice, Command, Placeholder
 from raftctl.cluster.models import WriteReply
 from raftctl.commands.options import ConsistencyOption, KeyArgument
 from raftctl.config.paths import path_of
-from raftctl.config.reading import read_bytes
+from raftctl.config.reading import STANDARD_INPUT, read_bytes
 from raftctl.config.settings import OutputFormat
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.output.render import Page
 from raftctl.output.tables import Column
 from raftctl.session import Session
-from raftctl.text import for_shell, printable
+from raftctl.text import printable, typed_bytes
 
 _ON_TERMINAL = 1000
 """The keys of one page, so that the first ones are drawn at once."""
@@ -56,7 +58,7 @@ def put(
     reply = _written(
         session,
         key,
-        lambda: session.client.kv_put(_bytes(key), data, revision=if_revision, create=if_absent, request_id=request_id),
+        lambda: session.client.kv_put(typed_bytes(key), data, revision=if_revision, create=if_absent, request_id=request_id),
     )
     _show_write(session, key, "written", reply)
 
@@ -72,10 +74,10 @@ def delete_one(session: Session, key: str, if_revision: int | None) -> None:
         data = {"key": key, "revision": None, "log_id": None, "changed": False, "observed": True}
         session.output.show("kv-write", data, [f"nothing to delete: there is no key {printable(key)}"], names=[key])
         if key.endswith(("/", "*")) and (prefix := key.removesuffix("*")):
-            session.output.note(f"for all keys that begin so: raftctl kv delete --prefix {for_shell(prefix)}")
+            session.output.note(Advice("to delete all keys with this prefix", Command("kv delete", prefix=prefix)))
         return
     reply = _written(
-        session, key, lambda: session.client.kv_delete(_bytes(key), revision=if_revision, request_id=request_id)
+        session, key, lambda: session.client.kv_delete(typed_bytes(key), revision=if_revision, request_id=request_id)
     )
     _show_write(session, key, "deleted", reply)
 
@@ -83,7 +85,7 @@ def delete_one(session: Session, key: str, if_revision: int | None) -> None:
 def _exists(session: Session, key: str) -> bool:
     """Whether the key exists, by a linearizable read."""
     try:
-        until_decided(session, lambda: session.client.kv_get(_bytes(key), consistency="linearizable"))
+        until_decided(session, lambda: session.client.kv_get(typed_bytes(key), consistency="linearizable"))
     except CtlError as error:
         if error.code != "key_not_found":
             raise
@@ -96,7 +98,7 @@ def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "li
     """Print a value. A pipe gets its exact bytes."""
     _check_consistency(consistency)
     try:
-        found = until_decided(session, lambda: session.client.kv_get(_bytes(key), consistency=consistency))
+        found = until_decided(session, lambda: session.client.kv_get(typed_bytes(key), consistency=consistency))
     except CtlError as error:
         if error.code != "key_not_found":
             raise
@@ -131,7 +133,7 @@ def list_keys(
     if count and limit is not None:
         raise usage("--count and --limit are mutually exclusive")
     if count:
-        number = count_keys(session, _bytes(prefix), consistency)
+        number = count_keys(session, typed_bytes(prefix), consistency)
         session.output.show("kv-count", {"prefix": prefix, "count": number}, [str(number)], names=[number])
         return
     is_names = session.settings.output is OutputFormat.NAME
@@ -141,7 +143,7 @@ def list_keys(
         left = limit
         content, size = "keys" if is_names else "rows", _ON_TERMINAL if sys.stdout.isatty() else None
         for page in pages(
-            session, _bytes(prefix), content, limit=limit, page_keys=size, consistency=consistency, ahead=True
+            session, typed_bytes(prefix), content, limit=limit, page_keys=size, consistency=consistency, ahead=True
         ):
             left = left and left - len(page.rows or page.keys)
             if left == 0 and page.next is not None:
@@ -187,36 +189,30 @@ def _check_cluster_name(session: Session) -> None:
         session.check_name(session.observe().cluster)
 
 
-def _bytes(typed: str) -> bytes:
-    """Return an argument as the bytes that were typed, also if they are not UTF-8."""
-    return typed.encode("utf-8", "surrogateescape")
-
-
 def _value(value: str | None, file: Path | None) -> bytes:
     if (value is None) == (file is None):
-        raise usage("give a value or --file", "raftctl kv put KEY VALUE")
-    if value == "-":
-        return sys.stdin.buffer.read()
-    if file is None:
-        return _bytes(value or "")
+        raise usage("give a value or --file", Command("kv put", KEY, Placeholder("VALUE")))
+    if value is not None and value != STANDARD_INPUT:
+        return typed_bytes(value)
     try:
-        return read_bytes(path_of(str(file), "--file", code="usage"))
+        return read_bytes(value or path_of(str(file), "--file", code="usage"), VALUE_BYTES_MAX)
     except FileNotFoundError as error:
         raise CtlError("not_found_here", f"there is no file {file}") from error
     except OSError as error:
-        raise usage(f"{file} cannot be read: {error.strerror}") from error
+        raise usage(f"{file or 'standard input'} cannot be used as a value: {error.strerror}") from error
 
 
 def _written(session: Session, key: str, attempt: Callable[[], WriteReply]) -> WriteReply:
     """Return the reply to a write. If its outcome is unknown, the error says how to check."""
-    session.changes.check_with = f"raftctl kv get {for_shell(key)}"
+    session.changes.check_with = Command("kv get", key)
     try:
         reply = until_decided(session, attempt)
     except CtlError as error:
         if error.code == "unclear_answer":
-            error.hint = f"{error.hint}; then check with: {session.changes.check_with}"
+            error.add_hint("then check with", session.changes.check_with)
         elif error.outcome_unknown:
-            error.hint = f"it may have been carried out; check with: {session.changes.check_with}; {_LONGER}"
+            hint = Advice("it may have been carried out; check with", session.changes.check_with, _LONGER)
+            raise CtlError(error.code, error.message, hint=hint, status=error.status, leader=error.leader) from error
         raise
     session.changes.seen()
     return reply

@@ -17,10 +17,11 @@ from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import opened
 from raftctl.actions.backup_target import PartFile
 from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
-from raftctl.actions.key_lines import encode_line, read_sorted
+from raftctl.actions.key_lines import Completeness, ExportWriter, read_sorted
 from raftctl.actions.key_requests import count_keys, pages
 from raftctl.actions.perform import approve
-from raftctl.checks.findings import finding
+from raftctl.advice import FILE, KEY, Command
+from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.models import KeyPage, index_of
 from raftctl.commands.kv import delete_one
 from raftctl.config.paths import path_of
@@ -28,7 +29,7 @@ from raftctl.credentials.secret_files import check_absent
 from raftctl.deadline import timeout_means
 from raftctl.errors import ExitCode, usage
 from raftctl.session import Session
-from raftctl.text import counted, for_shell, printable
+from raftctl.text import counted, for_shell, printable, typed_bytes
 
 _each_request = timeout_means(10.0, "Time for each request")
 _MANY_KEYS: Final = 100
@@ -54,12 +55,12 @@ def delete(
         delete_one(session, key, if_revision)
         return
     if key is not None or prefix is None or if_revision is not None:
-        raise usage("give either a key, with or without --if-revision, or --prefix", "raftctl kv delete KEY")
+        raise usage("give either a key, with or without --if-revision, or --prefix", Command("kv delete", KEY))
     cluster = session.observe_with_leader().cluster
     session.check_name(cluster)
     doomed, own = Keys(), Keys()
     with closing(Changes()) as changes:
-        for page in pages(session, os.fsencode(prefix), "revisions", ahead=True):
+        for page in pages(session, typed_bytes(prefix), "revisions", ahead=True):
             for name, _, revision in page.rows:
                 if name.startswith(OWN_PREFIX):
                     own.add(name)
@@ -99,13 +100,13 @@ def export(
             output.raw(part)
 
     if session.flags.dry_run:
-        data = _export(session, os.fsencode(prefix), lambda _lines: None)
+        data = _export(session, typed_bytes(prefix), lambda _lines: None)
     elif path is None:
-        data = _export(session, os.fsencode(prefix), print_lines, has_bar=not sys.stdout.isatty())
+        data = _export(session, typed_bytes(prefix), print_lines, has_bar=not sys.stdout.isatty())
     else:
         with closing(PartFile(path.with_name(f".{path.name}.{os.getpid()}"))) as part:
             try:
-                data = _export(session, os.fsencode(prefix), part.append)
+                data = _export(session, typed_bytes(prefix), part.append)
                 part.sync()
                 check_absent([path], "name another file")
                 part.finish(path)
@@ -113,7 +114,7 @@ def export(
                 part.remove()
     line = f"{'would export' if session.flags.dry_run else 'exported:'} {counted(data['keys'], 'key')}"
     if prefix and not data["keys"] and path is None:
-        output.warn(f"no key begins with {printable(prefix)}; to write a file: raftctl kv export --to FILE")
+        output.warn(f"no key begins with {printable(prefix)}; to write a file", Command("kv export", to=FILE))
     if path is not None:
         output.show("kv-export", {"file": str(path), **data}, [f"{line} to {printable(str(path))}"], names=[path])
     elif not output.is_unread:
@@ -123,20 +124,19 @@ def export(
 def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, has_bar: bool = True) -> dict[str, int]:
     before = _committed(session)
     total = count_keys(session, prefix)
-    count = 0
+    writer = ExportWriter(write)
     with key_progress(session, "exporting", total if has_bar else 0) as bar:
         for number, page in enumerate(pages(session, prefix, "rows", ahead=True), 1):  # noqa: B007 (used after the loop)
-            lines = [encode_line(key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX)]
-            write(b"".join(lines))
-            count += len(lines)
-            bar.update(count, max(total, count), "keys")
+            writer.add((key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX))
+            bar.update(writer.count, max(total, writer.count), "keys")
             if session.output.is_unread:
-                return {"keys": count}
+                return {"keys": writer.count}
+        writer.finish()
         bar.finish()
     is_consistent = number == 1 or (before is not None and before == _committed(session))
     if not is_consistent:
         session.output.warn("the cluster may have taken writes meanwhile, so keys may be of different moments")
-    return {"keys": count, "consistent": is_consistent}
+    return {"keys": writer.count, "consistent": is_consistent}
 
 
 def _committed(session: Session) -> int | None:
@@ -157,8 +157,9 @@ def import_keys(
     one that a client changes meanwhile is skipped and listed (exit 10). No key is deleted.
     """
     added, replaced, kept, own = Keys(), Keys(), Keys(), Keys()
+    seen = Completeness()
     with opened(file) as (stream, name), closing(Changes()) as changes:
-        for key, value, present in _with_present(session, read_sorted(stream, name)):
+        for key, value, present in _with_present(session, read_sorted(stream, name, seen)):
             if key.startswith(OWN_PREFIX):
                 own.add(key)
             elif present is not None and (missing or present[0] == value):
@@ -175,10 +176,22 @@ def import_keys(
             what=f"write {counted(changes.count, 'key')} in cluster {printable(cluster)}",
             cluster=cluster,
             tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=is_most).tier,
+            findings=[_whole_export(session, seen, name)],
             steps=[*_lines({"added": added, "overwritten (--missing keeps those)": replaced}), *remarks],
             details={"written": changes.count, "replaced": replaced.count, "unchanged": kept.count, "keys": replaced.names},
         )
         _carry_out(session, plan, changes, "kv import", remarks)
+
+
+def _whole_export(session: Session, seen: Completeness, name: str) -> Finding:
+    """Return whether no export in the file was cut off. Lines that were left out on purpose are only a warning."""
+    if not seen.keys:
+        session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
+    elif seen.begun and seen.promised > seen.keys:
+        session.output.warn(f"{name} has {counted(seen.keys, 'key')}, but {seen.promised:,} were exported")
+    measured = f"the export ends after {counted(seen.keys, 'key')}, without its last line" if seen.is_cut else "not cut off"
+    hint = "export the keys again; to import this part anyway, add --override whole-export"
+    return finding("whole-export", not seen.is_cut, measured, "an export that was not cut off", hint=hint, overridable=True)
 
 
 def _with_present(
@@ -203,7 +216,7 @@ def _carry_out(session: Session, plan: Plan, changes: Changes, command: str, rem
         return
     done = "deleted" if plan.name == "delete_prefix" else "written"
     writer = KeyWriter(session)
-    session.changes.check_with = "raftctl kv list --count"
+    session.changes.check_with = Command("kv list", count=True)
     writer.apply(changes, f"{command}: {counted(changes.count, 'key')}", done)
     raced, count = writer.raced, writer.written + writer.deleted
     if raced.count:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
@@ -103,7 +104,12 @@ def error_document(error: CtlError, hint: Advice, context: str | None, observed_
 
 
 def as_text(value: object, *, indent: int | None = 2) -> str:
-    text = json.dumps(value, indent=indent, ensure_ascii=False)
+    """Return valid JSON. It is ASCII unless the output is UTF-8, and null stands for an infinite number."""
+    is_ascii = any((stream.encoding or "").lower().replace("-", "") != "utf8" for stream in (sys.stdout, sys.stderr))
+    try:
+        text = json.dumps(value, indent=indent, ensure_ascii=is_ascii, allow_nan=False)
+    except ValueError:
+        return as_text(json.loads(json.dumps(value), parse_constant=lambda _name: None), indent=indent)
     return re.sub(_CONTROL_CHARACTERS, lambda match: f"\\u{ord(match[0]):04x}", text)
 
 

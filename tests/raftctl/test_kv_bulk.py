@@ -162,3 +162,34 @@ def test_a_file_that_is_taken_for_a_prefix_is_pointed_out(keys, raftctl):
 def test_a_prefix_that_is_taken_for_a_key_is_pointed_out(keys, raftctl, key):
     assert "raftctl kv delete --prefix a/" in raftctl("kv delete", key).err
     assert b"a/1" in keys
+
+
+def test_an_export_that_is_cut_at_any_line_is_refused(keys, raftctl, tmp_path):
+    file = tmp_path / "keys.jsonl"
+    raftctl(f"kv export --to {file}")
+    lines = file.read_bytes().splitlines(keepends=True)
+    for count in range(1, len(lines)):
+        file.write_bytes(b"".join(lines[:count]))
+        assert ["whole-export"] == raftctl(f"kv import {file} {CONFIRMED} -o json", code=5).error["rule_ids"]
+    raftctl(f"kv import {file} {CONFIRMED} --override whole-export")
+    for kept, warnings in (([], 1), ([lines[0], lines[-1]], 1), (lines[1:-1], 0), ([*lines[::-1], *lines], 0)):
+        file.write_bytes(b"".join(kept))
+        assert warnings == len(raftctl(f"kv import {file} {CONFIRMED} -o json").document["warnings"])
+
+
+def test_a_list_can_be_imported(keys, raftctl):
+    listed = raftctl("kv list a/ -o jsonl").out + '{"key": "b", "value": "", "revision": "7"}'
+    expected = [(key, value) for key, (value, _) in sorted(keys.items()) if key.startswith(b"a/")]
+    assert [*expected, (b"b", b"")] == list(read_sorted(stream_of(listed.encode()), "file"))
+
+
+def test_a_plan_names_the_last_key_of_a_prefix(keys, raftctl):
+    keys |= {b"test/%d" % number: (b"", 9) for number in range(8)} | {b"test2/x": (b"", 9)}
+    assert "and 4 more, up to test2/x" in raftctl("kv delete --prefix test --dry-run").out
+
+
+def test_every_command_reads_a_typed_key_as_utf_8(keys, raftctl, monkeypatch):
+    monkeypatch.setattr("os.fsencode", lambda text: str(text).encode("latin-1"))
+    raftctl("kv put café/1 x")
+    assert "café/1" in raftctl("kv export café/").out
+    assert 1 == raftctl(f"kv delete --prefix café/ {CONFIRMED} -o json").data["deleted"]
