@@ -121,7 +121,7 @@ class Http:
         left_s = self._deadline.left_s
         if left_s <= 0.0:
             raise self._out_of_time(method, url)
-        all_headers = self._headers(url, headers) | ({} if method == "GET" else self._audit_headers())
+        all_headers = self._headers(url, headers) | ({} if method == "GET" else self._audit_headers(url))
         timeout_s = self._request_timeout_s if within_s is None else within_s
         connect_timeout_s, timeout_s = min(timeout_s, left_s), min(timeout_s + wait_s, left_s)
         cut_by = self._deadline.option if timeout_s < _ENOUGH_S and left_s < self._request_timeout_s else None
@@ -169,10 +169,15 @@ class Http:
             all_headers["authorization"] = f"Bearer {self._token}"
         return all_headers
 
-    def _audit_headers(self) -> dict[str, str]:
+    def _audit_headers(self, url: str) -> dict[str, str]:
         """Return what the node writes into its audit log besides the change."""
         changes = self._changes
-        fields = {"reason": changes.reason, "run": changes.run, "operator": operator_and_host(), "command": changes.command}
+        fields = {
+            "reason": changes.reason,
+            "run": changes.run,
+            "operator": operator_and_host(),
+            "command": changes.command_of(url),
+        }
         return {
             f"x-raft-{name}": quote(text[:REASON_CHARACTERS_MAX], errors="replace") for name, text in fields.items() if text
         }

@@ -6,6 +6,7 @@ A runbook is undone by Ctrl-C. A single request cannot be taken back once it was
 from __future__ import annotations
 
 import getpass
+import os
 import re
 import socket
 from collections.abc import Callable, Iterator
@@ -13,6 +14,8 @@ from contextlib import contextmanager
 from http import HTTPStatus
 from typing import Final
 
+from raftctl.advice import Advice, Command, Hint
+from raftctl.cluster.history import MARK
 from raftctl.errors import CtlError
 from raftctl.text import listed
 
@@ -22,17 +25,22 @@ _OPEN: Final = frozenset(
 """HTTP statuses after which the change may still take effect."""
 _BOOKKEEPING: Final = re.compile(r"/v1/(kv/raftctl%2F|barrier|backup)|Txn|Lease")
 """Requests that leave nothing but raftctl's own records."""
+_TYPED_MAX: Final = 400
+"""Characters. Nodes record 500, which must include the mark."""
 
 
 class UnconfirmedChanges:
     """The changes that one command has sent. `check_with`: the command that shows whether they took
     effect. `reason`, `run`: the value of `--reason` and the id of the run, for the audit logs of
-    the nodes. `command`: describes the next write of keys, which they do not record otherwise.
+    the nodes. `command`: describes the next write of keys, which they do not record otherwise. `typed`: the
+    command line, for every other change.
     """
 
     def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
-        self.check_with = "raftctl status"
-        self.reason = self.run = self.command = ""
+        self.check_with: Hint = Command("status")
+        self.reason = self.run = self.command = self.typed = ""
+        self.has_changed_members = False
+        self._mark = os.urandom(4).hex()
         self.has_changed = False
         """Whether a node has accepted a change, or may have."""
         self._on_change = on_change
@@ -58,6 +66,7 @@ class UnconfirmedChanges:
 
         def answered(status: int) -> None:
             self.has_changed |= is_change and (200 <= status < 300 or status in _OPEN)
+            self.has_changed_members |= "/v1/membership/" in url
             if status not in _OPEN:
                 decided()
 
@@ -70,6 +79,12 @@ class UnconfirmedChanges:
                 decided()
             raise
 
+    def command_of(self, url: str) -> str:
+        """Return the command to record for a request. A write of keys is recorded only if `command` describes it."""
+        if "/v1/kv" in url or not self.typed:
+            return self.command
+        return f"{self.typed[:_TYPED_MAX]}{MARK}{self._mark}"
+
     def seen(self) -> None:
         """All changes are known to have taken effect."""
         self._open.clear()
@@ -80,7 +95,7 @@ class UnconfirmedChanges:
             return CtlError("interrupted", "interrupted")
         were = "was" if len(self._open) == 1 else "were"
         message = f"interrupted; {listed(self._open)} {were} sent and may have been carried out"
-        return CtlError("interrupted", message, hint=f"check with: {self.check_with}")
+        return CtlError("interrupted", message, hint=Advice("check with", self.check_with))
 
 
 def operator() -> str:

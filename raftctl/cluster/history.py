@@ -3,26 +3,37 @@
 Every node records the elections and changes of members that it sees; the leader's line is preferred,
 as it has the cause and the exact time. These are ordered by term and index, whatever the clocks
 say. An operator's action is recorded by the node that carried it out, and is placed by its time.
+Every event has the time that was recorded; `clock_conflicts` says where those times contradict each other.
+
+raftctl sends the typed command with each request, followed by a mark that is the same for all
+requests of that command, so that they become one event.
 Source: docs/security.md (the audit log).
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Iterator, Mapping
+import itertools
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from datetime import datetime
+from typing import Final, NamedTuple
 
 import msgspec
 
 from raftctl.text import are, listed, node_list
 
 KINDS: Final = ("election", "members", "action", "start")
+MARK: Final = " # "
+"""Stands between a typed command and the mark of its invocation."""
+_AGREED: Final = frozenset({"leader_elected", "leader_changed", "membership_committed"})
+_ON_ONE_NODE: Final = ("/snapshot", "/purge-log", "/runtime-config")
+"""The requests whose command may leave open at which nodes it acts."""
 _CAUSES: Final = {
     "first": "the cluster was formed",
     "transfer": "node {} handed over",
     "requested": "an operator asked for the election",
-    "reelected": "it led before, until a restart, a restore or a loss of quorum",
+    "reelected": "it was elected again after a restart, a restore or a loss of quorum",
     "leader_removed": "node {}, the leader before, is no longer a voter",
     "leader_silent": "node {}, the leader before, had fallen silent or stepped down",
     "leader_unreachable": "node {}, the leader before, could not be reached",
@@ -33,7 +44,9 @@ _NAMES: Final = {
     "membership/addresses": "member set-address",
     "new-cluster": "backup restore",
     "backup": "backup save",
+    "backup-stream": "backup save",
 }
+_DEFAULTS: Final = (("abort", False), ("stale", False))
 _UNSHOWN: Final = frozenset({"expect", "expect_life", "expect_engine_run", "confirm_node", "confirm_cluster", "reason"})
 
 
@@ -76,7 +89,8 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     """One event. `at`: by the clock of a node. `node`: the leader, or the node that acted.
 
     `cause`: of an election. `reason`: given by the operator. `outcome`: of an action: `done`,
-    `accepted`, `unfinished`, or the code of its error.
+    `accepted`, `unfinished`, or the code of its error. `command`: of a step of a run, the command
+    that was typed.
     """
 
     at: str
@@ -90,6 +104,23 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     outcome: str | None = None
     term: int | None = None
     index: int | None = None
+    command: str | None = None
+
+
+class ClockConflict(NamedTuple):
+    """Two records whose times contradict their order: `later` happened after `earlier`."""
+
+    earlier: str
+    earlier_node: int
+    later: str
+    later_node: int
+
+    def __str__(self) -> str:
+        earlier, later = (at[:19].replace("T", " ") for at in (self.earlier, self.later))
+        return (
+            f"the recorded times disagree: node {self.later_node} recorded {later} after node {self.earlier_node} "
+            f"had recorded {earlier}; a clock was wrong, so events may be out of order, or missing with --since"
+        )
 
 
 def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
@@ -97,10 +128,6 @@ def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
     lines = sorted((line for log in logs for line in _readable(log)), key=lambda line: line.at)
     ends = {line.id: line for line in lines if line.event == "end"}
     actions = [(line, ends.get(line.id)) for line in lines if line.event == "begin"]
-    agreed: dict[tuple[int, int], _Line] = {}
-    for line in sorted(lines, key=lambda line: line.node != line.leader):
-        if line.event in {"leader_elected", "leader_changed", "membership_committed"}:
-            agreed.setdefault((line.term, line.index), line)
     changes = [(begin, end) for begin, end in actions if end is not None and end.status < 300]
     # an election is asked for at one node and may be won by another, so its reply is the link
     by_term = {
@@ -110,16 +137,47 @@ def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
     }
     changes = [(begin, end) for begin, end in changes if "/membership/" in begin.path or begin.path.endswith("-revert")]
     ordered: list[Event] = []
-    for _, line in sorted(agreed.items(), key=lambda item: item[0], reverse=True):
+    for line in _agreed(lines):
         if line.index:
             during = (begin for begin, end in reversed(changes) if begin.node == line.node and begin.at <= line.at <= end.at)
             event = _by(_members(line), next(during, None))
         else:
             event = _by(_election(line), by_term.get(line.term) if line.cause in {"transfer", "requested", ""} else None)
-        # a node that caught up has seen it late, and clocks differ
-        ordered.append(msgspec.structs.replace(event, at=min(event.at, ordered[-1].at)) if ordered else event)
-    others = [*(_action(*pair) for pair in actions if not _is_noise(*pair)), *_local_events(lines)]
-    return list(heapq.merge(sorted(others, key=_time), reversed(ordered), key=_time))
+        ordered.append(event)
+    commands: dict[str, list[tuple[_Line, _Line | None]]] = {}
+    for begin, end in actions:
+        if not _is_noise(begin, end):
+            commands.setdefault(begin.command if MARK in begin.command and not begin.run else begin.id, []).append(
+                (begin, end)
+            )
+    others = [*map(_action, commands.values()), *_local_events(lines), *_changes_of_access(lines)]
+    return list(heapq.merge(sorted(others, key=_time), ordered, key=_time))
+
+
+def _agreed(lines: Sequence[_Line]) -> list[_Line]:
+    """Return one line for each election and change of members, in the order of the log."""
+    agreed: dict[tuple[int, int], _Line] = {}
+    for line in sorted(lines, key=lambda line: (line.node != line.leader, line.at)):
+        if line.event in _AGREED:
+            agreed.setdefault((line.term, line.index), line)
+    return [line for _place, line in sorted(agreed.items(), key=lambda item: item[0])]
+
+
+def clock_conflicts(logs: Iterable[Iterable[Mapping[str, object]]], tolerance_s: float) -> list[ClockConflict]:
+    """Return where time goes backwards: in the log of one node, from one leader's record to the next,
+    and from a leader's record to that of a follower. A follower may record an event late, which is no conflict.
+    """
+    own = [list(_readable(log)) for log in logs]
+    seen = [line for log in own for line in log if line.event in _AGREED]
+    of_leaders = {(line.term, line.index): line for line in _agreed(seen) if line.node == line.leader}
+    pairs = [pair for log in (*own, of_leaders.values()) for pair in itertools.pairwise(log)]
+    pairs += [(first, line) for line in seen if (first := of_leaders.get((line.term, line.index)))]
+    found = []
+    for earlier, later in pairs:
+        with suppress(ValueError, TypeError):  # the line was edited
+            if (datetime.fromisoformat(earlier.at) - datetime.fromisoformat(later.at)).total_seconds() > tolerance_s:
+                found.append(ClockConflict(earlier.at, earlier.node, later.at, later.node))
+    return list(dict.fromkeys(found))
 
 
 def revoked_names(logs: Iterable[Iterable[Mapping[str, object]]]) -> frozenset[str]:
@@ -176,17 +234,35 @@ def _members(line: _Line) -> Event:
 
 def _is_noise(begin: _Line, end: _Line | None) -> bool:
     """Whether a request is only a detail of a command that has an event already."""
-    is_repeated = begin.command and end is not None and end.code in {"precondition_failed", "not_leader"}
-    return bool(is_repeated) or begin.path.startswith("/v1/backup/")
+    is_repeated = begin.path.startswith("/v1/kv") and end is not None and end.code in {"precondition_failed", "not_leader"}
+    return is_repeated or begin.path.startswith("/v1/backup/")
 
 
-def _action(begin: _Line, end: _Line | None) -> Event:
+def _action(requests: Sequence[tuple[_Line, _Line | None]]) -> Event:
+    """Return the event of one command. Of a request that was repeated, the last outcome counts."""
+    first = requests[0][0]
+    served = [(begin, end) for begin, end in requests if end is None or end.code != "not_leader"] or requests
+    outcomes = {(begin.path, begin.node): _outcome(end) for begin, end in served}
+    outcome = max(reversed(outcomes.values()), key=lambda one: one not in {"done", "accepted"})
+    typed = first.command.rpartition(MARK)[0] or first.command
+    what = typed if typed and (not first.run or MARK not in first.command) else _request(first)
+    if what == typed and first.path.endswith(_ON_ONE_NODE) and "--node" not in typed.split():
+        what += f" on {node_list(sorted({node for _path, node in outcomes}))}"
+    command = typed if first.run and MARK in first.command else None
+    return _by(Event(at=first.at, kind="action", node=served[0][0].node, what=what, outcome=outcome, command=command), first)
+
+
+def _outcome(end: _Line | None) -> str:
+    return "unfinished" if end is None else end.code or ("accepted" if end.status == 202 else "done")
+
+
+def _request(begin: _Line) -> str:
+    """Describe a step of a run, or the request of a client that sent no command."""
     path = begin.path.removeprefix("/v1/").removeprefix("trigger/").removeprefix("node/")
     name = _NAMES.get(path, path.replace("membership/", "member remove "))
-    asked = [f"{field}={_plain(value)}" for field, value in begin.asked.items() if field not in _UNSHOWN and _plain(value)]
-    what = begin.command or " ".join([name, *asked, f"on node {begin.node}"])
-    outcome = "unfinished" if end is None else end.code or ("accepted" if end.status == 202 else "done")
-    return _by(Event(at=begin.at, kind="action", node=begin.node, what=what, outcome=outcome), begin)
+    given = {field: value for field, value in begin.asked.items() if (field, value) not in _DEFAULTS}
+    asked = [f"{field}={_plain(value)}" for field, value in given.items() if field not in _UNSHOWN and _plain(value)]
+    return " ".join([name, *asked, f"on node {begin.node}"])
 
 
 def _plain(value: object) -> str:
@@ -203,7 +279,20 @@ def _local_events(lines: Iterable[_Line]) -> Iterator[Event]:
         elif line.event == "command":
             what = f"raft-engine {line.command} on stopped node {line.node}"
             yield _by(Event(at=line.at, kind="action", node=line.node, what=what, outcome="done"), line)
-        elif line.event == "access":
+
+
+def _changes_of_access(lines: Iterable[_Line]) -> Iterator[Event]:
+    """Yield one event for the nodes that loaded the same change of their files."""
+    copies: dict[str, list[list[_Line]]] = {}
+    for line in lines:
+        if line.event == "access":
             changes = {"granted": line.granted, "revoked": line.revoked, "refused the certificate": line.refuse}
             what = "; ".join(f"{verb} {listed(names)}" for verb, names in changes.items() if names)
-            yield Event(at=line.at, kind="action", node=line.node, what=f"node {line.node} {what}", outcome="done")
+            rounds = copies.setdefault(what, [[]])
+            if line.node in {one.node for one in rounds[-1]}:
+                rounds.append([])
+            rounds[-1].append(line)
+    for what, rounds in copies.items():
+        for same in rounds:
+            nodes = node_list(sorted(one.node for one in same))
+            yield Event(at=same[0].at, kind="action", node=same[0].node, what=f"{nodes} {what}", outcome="done")

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Annotated
 
 import typer
 
 from raftctl.actions.node_reports import Reports
-from raftctl.cluster.history import KINDS, Event, merged
+from raftctl.cluster.history import KINDS, Event, clock_conflicts, merged
 from raftctl.config.durations import parse_duration
 from raftctl.errors import usage
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
-from raftctl.text import counted
+from raftctl.text import counted, human_seconds
 
 _SHOWN = 30
+_CLOCKS_APART_S = 5.0
+"""A leader records an event within this time of its followers, even under load."""
 _SECONDS = len("2026-01-01T00:00:00")
 
 
@@ -48,6 +50,9 @@ def history(
     for node, log in logs.found.items():
         if not log.complete and str(log.items[0].get("at")) > begin:
             session.output.warn(f"what node {node} recorded before {log.items[0].get('at')} is only in its audit.jsonl")
+    is_complete = not session.output.warnings
+    if _warn_of_clocks(session, [log.items for log in logs.found.values()], sorted(logs.found), begin):
+        is_complete &= since is None
     events = [
         one for one in merged(log.items for log in logs.found.values()) if one.at >= begin and one.kind in (kind or KINDS)
     ]
@@ -59,8 +64,25 @@ def history(
     events = events[-count:]
     columns = [Column("TIME (UTC)", least=_SECONDS), Column("WHO"), Column("WHAT AND WHY")]
     rows: list[list[Cell | str]] = [[one.at[:_SECONDS].replace("T", " "), one.who or "-", _sentence(one)] for one in events]
-    data = {"items": events, "nodes": sorted(logs.found), "complete": not session.output.warnings}
+    data = {"items": events, "nodes": sorted(logs.found), "complete": is_complete}
     session.output.show("history", data, [Table(columns, rows)], items=events, names=[one.what for one in events])
+
+
+def _warn_of_clocks(
+    session: Session, logs: Sequence[Sequence[Mapping[str, object]]], nodes: Sequence[int], begin: str
+) -> bool:
+    """Warn of the last contradiction among the times since `begin`, and of clocks that are wrong now.
+    Return whether there was any.
+    """
+    conflicts = [one for one in clock_conflicts(logs, _CLOCKS_APART_S) if one.earlier >= begin]
+    warnings = [str(max(conflicts))] if conflicts else []
+    for node, (least, most) in session.client.clocks(nodes).items():
+        if (apart_s := max(least, -most)) > _CLOCKS_APART_S:
+            side = "ahead of" if least > 0 else "behind"
+            warnings.append(f"the clock of node {node} is {human_seconds(apart_s)} {side} that of this machine")
+    for text in warnings:
+        session.output.warn(text)
+    return bool(warnings)
 
 
 def _runs_folded(events: Sequence[Event]) -> list[Event]:
@@ -68,7 +90,8 @@ def _runs_folded(events: Sequence[Event]) -> list[Event]:
     folded: dict[object, Event] = {}
     for place, one in enumerate(events):
         if one.kind == "action" and one.run:
-            run = Event(at=one.at, kind=one.kind, node=one.node, what=f"run {one.run}", who=one.who, reason=one.reason)
+            what = f"{one.command} (run {one.run})" if one.command else f"run {one.run}"
+            run = Event(at=one.at, kind=one.kind, node=one.node, what=what, who=one.who, reason=one.reason)
             folded.setdefault((one.run, one.who), run)
         else:
             folded[place] = one

@@ -10,19 +10,21 @@ import copy
 import functools
 import inspect
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
 
 from raft_engine.common.quantities import whole_number
+from raftctl.advice import Command
 from raftctl.command_table import subcommands
 from raftctl.commands.completers import complete_contexts, complete_nodes, complete_runs
 from raftctl.config.settings import ColorChoice, Engine, Flags, OutputFormat
 from raftctl.deadline import timeout_meaning_of
-from raftctl.errors import usage
+from raftctl.errors import usage, without_passwords
 from raftctl.session import Invocation, TypedNode
+from raftctl.text import quoted
 
 GLOBAL_PANEL: Final = "Common options"
 NODE_OPTION: Final = "--node"
@@ -38,7 +40,7 @@ OnlyNodeOption = Annotated[int | None, node_option("Only this node; default: all
 NodeOption = Annotated[int | None, node_option("Node id; default: the leader.")]
 NodeArgument = Annotated[
     int,
-    typer.Argument(min=1, metavar="NODE", help="Node id, or the name of an etcd member.", autocompletion=complete_nodes),
+    typer.Argument(min=1, metavar="NODE", help="Node id or host; on etcd, a member's name.", autocompletion=complete_nodes),
 ]
 ToOption = Annotated[int | None, node_option("Id of the new leader; default: the voter that lags least.", "--to")]
 ContextArgument = Annotated[str, typer.Argument(metavar="NAME", autocompletion=complete_contexts)]
@@ -60,9 +62,10 @@ CertDirOption = Annotated[
     Path | None, typer.Option("--dir", metavar="DIR", help="Directory of the certificates; default: certs.")
 ]
 DaysOption = Annotated[
-    int | None, typer.Option("--days", min=1, metavar="N", help="Validity; default: CA 3650, node 365, client 90.")
+    int | None,
+    typer.Option("--days", min=1, metavar="N", help="Validity; default: as before, or CA 3650, node 365, client 90."),
 ]
-RenewOption = Annotated[bool, typer.Option("--renew", help="Replace the existing certificate.")]
+RenewOption = Annotated[bool, typer.Option("--renew", help="Overwrite the existing files.")]
 RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="Run id.", autocompletion=complete_runs)]
 RunOrFileArgument = Annotated[
     str,
@@ -204,6 +207,7 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
         if other and other != options[nodes[0].name]:
             raise usage("the node is named twice", "name it once: as NODE, or with --node")
         if typer_context.invoked_subcommand is None:
+            run.session.changes.typed = _as_typed(typer_context, path, options, run.session.flags)
             run.call(path, function, options)
             return
         given = [name for name in options if str(typer_context.get_parameter_source(name)).endswith("COMMANDLINE")]
@@ -220,6 +224,24 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
     if len(nodes) == 1:
         own += _other_form(nodes[0], may_be_argument=not subcommands(path) and not any(map(_is_argument, own)))
     return _with_signature(command, [_CONTEXT, *own, *_common_of(function)], function)
+
+
+def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: Flags) -> str:
+    """Return the command for the audit logs: without the common options but `--override`, and without the
+    values of `--set`, which may be secret.
+    """
+    arguments, options = [], {}
+    for one in ctx.command.params:
+        name = one.name or ""
+        if name in values and not str(ctx.get_parameter_source(name)).endswith("DEFAULT") and "--set" not in one.opts:
+            value = list(values[name]) if isinstance(values[name], list | tuple) else values[name]
+            if one.param_type_name == "argument":
+                arguments += value if isinstance(value, list) else [value]
+            else:
+                options[((value is False and one.secondary_opts) or one.opts)[0].lstrip("-")] = value is False or value
+    return without_passwords(
+        " ".join(map(quoted, Command(path, *arguments, **options, override=[*flags.override]).argv[1:]))
+    )
 
 
 def _is_argument(parameter: inspect.Parameter) -> bool:

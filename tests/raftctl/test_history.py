@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import tarfile
+from urllib.parse import unquote
 
 import httpx
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY
-from raftctl.cluster.history import merged
+from raftctl.cluster.history import clock_conflicts, merged
 from tests.raftctl.fake_cluster import problem
 
 CONFIRMED = "--yes --confirm demo"
@@ -121,3 +122,49 @@ def test_a_voter_that_returns_blank_is_not_called_demoted():
     facts = {"term": 2, "index": 9, "voters": [1, 2, 3], "voters_before": [1, 2, 3], "learners": [3]}
     [event] = merged([[line(3, 1, "membership_committed", **facts)]])
     assert event.what == "node 3 began to catch up with a new data directory; voters are 1, 2 and 3"
+
+
+def test_a_wrong_clock_changes_no_other_time_and_is_a_warning(cluster, raftctl):
+    right, wrong = line(40, 1, "leader_elected", term=1, leader=1), line(2, 2, "leader_elected", term=2, leader=2)
+    recorded(cluster, n1=[right], n2=[wrong], n3=[])
+    result = raftctl("history -o json")
+    assert [right["at"], wrong["at"]] == [one["at"] for one in result.data["items"]]
+    assert ["the recorded times disagree"] == [one.partition(":")[0] for one in result.document["warnings"]]
+
+
+def test_a_follower_that_records_an_election_late_is_no_conflict():
+    won, seen = line(20, 1, "leader_elected", term=1, leader=1), line(50, 2, "leader_changed", term=1, leader=1)
+    assert clock_conflicts([[won], [seen]], 5) == []
+    assert len(clock_conflicts([[won], [seen | {"at": line(1, 2, "")["at"]}]], 5)) == 1
+
+
+@pytest.mark.parametrize(
+    ("typed", "shown"),
+    [
+        ("member demote --node 3", "member demote 3"),
+        ("trigger snapshot --all", "trigger snapshot --all on nodes 1, 2 and 3"),
+    ],
+)
+def test_a_command_is_listed_once_as_it_was_typed(cluster, raftctl, typed, shown):
+    raftctl(f"{typed} {CONFIRMED} --reason why")
+    sent = [
+        (request, headers) for request, headers in zip(cluster.requests, cluster.headers, strict=True) if request[0] != "GET"
+    ]
+    logs = [action(1, node, path, {}, command=unquote(headers["x-raft-command"])) for (_, node, path, _), headers in sent]
+    assert [shown] == [event.what for event in merged(logs)]
+
+
+def test_a_write_of_one_key_sends_no_command(cluster, raftctl):
+    raftctl("kv put password hunter2")
+    assert not any("x-raft-command" in headers for headers in cluster.headers)
+
+
+def test_a_redirected_command_has_the_outcome_at_the_leader():
+    first = action(1, 1, "/v1/membership/3", {"status": 421, "code": "not_leader"}, command="member remove 3 # 1a")
+    [event] = merged([first, action(3, 2, "/v1/membership/3", {}, command="member remove 3 # 1a")])
+    assert (event.what, event.node, event.outcome) == ("member remove 3", 2, "done")
+
+
+def test_a_revocation_is_one_line_for_all_nodes_each_time():
+    logs = [[line(at + node, node, "access", revoked=["admin bob"]) for at in (0, 30)] for node in (1, 2, 3)]
+    assert ["nodes 1, 2 and 3 revoked admin bob"] * 2 == [event.what for event in merged(logs)]
