@@ -9,10 +9,12 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final
 
 from raftctl import signals
-from raftctl.advice import Command
+from raftctl.advice import Advice, Command
 from raftctl.checks.advice import workable
+from raftctl.client.bare_hosts import urls_of_bare_hosts
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.cluster_identity import ClusterIdentity
+from raftctl.client.context_members import context_with, follow_members
 from raftctl.client.etcd.connecting import connect
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import node_named
@@ -22,13 +24,15 @@ from raftctl.client.interface import ClusterClient
 from raftctl.client.tls import ending, speak_no_tls
 from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
+from raftctl.cluster.node_hosts import node_at
 from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
 from raftctl.command_table import COMMANDS, instead_on_etcd
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.file import ConfigFile
-from raftctl.config.node_number import node_number
+from raftctl.config.node_number import is_host, node_number
 from raftctl.config.paths import config_path
 from raftctl.config.settings import Engine, Flags, Settings
+from raftctl.config.warning import warnings_to
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.deadline import TRANSIENT_S, Deadline, TimeoutMeaning, timeout_meaning_of
 from raftctl.errors import CtlError, ExitCode
@@ -41,6 +45,7 @@ _ELECTIONS: Final = 10
 """Election timeouts that a cluster with a quorum gets to elect a leader: votes may be split more
 than once.
 """
+_WITHOUT_ACCESS: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.AUTH, ExitCode.CONFIG})
 CREDENTIALS_HINT: Final = "see --token-file, and --cert with --key"
 _ANOTHER: Final = "correct the endpoints; if that is the right cluster now: raftctl context use NAME"
 
@@ -72,6 +77,7 @@ class Session:
         self.timeout_meaning = TimeoutMeaning()
         self.seen: Observation | None = None
         """The last observation."""
+        self._first_seen: Observation | None = None
 
     def only_explain(self) -> None:
         """Explain actions instead of sending them. Like a dry run, this only reads."""
@@ -99,7 +105,8 @@ class Session:
     def client(self) -> ClusterClient:
         """The client of the cluster. In a dry run it sends GET requests only."""
         self._fall_back_to_plaintext()
-        endpoints = self.settings.endpoints
+        found = self.ports_of_bare_hosts()
+        endpoints = self.settings.endpoints = tuple(one for url in self.settings.endpoints for one in found.get(url, [url]))
         entry = self.settings.context if self.settings.endpoints_are_of_context else None
         context, named = (None, None) if entry is None else (self.settings.context_name, entry.cluster_id)
         return self._client(endpoints, ClusterIdentity(context, named, self.flags.confirm, self.output.note))
@@ -111,6 +118,27 @@ class Session:
         if not isinstance(client, EtcdClient):
             raise CtlError("not_supported", "this command is for etcd clusters")
         return client
+
+    def ports_of_bare_hosts(self) -> dict[str, list[str]]:
+        """Return the URLs that stand for each endpoint which is only a host."""
+        settings = self.settings
+        if not settings.bare_hosts:
+            return {}
+        return urls_of_bare_hosts(
+            settings.bare_hosts, Tls(settings.cacert, settings.cert, settings.key), settings.poll_timeout_s
+        )
+
+    def update_context(self) -> None:
+        """After a change of members, give the context their addresses. The command has succeeded, so this only warns."""
+        name = self.settings.context_name
+        if self.changes.has_changed_members and self._first_seen and name and self.settings.endpoints_are_of_context:
+            self.deadline.restart()
+            try:
+                follow_members(name, self._first_seen, self.client.observe())
+            except CtlError as error:
+                self.output.warn(
+                    f"the context keeps its endpoints: {error.message}; later", Command("context refresh", c=name)
+                )
 
     def _fall_back_to_plaintext(self) -> None:
         settings = self.settings
@@ -210,7 +238,7 @@ class Session:
             return
         for what, path, ends_at in ending(tls):
             how = how_to_renew(path, is_of_etcd=self.settings.engine is Engine.ETCD)
-            self.output.warn(f"{what} {expiry(ends_at)}; renew it: {how}")
+            self.output.warn(Advice(how).under(f"{what} {expiry(ends_at)}; renew it"))
 
     def _has_acted(self) -> None:
         self.output.acted = True
@@ -226,7 +254,7 @@ class Session:
         observed = self.unless_cut_short(self.client.observe(full_timeout_for=full_timeout_for), last)
         if not observed.statuses:
             raise no_answer_error(observed)
-        self.seen = observed
+        self.seen, self._first_seen = observed, self._first_seen or observed
         return observed
 
     def unless_cut_short(self, observed: Observation, last: Observation | None) -> Observation:
@@ -256,13 +284,13 @@ class Session:
         return observed
 
     def node_id(self, typed: str) -> int:
-        """Return the id of a node as it was typed: on etcd also by its name, or by the id that
+        """Return the id of a node as it was typed: by its id or host; on etcd by its name, or by the id that
         etcdctl prints.
 
         Raises: CtlError: usage; on etcd also not_found_here, unreachable.
         """
         if self.settings.engine is not Engine.ETCD:
-            return node_number(typed)
+            return node_at(typed, self.observe()) if is_host(typed) else node_number(typed)
         try:
             self.observe()
         except CtlError:
@@ -297,6 +325,8 @@ class Session:
             error.message = re.sub(r"nothing was (changed|done)\b", r"nothing more was \1", error.message)
         elif self.seen is not None and error.exit_code is ExitCode.REFUSED:
             error.hint = workable(self.seen, error.hint)
+        elif self.seen is None and error.exit_code in _WITHOUT_ACCESS and (name := context_with(self.settings)):
+            error.add_hint(f"--endpoint leaves out the credentials of context {name}; to use them, add -c {name}")
         self.output.error(error)
 
     def close(self) -> None:
@@ -330,7 +360,9 @@ class Invocation:
                 return list(map(known, value))
             return session.node_id(value) if isinstance(value, TypedNode) else value
 
-        function(session, **{name: known(value) for name, value in values.items()})
+        with warnings_to(session.output.warn):
+            function(session, **{name: known(value) for name, value in values.items()})
+            session.update_context()
         signals.ignore_all()
 
 

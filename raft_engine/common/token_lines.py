@@ -18,6 +18,8 @@ ROLES: Final = ("monitor", "read", "write", "operate", "admin")
 """Each has the permissions of those before it."""
 DIGEST_PREFIX: Final = "sha256:"
 HOST_PREFIX: Final = "cert:"
+ID_DIGITS: Final = 8
+_WITH_ID: Final = re.compile(rf"([0-9a-f]{{{ID_DIGITS}}})\.(client-.+)")
 
 
 class TokenLine(NamedTuple):
@@ -28,8 +30,22 @@ class TokenLine(NamedTuple):
     digest: bytes = b""
     host: str = ""
 
+    @property
+    def id(self) -> str:
+        """The short name of the credential: the start of a token's hash, or the id in a certificate.
+        A DNS name without an id gets one from its hash.
+        """
+        found = _WITH_ID.fullmatch(self.host)
+        return found[1] if found else (self.digest or hashlib.sha256(self.host.encode()).digest()).hex()[:ID_DIGITS]
+
     def __str__(self) -> str:
         return f"{self.role} {self.name} {HOST_PREFIX + self.host if self.host else DIGEST_PREFIX + self.digest.hex()}"
+
+
+def owner_of(host: str) -> str:
+    """Return the DNS name of a client's certificate without the id of the credential."""
+    found = _WITH_ID.fullmatch(host)
+    return host if found is None else found[2]
 
 
 def parse_line(line: str) -> TokenLine | None:

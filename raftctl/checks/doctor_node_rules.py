@@ -137,7 +137,7 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
         moved = observed.moved_from(node) is not None
         if leader is not None and is_cut_off:
             evidence = f"answers raftctl, but the leader, node {leader.node_id}, does not reach it at {known.raft}"
-            fix = f"check the link from node {leader.node_id} to {known.raft}: listener, firewall, certificates"
+            fix: Hint = f"check the link from node {leader.node_id} to {known.raft}: listener, firewall, certificates"
             if why := leader.tls.failures.get(node) if leader.tls is not None else None:
                 evidence += f": {why.detail}"
                 fix = _after_failure(facts, node, why)
@@ -160,7 +160,7 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
 
 
-def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> str:
+def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
     """Return what to do about a certificate because of which a node is not reached."""
     certificate = known_certificates(facts).get(node)
     if certificate is not None and (why.reason == "refused_certificate" or seconds(certificate.not_after) < time.time()):

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
-from shlex import quote
+from pathlib import PurePosixPath
 from typing import Final
 
+from raftctl.advice import NAME, Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.cluster.models import Client, NodeSettings
+from raftctl.cluster.node_hosts import host_of, is_loopback
 from raftctl.cluster.observation import Observation
-from raftctl.credentials.renewal import FOLDER, cert_command
+from raftctl.credentials.renewal import Copy, in_folder
 from raftctl.credentials.tokens import TOKENS_FILE
-from raftctl.text import by_count, listed, node_list
+from raftctl.text import by_count, listed, node_list, quoted
 
 _OF_ACCESS: Final = ("tls.refuse", "tls.accept_expired", "tls.domain")
 """Settings that decide who is admitted."""
@@ -21,7 +23,7 @@ _SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "security.trusted_proxies")
 
 
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
-    known, fix = _known(facts), _copy(facts)
+    known = _known(facts)
     everyone = {client for one in known.values() for client in one.clients}
     lacking: dict[tuple[str, ...], list[int]] = {}
     for node, own in known.items():
@@ -30,17 +32,20 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
             lacking.setdefault(names, []).append(node)
         elif names:
             evidence = "admits every client, but other nodes have tokens"
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=f"{fix}, and set security.tokens")
+            fix = Advice(_copy(facts, [node]), "set security.tokens")
+            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
+    others = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
     for names, nodes in lacking.items():
         evidence = f"{node_list(nodes, 'lacks', 'lack')} {listed(names)}, which other nodes admit"
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
-    others = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
+        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=_copy(facts, others or known))
     if others and not lacking:
         is_for_nodes = any(facts.has_tokens_file.values()) or any(one.role == "admin" for one in facts.own_clients)
         evidence = f"{node_list(others, 'has', 'have')} other tokens than {facts.certificate_folder / TOKENS_FILE}"
         if is_for_nodes and (revoked := sorted({one.name for one in everyone - {*facts.own_clients}})):
             evidence += f", and still {by_count(len(others), 'admits', 'admit')} {listed(revoked)}"
-        yield Diagnosis(severity=Severity.WARN if is_for_nodes else Severity.INFO, evidence=evidence, fix=fix)
+        yield Diagnosis(
+            severity=Severity.WARN if is_for_nodes else Severity.INFO, evidence=evidence, fix=_copy(facts, others)
+        )
     yield from _by_name(facts)
 
 
@@ -53,10 +58,10 @@ def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
         was_revoked = one.name in facts.revoked_names
         evidence = f"every certificate named {one.certificate} has the role {one.role}, even a revoked one"
         evidence += f"; the audit log shows that {one.name} was revoked before" * was_revoked
-        renew = cert_command(f"client {name} --renew --role {one.role}", facts.certificate_folder)
-        fix = f"{renew}; then give {name} the new certificate and key, and {_copy(facts)}"
+        renew = in_folder(Command("cert client", name, renew=True, role=one.role), facts.certificate_folder)
+        fix = Advice(renew, f"give {name} the new certificate and key", _copy(facts, ()))
         if facts.own_clients and one not in facts.own_clients:
-            fix = _copy(facts)
+            fix = _copy(facts, _known(facts))
         yield Diagnosis(severity=Severity.WARN if was_revoked else Severity.INFO, evidence=evidence, fix=fix)
 
 
@@ -74,8 +79,8 @@ def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
     roles = {node: {client.role for client in one.clients} for node, one in _known(facts).items()}
     if without := [node for node, own in roles.items() if own and "admin" not in own]:
         evidence = f"{node_list(without, 'admits', 'admit')} no admin, so nobody can change members or rebuild a node"
-        folder = "" if str(facts.certificate_folder) == FOLDER else f" --dir {quote(str(facts.certificate_folder))}"
-        fix = f"{_copy(facts)}; if it has no admin, first: raftctl token create admin NAME{folder}"
+        create = in_folder(Command("token create", "admin", NAME), facts.certificate_folder)
+        fix = Advice(_copy(facts, without), "if it has no admin, first", create)
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
 
 
@@ -91,8 +96,10 @@ def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
                 values.setdefault(json.dumps(one.settings[name]), []).append(node)
         if len(values) > 1:
             evidence = f"{name} differs: {'; '.join(f'{value} on {node_list(nodes)}' for value, nodes in values.items())}"
-            then = "send SIGHUP to each process" if name.startswith(("tls.", "security.")) else "run raftctl rolling-restart"
-            fix = f"unless that is meant, write the same value into every node.toml, then {then}"
+            then = Advice("then", Command("rolling-restart"))
+            if name.startswith(("tls.", "security.")):
+                then = Advice("then send SIGHUP to each process")
+            fix = Advice("unless that is meant, write the same value into every node.toml", then)
             yield Diagnosis(severity=Severity.WARN if name in _OF_ACCESS else Severity.INFO, evidence=evidence, fix=fix)
 
 
@@ -100,8 +107,15 @@ def _known(facts: DoctorInput) -> dict[int, NodeSettings]:
     return {node: one for node, one in facts.settings.items() if one is not None}
 
 
-def _copy(facts: DoctorInput) -> str:
-    return f"copy {quote(str(facts.certificate_folder / TOKENS_FILE))} to every node"
+def _copy(facts: DoctorInput, nodes: Iterable[int]) -> Advice:
+    """Return the advice to copy the tokens file, with the command for each of `nodes` that runs in a folder of `cluster new`."""
+    source, commands = facts.certificate_folder / TOKENS_FILE, []
+    for node in nodes:
+        path, report = PurePosixPath(str(_known(facts)[node].settings.get("security.tokens"))), facts.now.report(node)
+        host = host_of(facts.now, report) if report is not None else ""
+        if host and not is_loopback(host) and path.parent.name == f"{facts.now.cluster.lower()}-{node}":
+            commands.append(Copy("", source, f"[{host}]:{path}" if ":" in host else f"{host}:{path}"))
+    return Advice(Advice(f"copy {quoted(str(source))} to every node"), *commands)
 
 
 RULES: Final[Mapping[str, Rule]] = {"tokens": _tokens, "admin": _admin, "settings": _settings}

@@ -12,10 +12,11 @@ from shlex import quote
 from typing import Any, Final
 
 from raft_engine.common.certificates import renewal_due, seconds
+from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.cluster.models import Certificate, NodeStatus, Tls
 from raftctl.cluster.observation import Observation
-from raftctl.credentials.renewal import cert_command, how_to_renew, renewing
+from raftctl.credentials.renewal import how_to_renew, in_folder, renewing
 from raftctl.text import expiry, listed, node_list
 
 
@@ -32,6 +33,10 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, certificate in sorted(known_certificates(facts).items()):
         if _is_due(certificate):
             yield _ending("its certificate", certificate, renewing_of_node(facts, node, certificate), node)
+    for status, tls in _with_tls(facts):
+        if facts.renewed_at.get(node := status.node_id, "") > tls.certificate.not_before and not _is_due(tls.certificate):
+            evidence = f"does not use its latest certificate, {facts.certificate_folder / f'node-{node}.crt'}"
+            yield _remark(node, evidence, f"copy node-{node}.crt and node-{node}.key to its machine")
 
 
 def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -52,8 +57,8 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
             )
             yield _ending(f"the authority {authority.subject}", authority, fix)
         elif all(map(_is_due, own)):
-            fix = f"{renewing('ca', facts.certificate_folder)}; then copy ca.crt to every machine"
-            yield _ending(f"the authority {authority.subject}", authority, fix)
+            renew = Advice(renewing("ca", facts.certificate_folder), "then copy ca.crt to every machine")
+            yield _ending(f"the authority {authority.subject}", authority, renew)
         else:
             yield from _late_for_successor(facts, authority)
 
@@ -81,7 +86,7 @@ def _authority_in_use(tls: Tls) -> Certificate | None:
     return tls.authority or max(named or tls.authorities, key=lambda one: one.not_after, default=None)
 
 
-def _ending(what: str, certificate: Certificate, fix: str, node: int | None = None) -> Diagnosis:
+def _ending(what: str, certificate: Certificate, fix: Hint, node: int | None = None) -> Diagnosis:
     ends_at = seconds(certificate.not_after)
     severity = Severity.BAD if ends_at < time.time() else Severity.WARN
     return Diagnosis(severity=severity, node=node, evidence=f"{what} {expiry(ends_at)}", fix=fix)
@@ -103,7 +108,7 @@ def known_certificates(facts: DoctorInput) -> dict[int, Certificate]:
     return found | {status.node_id: tls.certificate for status, tls in _with_tls(facts)}
 
 
-def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) -> str:
+def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) -> Hint:
     """Return how to renew the certificate of a node."""
     authorities = [one for _status, tls in _with_tls(facts) for one in tls.authorities]
     made_here = {one.subject for _status, tls in _with_tls(facts) for one in _own_authorities(tls)}
@@ -112,9 +117,9 @@ def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) ->
     return _renewed(facts, node)
 
 
-def _renewed(facts: DoctorInput, node: int) -> str:
+def _renewed(facts: DoctorInput, node: int) -> Advice:
     command = renewing(f"node-{node}", facts.certificate_folder)
-    return f"{command}; then copy node-{node}.crt and node-{node}.key to its machine, which needs no restart"
+    return Advice(command, f"then copy node-{node}.crt and node-{node}.key to its machine, which needs no restart")
 
 
 def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -138,15 +143,15 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, other in plain:
         address = facts.now.membership.nodes[other].raft if other in facts.now.membership.nodes else "RAFT"
         evidence = f"its link to node {other} is in plaintext, although both have certificates"
-        fix = f"none if it ends soon; otherwise see whether the certificate is right: raftctl cert show {quote(address)}"
-        yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
+        show = Advice("none if it ends soon; otherwise see whether the certificate is right", Command("cert show", address))
+        yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=show)
     if not plain:
         evidence = f"every link between nodes uses TLS, but {node_list(allowing)} still accept plaintext"
-        fix = 'write mode = "require" into [tls] of each node.toml, then send SIGHUP to each process'
+        require = Advice('write mode = "require" into [tls] of each node.toml, then send SIGHUP to each process')
         if any(url.startswith("http:") for url in facts.endpoints):
-            authority = quote(str(facts.certificate_folder / "ca.crt"))
-            fix = f"raftctl context refresh --cacert {authority}, as this context uses plaintext, too; then {fix}"
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
+            refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
+            require = Advice("this context uses plaintext too, so first", refresh, require)
+        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=require)
 
 
 def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -155,9 +160,9 @@ def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, url in _reported_urls(facts.now).items():
         if node in secure and url.lower().startswith("http:"):
             status = secure[node]
-            new = quote(f"{node}={status.advertised.raft},https{url[4:]}")
+            fix = Command("member set-address", f"{node}={status.advertised.raft},https{url[4:]}")
             evidence = f"speaks TLS only, but the membership names it at {url}"
-            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=f"raftctl member set-address {new}")
+            yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
 
 
 def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -178,7 +183,8 @@ def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield _remark(node, "its certificate is from an earlier authority", _renewed(facts, node))
     if not lacking and not late:
         earlier = listed(sorted(known.keys() - {latest.subject}))
-        fix = f"renew the clients' certificates, too; then {cert_command('ca --drop-earlier', facts.certificate_folder)}; {copy} every machine"
+        drop = in_folder(Command("cert ca", drop_earlier=True), facts.certificate_folder)
+        fix = Advice("renew the clients' certificates, too", "then", drop, f"{copy} every machine")
         yield _remark(None, f"no node has a certificate from {earlier} any more, but it is still trusted", fix)
 
 
@@ -187,7 +193,7 @@ def _own_authorities(tls: Tls) -> list[Certificate]:
     return [one for one in tls.authorities if one.names == (tls.domain,)]
 
 
-def _remark(node: int | None, evidence: str, fix: str) -> Diagnosis:
+def _remark(node: int | None, evidence: str, fix: Hint) -> Diagnosis:
     return Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=fix)
 
 

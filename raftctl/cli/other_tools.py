@@ -11,7 +11,7 @@ _TYPED: Final = {
     "raftctl kv list PREFIX": ("kv get --prefix",),
     "raftctl kv list --count": ("kv count",),
     "raftctl cluster new NAME HOST": ("cluster create", "cluster init"),
-    "raftctl cluster new NAME --renew": ("cert renew", "cluster renew"),
+    "raftctl cert renew": ("cluster renew",),
     "raftctl status, raftctl health, raftctl verify digest": ("endpoint", "check"),
     "raftctl status": ("list", "topology", "describe", "cluster-info", "alarm list"),
     "raftctl member list": ("member show", "members", "dsn"),

@@ -15,13 +15,14 @@ from typing import Final
 
 from raft_engine.common.certificates import Certificate, read_certificate
 from raft_engine.common.file_stamp import Stamp, stamp_of
-from raft_engine.common.tls import TlsFileError, client_context, explain, read_credentials
+from raft_engine.common.tls import Explanation, TlsFileError, client_context, explain, read_credentials
+from raftctl.advice import NO_ADVICE, Advice, Command
 from raftctl.client.http_types import NO_TLS_FILES, Tls
 from raftctl.client.parallel import ParallelCalls
 from raftctl.client.transport import NoReplyError, NotSentError, Transport, cause_of
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.reading import as_config_error
-from raftctl.credentials.renewal import folder_of, renewing
+from raftctl.credentials.renewal import folder_of, in_folder, renewing
 from raftctl.errors import CtlError
 
 _PROBE_TIMEOUT_S: Final = 2.0
@@ -96,15 +97,19 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
         return CtlError("certificate_refused", why.detail, hint=why.hint)
     if why.reason == "other" and isinstance(error, NoReplyError):
         return None
-    return CtlError("unreachable", why.detail, hint=_renewal(theirs, files) or why.hint)
+    return CtlError("unreachable", why.detail, hint=_renewal(why, theirs, host, files) or why.hint)
 
 
-def _renewal(theirs: Certificate | None, files: Tls) -> str:
-    """Return what to do about the certificate of a node that has expired, or nothing."""
-    found = re.match(r"(node-\d+)\.", theirs.hosts[0]) if theirs is not None and theirs.hosts else None
-    if theirs is None or found is None or theirs.not_after > time.time():
-        return ""
-    return f"renew it: {renewing(found[1], folder_of(files.cacert))}, or correct the clock"
+def _renewal(why: Explanation, theirs: Certificate | None, host: str, files: Tls) -> Advice:
+    """Return what to do about a node's certificate that has expired or lacks the host; otherwise nothing."""
+    found = re.match(r"node-(\d+)\.", theirs.hosts[0]) if theirs is not None and theirs.hosts else None
+    folder = folder_of(files.cacert)
+    if theirs is not None and found is not None and theirs.not_after < time.time():
+        return Advice("renew it", renewing(f"node-{found[1]}", folder), "or correct the clock")
+    if found is not None and why.reason == "wrong_name":
+        move = in_folder(Command("cert node", f"{found[1]}={host}", renew=True), folder)
+        return Advice(Advice("use a name that it has"), f"if node {found[1]} has moved to {host}", move)
+    return NO_ADVICE
 
 
 def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | None]:

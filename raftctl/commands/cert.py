@@ -1,4 +1,4 @@
-"""cert ca, node, client, show: the certificates of a cluster, in one folder."""
+"""cert ca, node, client, renew, show: the certificates of a cluster, in one folder."""
 
 from __future__ import annotations
 
@@ -10,15 +10,24 @@ from typing import Annotated, Final
 import typer
 
 from raft_engine.common.certificates import Certificate, utc
+from raft_engine.common.token_lines import TokenLine
+from raftctl.advice import NAME, Advice, Command, Placeholder
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import inspect
+from raftctl.commands.credential_steps import (
+    folder_at,
+    other_context,
+    tell,
+    tell_copies,
+    tell_how_to_hand_over,
+    tell_of_others,
+    tell_of_tokens,
+)
 from raftctl.commands.options import CertDirOption, DaysOption, RenewOption
-from raftctl.config.endpoint_url import endpoint_url, machine_host
+from raftctl.config.endpoint_url import endpoint_url, machine_host, with_port
 from raftctl.config.paths import path_of
 from raftctl.credentials.certificate_folder import (
     AUTHORITY_DAYS,
-    CLIENT_DAYS,
-    NODE_DAYS,
     CertificateFolder,
     Made,
     Wanted,
@@ -26,15 +35,17 @@ from raftctl.credentials.certificate_folder import (
     wanted_client,
     wanted_node,
 )
-from raftctl.credentials.renewal import FOLDER
-from raftctl.credentials.tokens import check_role, has_admin
+from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine
+from raftctl.credentials.machines import context_of, copy_to, machines_of
+from raftctl.credentials.tokens import check_role
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
-from raftctl.text import counted, printable
+from raftctl.text import counted, listed, printable
 
 _DAY_S: Final = 86400
+_FILE_ENDINGS: Final = frozenset({".crt", ".cer", ".cert", ".pem", ".der", ".key", ".p12", ".pfx", ".p7b"})
 
 
 @timeout_means(None)
@@ -59,9 +70,9 @@ def ca(
     if drop_earlier:
         _drop_earlier(session, folder)
     else:
-        made = folder.make_authority(domain, days or AUTHORITY_DAYS, renew=renew)
-        show_made(session, [made])
-        session.output.note(f"copy {made.certificate.name} to every node and client; keep {made.key.name} on none of them")
+        _show_made(session, [folder.make_authority(domain, days or AUTHORITY_DAYS, renew=renew)])
+    authority = folder.certificate("ca")
+    tell_copies(session, folder, f"Copy {authority}, but never ca.key, to every client and node", lambda _one: [authority])
 
 
 def _drop_earlier(session: Session, folder: CertificateFolder) -> None:
@@ -86,16 +97,54 @@ def node(
 ) -> None:
     """Create node certificates, signed by the authority.
 
-    --renew keeps the addresses of a node unless others are given.
+    For a machine that has moved, give its new address with --renew: the node.toml in the machine's
+    folder gets that address too, and the remaining steps are printed.
     """
-    shared = [_host(text) for text in host or []]
-    wanted = [wanted_node(node_id, [*own, *shared], days or NODE_DAYS) for node_id, own in map(_parse_node, nodes)]
-    show_made(session, _issue(folder_at(session, directory), wanted, renew=renew))
-    session.output.note(
-        "copy the two files of a node to its machine; it loads them without a restart"
-        if renew
-        else "copy ca.crt and the two files of a node to its machine, and name them in [tls] of its node.toml"
+    shared, typed = [_host(text) for text in host or []], list(map(_parse_node, nodes))
+    folder = folder_at(session, directory)
+    with folder.together():
+        machines = machines_of(folder) if renew and (folder.machines or context_of(folder)) else {}
+        before = {node_id: folder.hosts_of(f"node-{node_id}") for node_id in folder.node_ids()}
+        made = _issue(folder, [wanted_node(node_id, [*own, *shared], days) for node_id, own in typed], renew=renew)
+        moved = {
+            node_id: machines[node_id]._replace(host=machine_host(own[0], "HOST"))
+            for node_id, own in typed
+            if own and node_id in machines and machines[node_id].place[0] not in (*own, *shared)
+        }
+        settings = {one.node_id: folder.move_machine(one) for one in moved.values() if one.raft_port}
+    _show_made(session, made)
+    for (node_id, _own), new in zip(typed, made, strict=True):
+        if node_id in moved:
+            _tell_of_move(session, folder, moved[node_id], new, settings.get(node_id))
+        elif lost := [name for name in before.get(node_id, ()) if name not in new.about.names]:
+            both = Command("cert node", f"{node_id}={','.join([*lost, *_own, *shared])}", renew=True)
+            session.output.warn(f"node {node_id} no longer has the name {listed(lost)}; to keep it", folder.command(both))
+    if not renew:
+        session.output.note(
+            "Copy ca.crt and the two files of a node to its machine, and name them in [tls] of its node.toml."
+        )
+    else:
+        _tell_of_nodes(
+            session, folder, [new for (node_id, _own), new in zip(typed, made, strict=True) if node_id not in moved]
+        )
+
+
+def _tell_of_move(session: Session, folder: CertificateFolder, machine: Machine, made: Made, settings: Path | None) -> None:
+    """Print the steps after which a member is at its new address. `settings`: its node.toml, if that is here."""
+    steps = Advice(
+        copy_to(folder, machine, [made.certificate, made.key, *filter(None, [settings])]),
+        Advice(None if settings else f"on the machine, write the address {machine.host} into {SETTINGS_FILE}"),
+        Advice(f"on the machine, restart node {machine.node_id}"),
+        Command("member set-address", machine.short, **other_context(folder)),
     )
+    changed = f"{settings} has the new address. " if settings else ""
+    tell(session, f"{changed}To move node {machine.node_id} to {machine.place[0]}:", steps)
+
+
+def _tell_of_nodes(session: Session, folder: CertificateFolder, made: Sequence[Made]) -> None:
+    if files := {new.certificate.stem: [new.certificate, new.key] for new in made}:
+        what = "Copy each certificate and its key to the machine of its node"
+        tell_copies(session, folder, what, lambda one: files.get(f"node-{one.node_id}", []))
 
 
 @timeout_means(None)
@@ -110,6 +159,9 @@ def client(
     ] = None,
     days: DaysOption = None,
     renew: RenewOption = False,
+    new_id: Annotated[
+        bool, typer.Option("--new-id", help="Make a second certificate; the first stays valid until you revoke it.")
+    ] = False,
     directory: CertDirOption = None,
 ) -> None:
     """Create client certificates, signed by the authority.
@@ -120,37 +172,80 @@ def client(
     if role is not None:
         check_role(role)
     folder = folder_at(session, directory)
-    wanted = [wanted_client(name, days or CLIENT_DAYS, role or "") for name in names]
+    wanted = [wanted_client(name, days, role or "")._replace(has_new_id=new_id) for name in names]
+    _issue_all(session, folder, wanted, renew=renew or new_id)
+
+
+@timeout_means(None)
+def renew(
+    session: Session,
+    names: Annotated[
+        list[str] | None, typer.Argument(metavar="[NAME...]", help="A node, as node-2, or a client; default: all.")
+    ] = None,
+    days: Annotated[int | None, typer.Option("--days", min=1, metavar="N", help="Validity; default: as before.")] = None,
+    directory: CertDirOption = None,
+) -> None:
+    """Renew the certificates of nodes and clients.
+
+    Hosts, roles and ids stay, so the tokens file does not change. An earlier certificate stays valid
+    until it expires or is revoked. For the authority, use cert ca --renew.
+    """
+    folder = folder_at(session, directory)
+    nodes = [f"node-{node_id}" for node_id in folder.node_ids()]
+    clients = [file.stem for file in folder.files() if file.stem.startswith("client-")]
+    stems = [] if names else [*nodes, *filter(folder.lines_of, clients)]
+    for name in names or ():
+        stem = next((stem for stem in (*nodes, *clients) if name.lower() in {stem, stem.partition("-")[2]}), None)
+        if stem is None:
+            hint = folder.renewing("ca") if name == "ca" else Advice("see", folder.command(Command("cert show")))
+            raise CtlError("not_found_here", f"{folder.path} has no node or client {printable(name)}", hint=hint)
+        if folder.is_revoked(stem):
+            again = folder.command(Command("cert client", stem.removeprefix("client-"), role=Placeholder("ROLE")))
+            raise CtlError("refused", f"{stem} was revoked; nothing was written", hint=Advice("to give access again", again))
+        stems.append(stem)
+    if not stems:
+        raise CtlError("not_found_here", f"there are no certificates to renew in {folder.path}", hint="name it with --dir")
+    _issue_all(session, folder, [Wanted(stem, (), days) for stem in dict.fromkeys(stems)], renew=True)
+
+
+def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> None:
+    """Make certificates, and say what becomes of the earlier ones and where the files must go."""
     with folder.together():
         present = [one.stem for one in wanted if folder.certificate(one.stem).exists()]
         revoked = [stem for stem in present if folder.is_revoked(stem)]
         before = {stem: [line.host for line in folder.lines_of(stem)] for stem in present}
+        tokens = set(folder.tokens())
         made = _issue(folder, wanted, renew=renew or bool(revoked and revoked == present))
-    show_made(session, made)
-    for one, new in zip(wanted, made, strict=True):
+    _show_made(session, made)
+    if session.flags.dry_run:
+        return
+    clients = [(one, new) for one, new in zip(wanted, made, strict=True) if not one.is_node]
+    for one, new in clients:
         name, (owner, credential) = one.stem.removeprefix("client-"), new.about.hosts
         if one.stem in revoked:
-            session.output.note(f"the revoked certificate of {name} stays refused")
-        if role is not None and owner in before.get(one.stem, ()):
-            session.output.note(f"earlier certificates of {name} are refused once the nodes have the new tokens file")
-        elif before.get(one.stem):
-            revoke = folder.command(f"revoke {name}", group="token")
+            session.output.note(f"The revoked certificate of {name} stays refused.")
+        if one.role and owner in before.get(one.stem, ()):
+            session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
+        elif {owner, credential} & {*before.get(one.stem, ())}:
+            revoke = folder.command(Command("token revoke", name))
+            session.output.note(Advice(f"The earlier certificate of {name} stays valid. If it was stolen", revoke))
+        elif one.role:
+            tell_of_others(session, folder, name, TokenLine(one.role, name, host=credential).id)
+        elif one.has_new_id or one.stem in revoked or one.stem not in present:
             session.output.note(
-                f"the earlier certificate of {name} stays valid until it expires; if it was stolen: {revoke}"
+                f"To give it a role, add this line to the tokens file of the nodes: ROLE {name} cert:{credential}"
             )
-        elif role is None and (one.stem in revoked or one.stem not in present):
-            line = f"ROLE {name} cert:{credential}"
-            session.output.note(f"to give it a role, add this line to the tokens file of the nodes: {line}")
-    if role is not None:
-        session.output.note(f"{folder.tokens_file} gives the role {role} to {', '.join(one.about.hosts[0] for one in made)}")
-        report_tokens(session, folder)
+    if set(folder.tokens()) != tokens:
+        tell_of_tokens(session, folder)
+    _tell_of_nodes(session, folder, [new for one, new in zip(wanted, made, strict=True) if one.is_node])
+    tell_how_to_hand_over(session, folder, [new.certificate for _one, new in clients])
 
 
 @timeout_means(None)
 def show(
     session: Session,
     file: Annotated[
-        str | None, typer.Argument(metavar="[FILE|URL]", help="Certificate, or a node; default: all in the directory.")
+        str | None, typer.Argument(metavar="[FILE|HOST]", help="Certificate, or a node; default: all in the directory.")
     ] = None,
     directory: CertDirOption = None,
 ) -> None:
@@ -165,21 +260,20 @@ def show(
         return
     files = folder.files() if file is None else [path_of(file, "FILE", code="usage")]
     if not files:
-        raise CtlError(
-            "not_found_here", f"there are no certificates in {folder.path}", hint=folder.command("ca --domain NAME")
-        )
+        hint = folder.command(Command("cert ca", domain=NAME))
+        raise CtlError("not_found_here", f"there are no certificates in {folder.path}", hint=hint)
     found = [(str(path), about) for path in files for about in certificates_in(path)]
     _show(session, found, details=file is not None)
 
 
 def _is_address(text: str) -> bool:
-    """Return whether it is a URL or HOST:PORT, and no file."""
-    return "://" in text or (text.rpartition(":")[2].isdecimal() and not Path(text).exists())
+    """Return whether it is a URL or a host, and no file."""
+    return "://" in text or not ({*text} & {*"/~$"} or Path(text).suffix.lower() in _FILE_ENDINGS or Path(text).exists())
 
 
 def _show_node(session: Session, text: str, authority: Path) -> None:
     """Show the certificate that a node presents. `authority`: trusted if no other is named."""
-    url = endpoint_url(text.partition("://")[2] or text, "URL", "https")
+    url = endpoint_url(text.partition("://")[2] or with_port(text), "URL", "https")
     settings = session.settings
     trusted = settings.cacert or (authority if authority.exists() else None)
     about, distrust = inspect(url, Tls(trusted, settings.cert, settings.key), settings.request_timeout_s)
@@ -196,16 +290,7 @@ def _issue(folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) 
     return folder.issue(wanted, renew=renew)
 
 
-def report_tokens(session: Session, folder: CertificateFolder) -> None:
-    """Say what to do with a tokens file that has changed."""
-    if session.flags.dry_run:
-        return
-    if not has_admin(folder.tokens()):
-        session.output.warn(f"{folder.tokens_file} has no admin; with it nobody can change members or rebuild a node")
-    session.output.note(f"{folder.tokens_file} has changed: copy it to every node that does not read it from here")
-
-
-def show_made(session: Session, made: Sequence[Made]) -> None:
+def _show_made(session: Session, made: Sequence[Made]) -> None:
     """Print the certificates that were made."""
     kind, did = ("plan", "would make") if session.flags.dry_run else ("certificates", "made")
     items = [{"file": str(one.certificate), "key": str(one.key), **_data(one.about)} for one in made]
@@ -273,12 +358,6 @@ def _data(about: Certificate) -> dict[str, object]:
         "expired": time.time() > about.not_after,
         "fingerprint": about.fingerprint,
     }
-
-
-def folder_at(session: Session, directory: Path | None) -> CertificateFolder:
-    """Return the folder that `--dir` names."""
-    path = Path(FOLDER) if directory is None else path_of(str(directory), "--dir", code="usage")
-    return CertificateFolder(path, dry_run=session.flags.dry_run)
 
 
 def _parse_node(text: str) -> tuple[int, list[str]]:

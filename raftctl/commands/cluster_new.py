@@ -2,33 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
 import typer
 
 from raft_engine.common.tls import is_domain
-from raftctl.commands.cert import folder_at, show_made
+from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled
+from raftctl.cluster.models import NodeStatus
+from raftctl.commands.cert import renew as renew_certificates
+from raftctl.commands.credential_steps import folder_at, other_context
 from raftctl.commands.options import CertDirOption
 from raftctl.config.editing import add_context, change_context, check_name, use_context
+from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, read_config
-from raftctl.credentials.certificate_folder import (
-    CLIENT_DAYS,
-    NODE_DAYS,
-    CertificateFolder,
-    Wanted,
-    wanted_client,
-    wanted_node,
-)
-from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, addresses_in, parse_machine, settings_of
+from raftctl.config.known_clusters import last_reached, recall
+from raftctl.config.settings import Engine, Flags
+from raftctl.credentials.certificate_folder import CertificateFolder, Wanted, wanted_client
+from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, parse_machine
+from raftctl.credentials.machines import context_of, machines_in_use, machines_of
+from raftctl.credentials.numbering import check_distinct, numbered
+from raftctl.credentials.renewal import Copy
 from raftctl.credentials.tokens import has_admin
 from raftctl.deadline import timeout_means
-from raftctl.errors import CtlError, usage
+from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.output.render import Part
 from raftctl.session import Session
-from raftctl.text import for_shell, listed
+from raftctl.text import listed
+
+_ANSWER_WITHIN: Final = "2s"
 
 
 @timeout_means(None)
@@ -40,7 +46,7 @@ def new(
         typer.Argument(metavar="[HOST...]", help="Name or address of a machine; in full: ID=HOST:PORT:RAFT-PORT."),
     ] = None,
     admin: Annotated[str, typer.Option("--admin", metavar="NAME", help="Name in the admin's certificate.")] = "admin",
-    renew: Annotated[bool, typer.Option("--renew", help="Renew the certificates of all nodes and clients.")] = False,
+    renew: Annotated[bool, typer.Option("--renew", hidden=True, help="The same as cert renew.")] = False,
     days: Annotated[
         int | None, typer.Option("--days", min=1, max=36500, metavar="N", help="Validity; default: node 365, client 90.")
     ] = None,
@@ -49,131 +55,181 @@ def new(
     """Write a folder for each machine of a secure cluster.
 
     Also creates the certificate authority, the admin's certificate and the context. Run it again in
-    the same directory for further machines. It contacts no machine, and overwrites no folder.
+    the same directory to add machines, or to correct a host whose node is not a member yet.
     """
     if {".", ":"} & {*name}:
-        raise usage(f"{name!r} is no name for a cluster", "the name comes before the hosts: raftctl cluster new orders HOST")
+        hint = Advice("the name comes before the hosts", Command("cluster new", "orders", HOST))
+        raise usage(f"{name!r} is no name for a cluster", hint)
     if not is_domain(check_name(name)):
         raise usage(f"the name {name!r} cannot be a part of a DNS name", "use letters, digits and -, as in orders")
     if renew == bool(hosts):
-        raise usage("give either hosts or --renew", f"as in: raftctl cluster new {name} 10.0.0.1 10.0.0.2 10.0.0.3")
-    machines, client = [parse_machine(text) for text in hosts or []], wanted_client(admin, days or CLIENT_DAYS, "admin")
+        example = Command("cluster new", name, "10.0.0.1", "10.0.0.2", "10.0.0.3")
+        raise usage("--renew takes no hosts" if renew else "the hosts are missing", Advice("for example", example))
+    machines, client = [parse_machine(text) for text in hosts or []], wanted_client(admin, days, "admin")
+    check_distinct(machines)
     folder = folder_at(session, directory)
     if folder.certificate("ca").exists() and folder.domain != name.lower():
-        message = f"{folder.path} belongs to cluster {folder.domain}; nothing was written"
-        raise CtlError(
-            "refused",
-            message,
-            hint="correct the name; for another cluster, work in another directory or name one with --dir",
-        )
+        hint = Advice("correct the name; for another cluster, work in another directory or name one with --dir")
+        if (context := context_of(folder)) and not _members(folder, machines_of(folder), client):
+            places = listed(f"{place}/" for place in (folder.path, *folder.machines.values()))
+            hint = Advice(hint, f"to begin again, delete {places}, then", Command("context remove", context[0]))
+        raise CtlError("refused", f"{folder.path} belongs to cluster {folder.domain}; nothing was written", hint=hint)
     if renew:
-        _renew(session, folder, days)
+        renew_certificates(session, None, days, directory)
     else:
-        _add_machines(session, folder, name, machines, client, days or NODE_DAYS)
+        _write_machines(session, folder, name, machines, client)
 
 
-def _add_machines(
-    session: Session, folder: CertificateFolder, name: str, typed: Sequence[Machine], admin: Wanted, days: int
-) -> None:
-    entry = read_config().contexts.get(name)
-    is_first, grows = not folder.certificate("ca").exists(), bool(folder.node_ids())
-    if not grows and entry is not None:
-        hint = f"for a further machine, work where its certs directory is; to begin again: raftctl context remove {name}"
-        raise CtlError("refused", f"the context {name} exists already; nothing was written", hint=hint)
+def _write_machines(session: Session, folder: CertificateFolder, name: str, typed: Sequence[Machine], admin: Wanted) -> None:
+    is_first = not folder.certificate("ca").exists()
     with folder.together() as first:
-        machines = _numbered(folder, typed)
+        present = machines_of(folder)
+        if not present:
+            _check_is_new(session, name)
+        members = _members(folder, present, admin)
+        _check_spares_members(folder, name, typed, {node_id: present[node_id] for node_id in present.keys() & members})
+        machines, dropped = numbered(typed, present, members)
         if is_first:
             folder.make_authority(name)
-        if not has_admin(folder.tokens()) or not (grows or folder.certificate(admin.stem).exists()):
+        if not has_admin(folder.tokens()) or not (present or folder.certificate(admin.stem).exists()):
             folder.issue([admin])
-        places = [
-            folder.add_machine(wanted_node(one.node_id, [one.host.strip("[]")], days), settings_of(name, one))
-            for one in machines
-        ]
-        if entry is not None or not grows:
-            first.append(lambda: _save_context(folder, name, entry, machines, admin))
-    if not grows and (winner := next(filter(variable, ("ENDPOINT", "CONTEXT")), None)):
+        for one in dropped:
+            folder.remove_machine(one.node_id)
+        changed = [one for one in machines if one != present.get(one.node_id)]
+        written = [folder.put_machine(name, one, admin.days) for one in changed]
+        replaced = [(present[one.node_id], one) for one in changed if one.node_id in present]
+        gone = [*dropped, *(old for old, _new in replaced)]
+        others = [one for one in present.values() if one not in (*gone, *machines)]
+        first.append(lambda: _save_context(folder, name, admin, [*machines], gone, others, is_formed=bool(members)))
+    if not present and (winner := next(filter(variable, ("ENDPOINT", "CONTEXT")), None)):
         session.output.warn(f"RAFTCTL_{winner} takes precedence over the context; run: unset RAFTCTL_{winner}")
+    places = [folder.machines[f"node-{one.node_id}"] for one in machines]
+    wrote, removed = ("Would write", "Would remove") if session.flags.dry_run else ("Wrote", "Removed")
+    lines = [f"{wrote} {listed(f'{place}/' for place in written)}." if written else "The folders are up to date."]
+    lines += [
+        f"Node {new.node_id} is {new.short} in place of {old.short}." for old, new in replaced if old.place != new.place
+    ]
+    lines += [f"{removed} node {one.node_id}, which was {one.short}." for one in dropped]
+    lines += [f"Keep {folder.path}/ here: it has the key of the authority and that of the admin."] * is_first
+    view: list[Part] = [*map(session.output.prose, lines)]
+    waiting = sorted(one for one in (*machines, *others) if one.node_id not in members)
+    if len(waiting) > len(machines) and not gone:
+        nodes = listed(f"{one.node_id} ({one.short})" for one in waiting)
+        correct = Advice("To correct a mistyped host", folder.command(Command("cluster new", name, f"ID={HOST}")))
+        view += [session.output.prose(f"Nodes {nodes} are not members yet."), correct]
+    if not session.flags.dry_run:
+        view += ["", *_copy_and_start(machines, places), *_last_step(folder, machines, is_formed=bool(members))]
     items = [
         {"node": one.node_id, "folder": str(place), "raft": one.raft, "management": one.url}
         for one, place in zip(machines, places, strict=True)
     ]
-    did = "Would write" if session.flags.dry_run else "Wrote"
-    lines = [f"{did} {listed(f'{place}/' for place in places)}."]
-    if is_first:
-        lines += [f"Keep {folder.path}/ here: it has the key of the authority and that of the admin."]
-    last = ["Form the cluster:", "  raftctl init"]
-    if grows:
-        named = (one.host.strip("[]") if one.has_usual_port else for_shell(one.management) for one in machines)
-        context = "" if entry is None or session.settings.context_name == name else f" -c {name}"
-        last = ["Add to the cluster:", f"  raftctl member add {' '.join(named)} --voter" + context]
-    steps = [] if session.flags.dry_run else [*_copy_and_start(machines, places), *last]
-    view = [*map(session.output.prose, lines), *steps]
-    data = {"cluster": name, "certificates": str(folder.path), "items": items}
+    data = {"cluster": name, "certificates": str(folder.path), "items": items, "removed": [one.node_id for one in dropped]}
     session.output.show("plan" if session.flags.dry_run else "machines", data, view, items=items, names=places)
 
 
-def _numbered(folder: CertificateFolder, typed: Sequence[Machine]) -> list[Machine]:
-    """Return the machines with ids after the highest one in use.
+def _check_is_new(session: Session, name: str) -> None:
+    """Refuse to replace a context, and warn if another context has a cluster of this name."""
+    contexts, further = read_config().contexts, "for a further machine, work where its certs directory is"
+    if name in contexts:
+        hint = Advice(Advice(further), "to begin again", Command("context remove", name))
+        raise CtlError("refused", f"the context {name} exists already; nothing was written", hint=hint)
+    for context in contexts:
+        if (known := recall(context)) is not None and known.name == name:
+            session.output.warn(f"context {context} has a cluster {name} already, and this begins a second one; {further}")
 
-    Raises: CtlError: an id or an address is taken. With an id, a machine may take over the address
-    of an earlier one.
+
+def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
+    """Return the ids that are or were members; none: the cluster is not initialised.
+
+    The nodes are asked. If none of them is a member, what the context has seen decides. Where that
+    leaves a doubt, every node counts as a member.
     """
-    last = max([0, *folder.node_ids(), *(one.node_id for one in typed)])
-    earlier = {address: place for place in folder.machines.values() for address in addresses_in(place)}
-    machines: list[Machine] = []
+    if not present:
+        return set()
+    context, urls = context_of(folder), list({one.url for one in machines_in_use(folder)})
+    certificate = folder.certificate(admin.stem)
+    flags = Flags(endpoint=urls, cacert=folder.certificate("ca"), cert=certificate if certificate.exists() else None)
+    flags = Flags(context=context[0]) if context else flags
+    with closing(Session(flags.but(engine=Engine.RAFT, request_timeout=_ANSWER_WITHIN, dry_run=True, quiet=True))) as asking:
+        try:
+            with closing(asking.client_of(urls)) as client:
+                answers = list(client.statuses_at(urls).values())
+        except CtlError as error:
+            answers = [error]
+    statuses = [one for one in answers if isinstance(one, NodeStatus) and one.cluster.lower() == folder.domain]
+    known = last_reached(context[0]) if context else None
+    if ids := [node_id for status in statuses for node_id in status.membership.members]:
+        last = max([*ids, *(known.nodes.values() if known else ())])
+        return {last, *(node_id for node_id in present if node_id < last)}
+    is_denied = any(isinstance(one, CtlError) and one.exit_code is ExitCode.AUTH for one in answers)
+    return set(present) if known or is_denied or not (context or statuses) else set()
+
+
+def _check_spares_members(
+    folder: CertificateFolder, name: str, typed: Sequence[Machine], members: Mapping[int, Machine]
+) -> None:
+    """Refuse the id of a member, and its address unless another id is given to take it over."""
+    in_use = machines_in_use(folder) if members else []
+    taken = {address: one for one in members.values() if one in in_use for address in (one.management, one.raft)}
+    next_id = max([0, *folder.node_ids(), *(one.node_id for one in typed)]) + 1
     for one in typed:
-        addresses = [address for other in (*machines, one) for address in (other.management, other.raft)]
-        if twice := next((address for address in addresses if addresses.count(address) > 1), None):
-            raise usage(f"{twice} is named twice", f"on one machine each node needs its own ports: {one.host}:9102")
-        if one.node_id in {other.node_id for other in machines}:
-            raise usage(f"node {one.node_id} is named twice", "every node needs an id of its own")
-        if not one.node_id and (taken := next((address for address in addresses[-2:] if address in earlier), None)):
-            hint = f"name only new machines; for a new node at the same address: {last + 1}={one.management}"
-            raise CtlError("refused", f"{earlier[taken]} is for {taken} already; nothing was written", hint=hint)
-        last += not one.node_id
-        machines.append(one._replace(node_id=one.node_id or last))
-    return machines
+        other_id = folder.command(Command("cluster new", name, f"{next_id}={one.full}"))
+        if one.node_id in members:
+            move = folder.command(Command("cert node", f"{one.node_id}={one.place[0]}", renew=True))
+            hint = Advice("if its machine has another address now", move, "for a new machine, use another id", other_id)
+            raise CtlError(
+                "refused", f"node {one.node_id} is part of cluster {name} already; nothing was written", hint=hint
+            )
+        if not one.node_id and (owner := taken.get(one.management) or taken.get(one.raft)):
+            hint = Advice(Advice("name only new machines"), "for a new node at the same address", other_id)
+            message = f"node {owner.node_id} of cluster {name} is at {owner.short} already; nothing was written"
+            raise CtlError("refused", message, hint=hint)
 
 
 def _save_context(
-    folder: CertificateFolder, name: str, entry: ContextEntry | None, machines: Sequence[Machine], admin: Wanted
+    folder: CertificateFolder,
+    name: str,
+    admin: Wanted,
+    machines: Sequence[Machine],
+    gone: Collection[Machine],
+    others: Collection[Machine],
+    *,
+    is_formed: bool,
 ) -> None:
-    """Add the context and make it the current one, or add the machines to it."""
-    urls = tuple(one.url for one in machines)
-    authority, certificate = (str(folder.certificate(stem).absolute()) for stem in ("ca", admin.stem))
-    if entry is None:
-        add_context(name, ContextEntry(endpoints=urls, cacert=authority, cert=certificate))
+    """Add the context and make it the current one, or change its endpoints."""
+    stale = {one.place for one in gone} - {one.place for one in (*machines, *others)}
+
+    def changed(now: ContextEntry) -> ContextEntry:
+        urls = [*(url for url in now.endpoints if host_and_port(url) not in stale), *(one.url for one in machines)]
+        return msgspec.structs.replace(now, endpoints=tuple(dict.fromkeys(urls)))
+
+    if (context := context_of(folder)) is not None:
+        change_context(context[0], changed)
+    elif not is_formed and name not in read_config().contexts:
+        authority, certificate = (str(folder.certificate(stem).absolute()) for stem in ("ca", admin.stem))
+        add_context(
+            name, changed(ContextEntry(endpoints=tuple(one.url for one in others), cacert=authority, cert=certificate))
+        )
         use_context(name)
-    elif entry.cacert == authority:
-        change_context(
-            name, lambda now: msgspec.structs.replace(now, endpoints=tuple(dict.fromkeys((*now.endpoints, *urls))))
-        )
 
 
-def _copy_and_start(machines: Sequence[Machine], places: Sequence[Path]) -> list[str]:
+def _copy_and_start(machines: Sequence[Machine], places: Sequence[Path]) -> list[Part]:
     """Return the commands that get the nodes running."""
-    copies, starts = [], []
-    for one, place in zip(machines, places, strict=True):
-        if not one.is_local:
-            copies.append(f"  scp -r {for_shell(str(place))} {for_shell(f'{one.host}:')}")
-        settings = (place if one.is_local else Path(place.name)) / SETTINGS_FILE
-        starts.append(
-            f"  raft-engine serve --config {for_shell(str(settings))}" + (" &" if one.is_local else f"   # on {one.host}")
-        )
-    return ["", *(["Copy each folder to its machine:", *copies] if copies else []), "Start each node:", *starts]
+    pairs = list(zip(machines, places, strict=True))
+    copies: list[Part] = [Labelled("  ", Copy("-r", place, f"{one.host}:")) for one, place in pairs if not one.is_local]
+    starts = [
+        f"  {EngineCommand('serve', config=(place if one.is_local else Path(place.name)) / SETTINGS_FILE)}"
+        + (" &" if one.is_local else f"   # on {one.host}")
+        for one, place in pairs
+    ]
+    return [*["Copy each folder to its machine:"] * bool(copies), *copies, "Start each node:", *starts]
 
 
-def _renew(session: Session, folder: CertificateFolder, days: int | None) -> None:
-    """Renew all certificates but those of the authority and of revoked clients."""
-    with folder.together():
-        admitted = {file.stem for file in folder.files() if file.stem.startswith("client-") and folder.lines_of(file.stem)}
-        wanted = [wanted_node(node_id, (), days or NODE_DAYS) for node_id in folder.node_ids()]
-        wanted += [Wanted(file.stem, (), days or CLIENT_DAYS) for file in folder.files() if file.stem in admitted]
-        if not wanted:
-            raise CtlError(
-                "not_found_here", f"there are no certificates to renew in {folder.path}", hint="name it with --dir"
-            )
-        made = folder.issue(wanted, renew=True)
-    show_made(session, made)
-    session.output.note("copy each certificate and its key to its machine; no restart is needed")
+def _last_step(folder: CertificateFolder, machines: Sequence[Machine], *, is_formed: bool) -> list[Part]:
+    context = other_context(folder)
+    if not is_formed:
+        return ["Form the cluster:", Labelled("  ", Command("init", **context))]
+    add = Command("member add", *(one.short for one in machines), voter=True, **context)
+    replace = Command("replace-node", NODE, with_=machines[0].short, **context)
+    instead: list[Part] = ["Or put it in the place of a node that is gone:", Labelled("  ", replace)]
+    return ["Add to the cluster:", Labelled("  ", add), *(instead if len(machines) == 1 else [])]

@@ -11,6 +11,7 @@ from raftctl.actions.action import Action, wait_s
 from raftctl.actions.new_cluster import init_rule
 from raftctl.actions.perform import by_default, perform
 from raftctl.actions.triggers import leader_of, reachable_status
+from raftctl.advice import HOST, URL, Advice, Command
 from raftctl.cluster.models import ActionReply, Address
 from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
 from raftctl.commands.member_addresses import ask_members
@@ -95,7 +96,9 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
     observed = session.client.observe(full_timeout_for=ALL_NODES)
     if observed.balancers and not observed.membership.configs:  # empty nodes do not know each other
         message = f"{observed.balancers[0]} leads to several nodes, and some may not have been met; no cluster was formed"
-        raise CtlError("refused", message, hint="name each node at its own address: raftctl init --member URL --member URL")
+        raise CtlError(
+            "refused", message, hint=Advice("name each node at its own address", Command("init", member=[URL, URL]))
+        )
     wrong = next((node for node in observed.nodes if node.is_misplaced), None)
     if wrong is not None and wrong.error is not None:
         message = f"{wrong.management} {wrong.silence}; no cluster was formed"
@@ -112,7 +115,10 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
         raise CtlError(
             "unreachable",
             f"these endpoints do not answer: {', '.join(silent)}",
-            hint="start them, or name the members with --member",
+            hint=Advice(
+                Advice("start their nodes, or name the members with --member"),
+                *("to correct a host of cluster new", Command("cluster new", observed.cluster, f"ID={HOST}")),
+            ),
         )
     advertised = {
         node.node_id: msgspec.convert((node.raw or {}).get("advertised", {}), Address)

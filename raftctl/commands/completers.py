@@ -70,9 +70,11 @@ def complete_roles(incomplete: str) -> list[str]:
 
 
 def complete_tokens(ctx: typer.Context, incomplete: str) -> list[str]:
-    """Return the names in the tokens file."""
+    """Return the names in the tokens file, or its ids if no name fits."""
     try:
         lines = read_lines(path_of(str(ctx.params.get("directory") or FOLDER), "--dir") / TOKENS_FILE)
     except CtlError:
         return []
-    return sorted({line.name for _text, line in lines if line is not None and line.name.startswith(incomplete)})
+    clients = [line for _text, line in lines if line is not None]
+    names = {line.name for line in clients if line.name.startswith(incomplete)}
+    return sorted(names or {line.id for line in clients if line.id.startswith(incomplete)})

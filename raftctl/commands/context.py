@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
+from raftctl.advice import NAME, URL, Advice, Command
 from raftctl.commands.completers import complete_contexts
 from raftctl.commands.options import ContextArgument
 from raftctl.config.editing import add_context, remove_context, use_context
@@ -44,7 +45,7 @@ def list_contexts(session: Session) -> None:
     ]
     table = Table([Column(""), Column("NAME"), Column("ENDPOINTS")], rows)
     if not items:
-        session.output.note("no contexts yet; raftctl context add NAME --endpoint URL")
+        session.output.note(Advice("no contexts yet; to add one", Command("context add", NAME, endpoint=URL)))
     session.output.show(
         "contexts", {"items": items}, [table] if items else [], items=items, names=[item["name"] for item in items]
     )
@@ -57,7 +58,7 @@ def show(
     config = read_config()
     chosen = name or session.settings.context_name
     if chosen is None:
-        raise usage("there is no current context", "raftctl context use NAME")
+        raise usage("there is no current context", Command("context use", NAME))
     if chosen not in config.contexts:
         raise no_such_context(chosen, config)
     data: dict[str, Any] = {"name": chosen, **msgspec.to_builtins(config.contexts[chosen], str_keys=True)}
@@ -110,10 +111,10 @@ def add(
         raise usage(message, "write --endpoint before each URL, or --from-kubeadm before a manifest")
     flags = session.flags
     if not flags.endpoint:
-        raise usage("a context needs endpoints", "raftctl context add NAME --endpoint URL --endpoint URL")
+        raise usage("a context needs endpoints", Command("context add", name, endpoint=[URL, URL]))
     drivers = dict(_parse_driver(text) for text in driver or [])
     entry = ContextEntry(
-        endpoints=session.settings.endpoints,
+        endpoints=_endpoints_to_store(session),
         token_file=absolute_file(flags.token_file, "--token-file"),
         cacert=absolute_file(flags.cacert, "--cacert"),
         cert=absolute_file(flags.cert, "--cert"),
@@ -140,6 +141,18 @@ def add(
         except CtlError as error:
             session.output.warn(f"{error.message}; to rebuild or restore members, {error.hint}")
     session.output.show("context", data, view, names=[name])
+
+
+def _endpoints_to_store(session: Session) -> tuple[str, ...]:
+    """Return URLs. A bare host at which no node answers yet stays as it is, so that its port is found later."""
+    settings = session.settings
+    found = session.ports_of_bare_hosts()
+    flags, is_plain = session.flags, settings.endpoints[0].startswith("http:")
+    is_kept = is_plain or flags.cacert or flags.cert  # otherwise only the URL says that it is https
+    return tuple(
+        url if url not in found else settings.bare_hosts[url] if len(found[url]) > 1 and is_kept else found[url][0]
+        for url in settings.endpoints
+    )
 
 
 def _parse_driver(text: str) -> tuple[int, str]:

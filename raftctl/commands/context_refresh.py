@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import NAME, URL, Advice, Command
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.commands.context import absolute_file
 from raftctl.config.editing import change_context
@@ -20,7 +21,7 @@ _FILES: Final = ("token_file", "cacert", "cert", "key")
 def refresh(session: Session) -> None:
     """Set the endpoints of a context to the current members of its cluster.
 
-    Use it after members were added, replaced or moved, or after enabling TLS. --cacert,
+    Use it after someone else has added, replaced or moved members, or after enabling TLS. --cacert,
     --cert, --key and --token-file are saved in the context once a member accepts them.
     All other settings stay.
     """
@@ -28,11 +29,17 @@ def refresh(session: Session) -> None:
     if session.flags.endpoint:
         raise usage(
             "--endpoint replaces the context, so there is none to refresh",
-            "leave it out; if no endpoint of the context answers: raftctl context remove NAME, then raftctl context add",
+            Advice(
+                Advice("leave it out"),
+                *("if no endpoint of the context answers", Command("context remove", NAME)),
+                *("then", Command("context add", NAME, endpoint=URL)),
+            ),
         )
     if name is None or entry is None:
         raise CtlError(
-            "config", "no context is in use, so there is none to refresh", hint="name one: raftctl -c NAME context refresh"
+            "config",
+            "no context is in use, so there is none to refresh",
+            hint=Advice("name one", Command("context refresh", c=NAME)),
         )
     observed = session.observe_with_leader()
     session.check_name(observed.cluster)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ from typing import Any
 import msgspec
 
 from raft_engine.common.certificates import utc
-from raft_engine.common.tls import read_credentials
+from raft_engine.common.tls import TlsFileError, read_credentials
 from raft_engine.common.token_lines import TokenLine, tag_of
 from raftctl import __version__
 from raftctl.actions import backup_save
@@ -141,8 +142,19 @@ def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
         retired={} if now.is_etcd else Reports(now, "retired data", session.client.retired).found,
         has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None], tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
+        renewed_at=_renewed_at(session, now) if tokens is not None else {},
         revoked_names=_revoked_names(session, now) if admitted_by_name(now, settings.values()) else frozenset(),
     )
+
+
+def _renewed_at(session: Session, observed: Observation) -> dict[int, str]:
+    """Return when the certificate of each node begins that is beside the authority's key."""
+    found = {}
+    for node in observed.membership.nodes:
+        with suppress(TlsFileError):
+            path = folder_of(session.settings.cacert) / f"node-{node}.crt"
+            found[node] = utc(read_credentials(None, None, path).authorities[0].not_before)
+    return found
 
 
 def _revoked_names(session: Session, observed: Observation) -> frozenset[str]:
@@ -283,6 +295,8 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
         lines += [f"{session.output.line('ok  ', Tone.GOOD)}  {title_of(rule)}" for rule in sound]
     if count or session.output.wide:
         lines.append("")
+    if (members := observed.membership.nodes) and all(map(facts.has_tokens_file.get, members)):
+        lines.append(prose(printable(f"Every node has the tokens of {facts.certificate_folder / TOKENS_FILE}.")))
     found = f"{count} finding{'s' if count != 1 else ''}" if count else "no problems"
     lines.append(f"{len(report.rules)} rules checked: {found}.")
     return lines

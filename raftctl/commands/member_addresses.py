@@ -14,9 +14,10 @@ import msgspec
 
 from raft_engine.common.tls import with_https
 from raftctl.actions.new_cluster import ask_again, may_be_starting
+from raftctl.advice import Advice
 from raftctl.client.interface import ClusterClient
 from raftctl.cluster.models import Address, NodeStatus
-from raftctl.config.endpoint_url import MANAGEMENT_PORT, endpoint_url, machine_host
+from raftctl.config.endpoint_url import endpoint_url, with_port
 from raftctl.deadline import STARTED_WITHIN_S
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
@@ -51,10 +52,8 @@ def _parse(text: str) -> _Named:
 
 def _with_port(text: str) -> str:
     """Return a URL as it is, and a host alone with the usual port. Raises: CtlError."""
-    if "/" not in text and (text.count(":") != 1 and "]:" not in text):
-        return f"{machine_host(text, 'HOST')}:{MANAGEMENT_PORT}"
-    endpoint_url(text)
-    return text
+    endpoint_url(whole := with_port(text))
+    return whole
 
 
 def urls_of(texts: Sequence[str]) -> list[str]:
@@ -98,6 +97,8 @@ def _ask(session: Session, named: _Named) -> tuple[int, Address]:
     status = client.statuses_at([asked])[asked]
     if isinstance(status, NodeStatus) and status.node_id != named.node:
         session.output.warn(f"node {status.node_id} answers at {asked}, not node {named.node}")
+    elif isinstance(status, CtlError) and status.hint.commands and not may_be_starting(status):
+        session.output.warn(status.message, status.hint)
     if url != asked:
         witnesses = [status] if isinstance(status, NodeStatus) else _members_of_context(session)
         if any(one.tls is not None and one.tls.mode == "require" for one in witnesses):
@@ -119,9 +120,9 @@ def _await_status(session: Session, client: ClusterClient, url: str) -> NodeStat
     while isinstance(status, CtlError):
         if not may_be_starting(status) or starting.is_over or not session.deadline.again(every_s=0.5):
             message = f"the node cannot be asked for its addresses: {status.message}"
-            raise CtlError(
-                status.code, message, hint=f"{status.hint or 'start it'}; or {_OTHERWISE}".replace("?; or", "? Or")
-            )
+            is_not_trusted = bool(status.hint.commands) and not may_be_starting(status)  # its address would be useless
+            otherwise = None if is_not_trusted else f"or {_OTHERWISE}"
+            raise CtlError(status.code, message, hint=Advice(status.hint or "start it", otherwise))
         if not is_noted:
             session.output.note(f"waiting up to {starting.seconds:g} s for {url}")
             is_noted = True

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import itertools
 import sys
-from contextlib import nullcontext
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import nullcontext, suppress
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import typer
 
-from raft_engine.common.token_lines import ROLES
+from raft_engine.common.token_lines import ROLES, TokenLine, owner_of, tag_of
 from raftctl.actions.action import Plan
 from raftctl.actions.perform import approve
+from raftctl.advice import NAME, Advice, Command
 from raftctl.checks.findings import finding
-from raftctl.cluster.models import Client, NodeSettings
-from raftctl.commands.cert import folder_at, report_tokens
+from raftctl.cluster.models import NodeSettings
 from raftctl.commands.completers import complete_roles, complete_tokens
+from raftctl.commands.credential_steps import folder_at, tell_of_others, tell_of_tokens
 from raftctl.commands.options import CertDirOption
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT
@@ -27,7 +31,7 @@ from raftctl.output.folding import Verbatim
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table
 from raftctl.session import Session
-from raftctl.text import for_shell, listed, printable
+from raftctl.text import listed, printable
 
 
 @timeout_means(None)
@@ -48,7 +52,7 @@ def create(
     line is printed, and added to the tokens file if its directory exists.
     """
     if name in ROLES and role not in ROLES:
-        raise usage("the role comes first", f"raftctl token create {name} {for_shell(role)}")
+        raise usage("the role comes first", Command("token create", name, role))
     created = new_token(role, name)
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
     folder = folder_at(session, directory)
@@ -65,86 +69,117 @@ def create(
     secret = created.secret.encode() + b"\n"
     with folder.together() if is_added else nullcontext():
         if not is_piped:
-            folder.write([NewFile(path, secret)], hint="choose another --to; a token that is in use stays valid")
+            free = next(
+                one for number in itertools.count(2) if not (one := path.with_name(f"{name}-{number}.token")).exists()
+            )
+            again = Command("token create", role, name, to=free, dir=directory)
+            folder.write([NewFile(path, secret)], hint=Advice("for a second token, while the first stays valid", again))
         if is_added:
             folder.change_tokens(add=[created.line])
     if is_piped:
         session.output.say(Verbatim(f"line for the tokens file: {created.line}"))
         session.output.raw(secret)
     else:
-        data = {"role": role, "name": name, "file": str(path), "line": str(created.line)}
+        data = {"id": created.line.id, "role": role, "name": name, "file": str(path), "line": str(created.line)}
         session.output.show("token", data, [Verbatim(created.line)], names=[created.line])
-        session.output.note(f"the token is in {path}")
+        session.output.note(f"The token is in {path}, and its id is {created.line.id}.")
     if is_added:
-        report_tokens(session, folder)
+        tell_of_tokens(session, folder)
+        tell_of_others(session, folder, name, created.line.id)
     else:
         session.output.note(f"there is no {folder.tokens_file} here; add the line to the tokens file that the nodes have")
 
 
-def list_tokens(session: Session, directory: CertDirOption = None) -> None:
-    """List the names and roles of tokens and client certificates.
+class _Row(NamedTuple):
+    """One credential. `id` None: a token whose hash is not known here. `certificate` None: a token."""
 
-    Reads certs/tokens. Without that file, or with --context or --endpoint, asks the nodes.
+    id: str | None
+    name: str
+    role: str
+    certificate: str | None
+
+
+def _row(line: TokenLine) -> _Row:
+    return _Row(line.id if line.digest or line.host else None, line.name, line.role, line.host or None)
+
+
+def list_tokens(session: Session, directory: CertDirOption = None) -> None:
+    """List every token and client certificate, with the id that revokes it.
+
+    Reads certs/tokens. Without that file, or with --context or --endpoint, asks the nodes. Nodes reveal
+    nothing of a token's hash, so its id is shown only for nodes that have the file that is here.
     """
     folder = folder_at(session, directory)
     asks = directory is None and (session.flags.context or session.flags.endpoint or not folder.tokens_file.exists())
-    found: dict[Client, list[int]] = (
-        _of_nodes(session)
-        if asks
-        else {Client(one.role, one.name, one.host or None): [] for one in folder.tokens(must_exist=True)}
-    )
-    items = [
-        {"name": one.name, "role": one.role, "certificate": one.certificate, "nodes": nodes if asks else None}
-        for one, nodes in found.items()
-    ]
-    columns = [Column("NAME"), Column("ROLE"), Column("CREDENTIAL"), *([Column("NODES")] if asks else [])]
+    own: list[TokenLine] = []
+    with suppress(CtlError) if asks else nullcontext():
+        own = list(dict.fromkeys(folder.tokens(must_exist=True)))
+    found = _of_nodes(session, own) if asks else [(_row(line), []) for line in own]
+    items = [{**one._asdict(), "nodes": nodes if asks else None} for one, nodes in found]
+    columns = [Column("NAME"), Column("ROLE"), Column("ID"), Column("CREDENTIAL"), *([Column("NODES")] if asks else [])]
     rows: list[list[Cell | str]] = []
-    for one, nodes in found.items():
-        credential = f"certificate {one.certificate}" if one.certificate else "token"
-        rows.append([one.name, one.role, credential, *([", ".join(map(str, nodes))] if asks else [])])
+    for one, nodes in found:
+        credential = f"certificate {owner_of(one.certificate)}" if one.certificate else "token"
+        credential = f"any {credential}" if one.certificate and not has_id(one.certificate) else credential
+        rows.append([one.name, one.role, one.id or "-", credential, *([", ".join(map(str, nodes))] if asks else [])])
     view: list[Table | str] = [Table(columns, rows) if rows else "no tokens are known"]
-    session.output.show("tokens", {"items": items}, view, items=items, names=list(dict.fromkeys(one.name for one in found)))
-    if not asks:
-        session.output.note(f"from {folder.tokens_file}; raftctl doctor says whether the nodes have it")
-
-
-def _of_nodes(session: Session) -> dict[Client, list[int]]:
-    """Return the nodes that admit each client."""
-    answers = session.client.settings(
-        [node.node_id for node in session.observe().nodes if node.node_id and not node.is_misplaced]
+    session.output.show(
+        "tokens", {"items": items}, view, items=items, names=list(dict.fromkeys(one.name for one, _ in found))
     )
-    found: dict[Client, list[int]] = {}
+    if not asks:
+        session.output.note(Advice(f"from {folder.tokens_file}; to see whether the nodes have it", Command("doctor")))
+
+
+def _of_nodes(session: Session, own: Sequence[TokenLine]) -> list[tuple[_Row, list[int]]]:
+    """Return each credential with the nodes that admit it. `own`: the lines of the tokens file that is here."""
+    nodes = [node.node_id for node in session.observe().nodes if node.node_id and not node.is_misplaced]
+    answers = session.client.settings(nodes)
+    compared = session.client.settings(nodes, tag_of(own)) if own else {}
+    found: dict[tuple[_Row, int], list[int]] = {}
     for node, answer in answers.items():
-        if isinstance(answer, NodeSettings):
-            for client in dict.fromkeys(answer.clients):
-                found.setdefault(client, []).append(node)
-        else:
+        if not isinstance(answer, NodeSettings):
             session.output.warn(f"the tokens of node {node} are unknown: {answer.message}")
             session.exit_code = ExitCode.DEGRADED
-    return found
+            continue
+        lines = [TokenLine(one.role, one.name, host=one.certificate or "") for one in answer.clients]
+        for row, count in Counter(map(_row, own if isinstance(compared.get(node), NodeSettings) else lines)).items():
+            for number in range(count):
+                found.setdefault((row, number), []).append(node)
+    return [(row, admitting) for (row, _number), admitting in found.items()]
 
 
 @timeout_means(None)
 def revoke(
     session: Session,
     names: Annotated[
-        list[str], typer.Argument(metavar="NAME...", help="As shown by token list.", autocompletion=complete_tokens)
+        list[str],
+        typer.Argument(metavar="NAME|ID...", help="An owner, or the id of one credential.", autocompletion=complete_tokens),
     ],
     directory: CertDirOption = None,
 ) -> None:
     """Remove tokens and client certificates from certs/tokens.
 
-    They stay valid until that file is copied to every node.
+    A name means all credentials of that owner. They stay valid until the file is copied to every node.
     """
     folder = folder_at(session, directory)
     with folder.together():
         lines = folder.tokens(must_exist=True)
-        if missing := [name for name in names if name not in {line.name for line in lines}]:
+        owners = {line.name for line in lines}
+        if missing := [name for name in names if name not in owners | {line.id for line in lines}]:
             message = f"{folder.tokens_file} has no token of {printable(listed(missing))}; nothing was changed"
-            raise CtlError("not_found_here", message, hint="see: raftctl token list")
-        gone, left = [line for line in lines if line.name in names], [line for line in lines if line.name not in names]
-        hint = "first: raftctl token create admin NAME"
+            raise CtlError("not_found_here", message, hint=Advice("see", folder.command(Command("token list"))))
+        gone = [line for line in lines if line.name in names or line.id in {*names} - owners]
+        left = [line for line in lines if line not in gone]
+        by_name = [line for line in left if line.host in {owner_of(one.host) for one in gone if one.host}]
+        hint = Advice("first", folder.command(Command("token create", "admin", NAME)))
         rules = [
+            finding(
+                "takes-effect",
+                not by_name,
+                f"the line `{by_name[0]}` would still admit the certificate" if by_name else "no other line admits them",
+                "no other line that admits the same certificate",
+                hint=folder.command(Command("token revoke", *names, *(line.id for line in by_name))),
+            ),
             finding("token-left", bool(left), f"{len(left)} left", "one, as nodes ignore an empty file", hint=hint),
             finding(
                 "admin-left",
@@ -161,11 +196,9 @@ def revoke(
         ):
             return
         folder.change_tokens(revoke=gone)
-    items = [{"name": line.name, "role": line.role} for line in gone]
-    view = [f"removed: {printable(line.name)} ({line.role})" for line in gone]
+    items = [{"id": line.id, "name": line.name, "role": line.role} for line in gone]
+    view = [f"removed: {printable(line.name)} ({line.role}), id {line.id}" for line in gone]
     session.output.show("tokens", {"items": items}, view, items=items, names=names)
     for host in (line.host for line in gone if line.host and not has_id(line.host)):
-        session.output.note(
-            f"never write cert:{host} into the file again: that line would admit the revoked certificate, too"
-        )
-    report_tokens(session, folder)
+        session.output.note(f"Never write cert:{host} into the file again: that line would admit the revoked certificate.")
+    tell_of_tokens(session, folder)

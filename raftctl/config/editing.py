@@ -18,6 +18,7 @@ import tomlkit
 import tomlkit.container
 import tomlkit.items
 
+from raftctl.advice import Advice, Command
 from raftctl.config.file import ConfigFile, ContextEntry, no_such_context, parse, text_of
 from raftctl.config.known_clusters import unbind
 from raftctl.config.locking import exclusive, replace_file
@@ -55,10 +56,11 @@ def use_context(name: str) -> None:
 
     Raises: CtlError: there is no such context.
     """
-    with _editing(name) as (path, text, config):
+    with _editing(name, forgets=False) as (path, text, config):
         document = tomlkit.parse(text)
         _set_current(document, name)
         _replace(path, tomlkit.dumps(document), msgspec.structs.replace(config, current_context=name))
+    unbind(name, is_same=True)
 
 
 def add_context(name: str, entry: ContextEntry, *, replace: bool = False) -> bool:
@@ -69,7 +71,7 @@ def add_context(name: str, entry: ContextEntry, *, replace: bool = False) -> boo
             raise CtlError(
                 "config",
                 f"the context {name!r} exists already",
-                hint=f"raftctl context remove {name}, or choose another name",
+                hint=Advice("choose another name, or remove it", Command("context remove", name)),
             )
         return _put(path, text, config, name, entry)
 

@@ -12,7 +12,7 @@ from raftctl.errors import CtlError, usage
 MANAGEMENT_PORT: Final = 9101
 """Of a machine that is named without a port."""
 ENDPOINT_HINT: Final = (
-    "an endpoint is a node's management URL, as http://127.0.0.1:9101 (HOST alone means port 80); "
+    "an endpoint is a node's management URL, as http://127.0.0.1:9101 or a host, which means port 9101; "
     "a context is named with -c NAME"
 )
 
@@ -43,6 +43,20 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
             "usage" if where.startswith("--") else "config", f"{where}: {text!r} is not the URL of an endpoint", hint=hint
         )
     return _ROUTE.sub("", whole).rstrip("/")
+
+
+def is_bare_host(text: str) -> bool:
+    """Return whether a text has neither a scheme, nor a port, nor a path."""
+    return not {*"/@?#"} & {*text} and text.count(":") != 1 and "]:" not in text and not text.isdecimal()
+
+
+def with_port(text: str) -> str:
+    """Return a bare host with the usual port, and anything else as it is.
+
+    Raises:
+        CtlError: `usage`, it is not the host of one machine.
+    """
+    return f"{machine_host(text, 'HOST')}:{MANAGEMENT_PORT}" if is_bare_host(text) else text
 
 
 def machine_host(text: str, where: str) -> str:

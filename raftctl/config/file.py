@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from raftctl import signals
+from raftctl.advice import see
 from raftctl.config.paths import config_path
 from raftctl.config.reading import parse_toml, read_text
 from raftctl.errors import CtlError
@@ -194,5 +195,5 @@ def _nearest_hint(unknown: str) -> str:
 def no_such_context(name: str, config: ConfigFile) -> CtlError:
     nearest = difflib.get_close_matches(name, config.contexts, 1)
     known = ", ".join(sorted(config.contexts)) or "none"
-    hint = f"did you mean {nearest[0]}?" if nearest else "see: raftctl context list"
+    hint = f"did you mean {nearest[0]}?" if nearest else see("context list")
     return CtlError("config", f"there is no context {name!r}; known contexts: {known}", hint=hint)

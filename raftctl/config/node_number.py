@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
+import re
+
 from raft_engine.common.quantities import whole_number
+from raftctl.advice import see
 from raftctl.errors import usage
 
 
+def is_host(typed: str) -> bool:
+    """Return whether a node is named by an address or a name, and not by something like a number."""
+    return re.search(r"[^\W\d_]|:|(\d+\.){3}\d", typed) is not None
+
+
 def node_number(typed: str) -> int:
-    """Return the id of a node. Raises: CtlError: usage."""
+    """Return the id of a node.
+
+    Raises:
+        CtlError: `usage`.
+    """
     try:
         number = whole_number(typed)
     except ValueError as error:
@@ -16,4 +28,4 @@ def node_number(typed: str) -> int:
         if number >= 1:
             return number
         text = f"{typed} is out of range: at least 1"
-    raise usage(f"a node is named by its id: {text}", "see: raftctl nodes; only members of etcd have names")
+    raise usage(f"a node is named by its id or its host: {text}", see("member list"))

@@ -9,6 +9,7 @@ Source: docs/configuration.md.
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import functools
 import os
@@ -16,8 +17,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
+from raftctl.advice import FILE, HOST, NAME, URL, Advice, Command
 from raftctl.config.durations import parse_duration
-from raftctl.config.endpoint_url import endpoint_url
+from raftctl.config.endpoint_url import endpoint_url, is_bare_host, with_port
 from raftctl.config.environment import etcdctl_variable, is_on, unquoted, variable
 from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry, no_such_context, read_config
 from raftctl.config.paths import config_path, path_of
@@ -172,12 +174,27 @@ class Settings:
             raise CtlError(
                 "config",
                 "no cluster was chosen: there is no current context and no endpoint",
-                hint="raftctl context add NAME --endpoint URL adds yours; raftctl cluster new NAME HOST sets one up; "
-                "raftctl dev up starts a local one",
+                hint=Advice(
+                    *("to add yours", Command("context add", NAME, endpoint=URL)),
+                    *("with a file from its admin", Command("context import", FILE)),
+                    *("to set one up", Command("cluster new", NAME, HOST)),
+                    *("to start a local one", Command("dev up")),
+                ),
             )
         scheme = "https" if self.always_tls or any(self._written(name) for name in _TLS_FILES) else "http"
-        urls = [endpoint_url(url, where, scheme) for url in chosen]
+        urls = [endpoint_url(self._with_port(url), where, scheme) for url in chosen]
         return tuple(f"https:{url.partition(':')[2]}" if self.always_tls else url for url in urls)
+
+    def _with_port(self, text: str) -> str:
+        with contextlib.suppress(CtlError):  # `endpoint_url` says what is wrong
+            return text if self.engine is Engine.ETCD else with_port(text)
+        return text
+
+    @functools.cached_property
+    def bare_hosts(self) -> dict[str, str]:
+        """The endpoints that were written without a scheme and a port, by their URLs with the usual port."""
+        chosen = () if self.engine is Engine.ETCD else self._chosen_endpoints()[0]
+        return {url: text for text, url in zip(chosen, self.endpoints, strict=False) if is_bare_host(text)} if chosen else {}
 
     @property
     def endpoints_or_none(self) -> tuple[str, ...]:
@@ -407,6 +424,11 @@ def _one_of(kind: type[Choice], written: Written) -> Choice:
     except ValueError:
         message = f"{written.where}: {written.text!r} is none of {', '.join(kind)}"
         raise CtlError(written.code, message, hint=f"write {next(iter(kind))}, for instance") from None
+
+
+def urls_in(written: str) -> list[str]:
+    """Return the URLs in one item of a context's endpoints, to compare their hosts and ports."""
+    return [endpoint_url(with_port(text), "endpoints") for text in _parts(written)]
 
 
 def _parts(text: str) -> list[str]:

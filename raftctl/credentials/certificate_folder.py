@@ -20,14 +20,15 @@ from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificates
 from raft_engine.common.tls import is_domain, read_credentials
-from raft_engine.common.token_lines import TokenLine
+from raft_engine.common.token_lines import TokenLine, owner_of
+from raftctl.advice import NAME, Advice, Command, Hint
 from raftctl.config.locking import exclusive
-from raftctl.config.reading import as_config_error
+from raftctl.config.reading import as_config_error, read_bytes, read_text
 from raftctl.credentials.certificates import Pair, UnusableError, first_of, new_authority, new_certificate
-from raftctl.credentials.machine_folder import SETTINGS_FILE
-from raftctl.credentials.renewal import cert_command, renewing
+from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, machine_in, settings_of, with_addresses
+from raftctl.credentials.renewal import in_folder, renewing
 from raftctl.credentials.secret_files import PUBLIC, NewFile, check_absent, write
-from raftctl.credentials.tokens import REVOKED, TOKENS_FILE, has_id, owner_of, read_lines, with_new_id
+from raftctl.credentials.tokens import REVOKED, TOKENS_FILE, has_id, read_lines, with_new_id
 from raftctl.errors import CtlError, usage
 from raftctl.text import for_shell, listed
 
@@ -40,14 +41,16 @@ _CLIENT: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,54}[a-z0-9])?")
 
 
 class Wanted(NamedTuple):
-    """A certificate to make. `hosts` empty: those of the one that is renewed."""
+    """A certificate to make. `hosts` empty, `days` None: those of the one that is renewed."""
 
     stem: str
     """`node-1`, `client-alice`: how its files begin, and its name in the domain."""
     hosts: tuple[str, ...]
-    days: int
+    days: int | None
     role: str = ""
     """The role that a client gets in the tokens file; empty: the file stays as it is."""
+    has_new_id: bool = False
+    """Whether a client's certificate is a second credential, and not a renewal of the present one."""
 
     @property
     def is_node(self) -> bool:
@@ -62,11 +65,11 @@ class Made(NamedTuple):
     about: Certificate
 
 
-def wanted_node(node_id: int, hosts: Sequence[str], days: int = NODE_DAYS) -> Wanted:
+def wanted_node(node_id: int, hosts: Sequence[str], days: int | None = None) -> Wanted:
     return Wanted(f"node-{node_id}", tuple(hosts), days)
 
 
-def wanted_client(name: str, days: int = CLIENT_DAYS, role: str = "") -> Wanted:
+def wanted_client(name: str, days: int | None = None, role: str = "") -> Wanted:
     """Raises: CtlError: usage, it can be no part of a DNS name."""
     lowered = name.lower()
     if _CLIENT.fullmatch(lowered) is None or lowered.startswith("node-"):
@@ -87,6 +90,8 @@ class CertificateFolder:
         self._dry_run = dry_run
         self._pending: dict[Path, NewFile] | None = None
         """The files of a `together` block."""
+        self._obsolete: list[Path] = []
+        """The files and empty directories that are deleted at its end."""
 
     def certificate(self, stem: str) -> Path:
         return self.path / f"{stem}.crt"
@@ -94,16 +99,16 @@ class CertificateFolder:
     def key(self, stem: str) -> Path:
         return self.machines.get(stem, self.path) / f"{stem}.key"
 
-    def command(self, words: str, *, group: str = "cert") -> str:
-        """Return a command of `raftctl cert` or `raftctl token` that works on this folder."""
-        return cert_command(words, self.path, group=group)
+    def command(self, command: Command) -> Command:
+        """Return a command of `raftctl cert`, `token` or `cluster` that works on this folder."""
+        return in_folder(command, self.path)
 
     # -- the authority -----------------------------------------------------------------------------
 
     def make_authority(self, domain: str | None, days: int = AUTHORITY_DAYS, *, renew: bool = False) -> Made:
         """Make an authority. Renewed, it has a new key, and the earlier ones stay trusted."""
         certificate, key = self.certificate(_AUTHORITY), self.key(_AUTHORITY)
-        hint = f"{self.command('ca --renew')} makes a new one, and keeps trusting this one"
+        hint = Advice("to make a new one, and keep trusting this one", self.renewing(_AUTHORITY))
         if not renew:
             check_absent([certificate, key], hint)
         earlier = _read(certificate) if renew and certificate.exists() else b""
@@ -122,9 +127,10 @@ class CertificateFolder:
         _latest, *earlier = certificates_in(path)
         old = {authority.subject for authority in earlier}
         late = [file.stem for file in self.files() if file != path and certificates_in(file)[0].issuer in old]
+        late = [stem for stem in late if not self.is_revoked(stem)]
         if late:
             message = f"{listed(late)}: signed by an earlier authority; nothing was changed"
-            raise CtlError("refused", message, hint=f"first: {self.renewing(late[0])}")
+            raise CtlError("refused", message, hint=Advice("first", self.command(Command("cert renew", *late))))
         if earlier:
             self.write([NewFile(path, first_of(_read(path)), PUBLIC)], replaces=True)
         return earlier
@@ -136,7 +142,7 @@ class CertificateFolder:
         about = (read_certificates(self._content(path)) if path in (self._pending or ()) else certificates_in(path))[0]
         if not about.is_authority or len(about.hosts) != 1:
             hint = "let the program that made it sign, or choose another --dir"
-            raise CtlError("config", f"{path} was not made by raftctl cert ca", hint=hint)
+            raise CtlError("config", f"{path} is the authority of another program", hint=hint)
         return about.hosts[0]
 
     # -- nodes and clients -------------------------------------------------------------------------
@@ -147,7 +153,7 @@ class CertificateFolder:
         domain = self.domain
         paths = [(self.certificate(one.stem), self.key(one.stem)) for one in wanted]
         taken = next((one for one, pair in zip(wanted, paths, strict=True) if any(map(Path.exists, pair))), wanted[0])
-        hint = f"to renew it: {self.renewing(taken.stem)}{f' --role {taken.role}' if taken.role else ''}"
+        hint = self._instead_of(taken)
         if not renew:
             check_absent([path for pair in paths for path in pair], hint)
         files: list[NewFile] = []
@@ -160,19 +166,44 @@ class CertificateFolder:
         self._admit([(one, new.about) for one, new in zip(wanted, made, strict=True) if one.role])
         return made
 
-    def add_machine(self, node: Wanted, settings: str) -> Path:
-        """Make the folder of a machine, and return it. `settings`: the text of its node.toml."""
-        place = self._place_of(node.stem)
-        check_absent([place, self.certificate(node.stem), self.key(node.stem)], "choose another id, as in 7=HOST")
-        self.machines[node.stem] = place
-        self.issue([node])
-        authority = self.certificate(_AUTHORITY)
-        copies = [
+    def put_machine(self, cluster: str, machine: Machine, days: int | None) -> Path:
+        """Make the folder of a machine, or give the one that is here other addresses; return the folder.
+
+        It must be called in a `together` block.
+        """
+        stem = f"node-{machine.node_id}"
+        place = self._place_of(stem)
+        if stem not in self.machines:
+            check_absent([place], "move it away, or choose another id, as in 7=HOST")
+            self._obsolete.append(self.key(stem))
+            self.machines[stem] = place
+        self.issue([wanted_node(machine.node_id, [machine.place[0]], days)], renew=True)
+        authority, path = self.certificate(_AUTHORITY), place / SETTINGS_FILE
+        settings = with_addresses(read_text(path), machine) if machine_in(place) else settings_of(cluster, machine)
+        files = [
+            NewFile(path, settings.encode(), PUBLIC),
             NewFile(place / authority.name, self._content(authority), PUBLIC),
             NewFile(place / TOKENS_FILE, self._content(self.tokens_file)),
         ]
-        self.write([NewFile(place / SETTINGS_FILE, settings.encode(), PUBLIC), *copies])
+        self.write(files, replaces=True)
         return place
+
+    def move_machine(self, machine: Machine) -> Path:
+        """Write other addresses into the node.toml of a machine's folder, and return that file."""
+        path = self.machines[f"node-{machine.node_id}"] / SETTINGS_FILE
+        self.write([NewFile(path, with_addresses(read_text(path), machine).encode(), PUBLIC)], replaces=True)
+        return path
+
+    def remove_machine(self, node_id: int) -> None:
+        """Delete a node's certificate and its machine's folder at the end of the `together` block.
+
+        A folder that has anything else in it, such as the data of a node, is left as it is.
+        """
+        stem = f"node-{node_id}"
+        if (place := self.machines.pop(stem, None)) is not None:
+            own = [place / name for name in (f"{stem}.crt", f"{stem}.key", "ca.crt", TOKENS_FILE, SETTINGS_FILE)]
+            self._obsolete += [*own, place] if set(place.iterdir()) <= set(own) else []
+        self._obsolete += [self.key(stem), self.certificate(stem)]
 
     @cached_property
     def machines(self) -> dict[str, Path]:
@@ -198,9 +229,29 @@ class CertificateFolder:
         else:
             names.append(self._credential(wanted, own))
         try:
-            return new_certificate(authority, names, serves=wanted.is_node, days=wanted.days)
+            return new_certificate(authority, names, serves=wanted.is_node, days=wanted.days or self._days(wanted))
         except UnusableError as error:
             raise CtlError("config", f"{self.key(_AUTHORITY)}: {error}", hint=self._hint_of(error)) from error
+
+    def _days(self, wanted: Wanted) -> int:
+        """Return the lifetime of the certificate that is renewed, unless the end of its authority cut that short."""
+        with suppress(CtlError):
+            present = certificates_in(self.certificate(wanted.stem))[0]
+            if present.not_after not in {one.not_after for one in certificates_in(self.certificate(_AUTHORITY))}:
+                return max(1, round((present.not_after - present.not_before) / 86400))
+        return NODE_DAYS if wanted.is_node else CLIENT_DAYS
+
+    def _instead_of(self, wanted: Wanted) -> Advice:
+        """Return what to do about a certificate that exists already."""
+        if wanted.is_node or not wanted.role:
+            return Advice("to renew it", self.renewing(wanted.stem))
+        again = self.command(Command("cert client", wanted.stem.removeprefix("client-")))
+        return Advice(
+            "to renew it with this role",
+            again.with_options(renew=True, role=wanted.role),
+            "for a second certificate, so that the first can be revoked",
+            again.with_options(new_id=True, role=wanted.role),
+        )
 
     def _credential(self, wanted: Wanted, own: str) -> str:
         """Return the DNS name with a client's id.
@@ -211,12 +262,12 @@ class CertificateFolder:
         present = self.certificate(wanted.stem)
         earlier = next(filter(has_id, certificates_in(present)[0].hosts), "") if present.exists() else ""
         is_kept = earlier in {line.host for line in self.tokens()} if wanted.role else not self.is_revoked(wanted.stem)
-        name = earlier if is_kept and owner_of(earlier) == own else with_new_id(own)
+        name = earlier if is_kept and not wanted.has_new_id and owner_of(earlier) == own else with_new_id(own)
         if not is_domain(name):
             raise usage(f"the DNS name {own} is too long for a client", "choose a shorter name")
         return name
 
-    def _hint_of(self, error: UnusableError) -> str:
+    def _hint_of(self, error: UnusableError) -> Hint:
         if "encrypted" in str(error):
             key = for_shell(str(self.key(_AUTHORITY)))
             return f"write it without a passphrase: openssl pkey -in {key} -out NEW"
@@ -232,9 +283,8 @@ class CertificateFolder:
             hosts = list(certificates_in(present)[0].names[1:])
         if not hosts:
             node_id = wanted.stem.removeprefix("node-")
-            raise usage(
-                f"node {node_id} has no host", f"write its address, as in: {self.command(f'node {node_id}=10.0.0.1')}"
-            )
+            example = self.command(Command("cert node", f"{node_id}=10.0.0.1"))
+            raise usage(f"node {node_id} has no host", Advice("write its address, as in", example))
         other = next(
             (host for host in hosts if re.fullmatch(rf"(node|client)-[^.]*\.{re.escape(domain)}", owner_of(host))), None
         )
@@ -245,7 +295,7 @@ class CertificateFolder:
     def _authority(self) -> Pair:
         certificate, key = self.certificate(_AUTHORITY), self.key(_AUTHORITY)
         if key not in (self._pending or ()) and not certificate.exists() and not key.exists():
-            hint = f"first make one: {self.command('ca --domain NAME')}"
+            hint = Advice("first make one", self.command(Command("cert ca", domain=NAME)))
             raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
         return Pair(self._content(certificate), self._content(key))
 
@@ -305,13 +355,19 @@ class CertificateFolder:
                 yield first
                 if not self._dry_run:
                     write(list(self._pending.values()), replaces=True, first=first)
+                    self._delete_obsolete()
             finally:
-                self._pending = None
+                self._pending, self._obsolete = None, []
                 if is_new:
                     with suppress(OSError):
                         self.path.rmdir()  # only if it is empty, after a failure
 
-    def write(self, files: Sequence[NewFile], *, replaces: bool = False, hint: str = "") -> None:
+    def _delete_obsolete(self) -> None:
+        for path in self._obsolete:
+            with suppress(OSError):  # a directory with anything else in it stays
+                path.rmdir() if path.is_dir() else path.unlink()
+
+    def write(self, files: Sequence[NewFile], *, replaces: bool = False, hint: Hint = "") -> None:
         """Write files, and their copies in the folders of machines."""
         files = [*files, *(copy for file in files if file.path.parent == self.path for copy in self._copies(file))]
         if not replaces:
@@ -336,12 +392,16 @@ class CertificateFolder:
         """Return the nodes that have a certificate."""
         return sorted(int(file.stem[5:]) for file in self.files() if re.fullmatch("node-[0-9]+", file.stem))
 
+    def hosts_of(self, stem: str) -> list[str]:
+        """Return the hosts in a node's certificate; those that every machine calls itself come last."""
+        return sorted(certificates_in(self.certificate(stem))[0].names[1:], key=_THIS_MACHINE.__contains__) or ["localhost"]
+
     def files(self) -> list[Path]:
         """Return the files with certificates, the authority first."""
         found = sorted(self.path.glob("*.crt"))
         return sorted(found, key=lambda path: path.stem != _AUTHORITY)
 
-    def renewing(self, stem: str) -> str:
+    def renewing(self, stem: str) -> Command:
         """Return the command that renews a certificate."""
         return renewing(stem, self.path)
 
@@ -362,6 +422,6 @@ def certificates_in(path: Path) -> Sequence[Certificate]:
 
 def _read(path: Path) -> bytes:
     try:
-        return path.read_bytes()
+        return read_bytes(path)
     except OSError as error:
         raise CtlError("config", f"{path} cannot be read: {error.strerror}") from error

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
+
+import tomlkit
 
 from raft_engine.common.text import parse_toml, read_text
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, machine_host
-from raftctl.errors import usage
+from raftctl.errors import CtlError, usage
 
 SETTINGS_FILE: Final = "node.toml"
 _RAFT_BELOW: Final = 2000
@@ -40,8 +42,19 @@ class Machine(NamedTuple):
         return f"https://{self.management}"
 
     @property
-    def has_usual_port(self) -> bool:
-        return self.management_port == MANAGEMENT_PORT
+    def place(self) -> tuple[str, int]:
+        """The host without brackets and the management port, as `host_and_port` returns them."""
+        return self.host.strip("[]"), self.management_port
+
+    @property
+    def short(self) -> str:
+        """The machine as commands name it: with its port only if that is not the usual one."""
+        return self.place[0] if self.management_port == MANAGEMENT_PORT else self.management
+
+    @property
+    def full(self) -> str:
+        """The machine as `cluster new` takes it, without the id."""
+        return self.short if parse_machine(self.short).raft_port == self.raft_port else f"{self.management}:{self.raft_port}"
 
     @property
     def is_local(self) -> bool:
@@ -61,10 +74,15 @@ def parse_machine(text: str) -> Machine:
     raise usage(f"{text!r} does not name a machine", hint)
 
 
-def settings_of(cluster: str, machine: Machine) -> str:
-    """Return the text of node.toml. Its paths are relative, so that the folder can be moved."""
+def settings_of(cluster: str, machine: Machine, *, advertises: bool = False) -> str:
+    """Return the text of node.toml. Its paths are relative, so that the folder can be moved.
+
+    With `advertises`, a node with an IPv4 address listens on all addresses too, as one with a name does.
+    """
     listen, advertise = machine, ""
-    if not _is_address(machine.host):  # on its own machine, a name often resolves to a loopback address
+    if not _is_address(machine.host) or (
+        advertises and ":" not in machine.host
+    ):  # on its own machine, a name often resolves to a loopback address
         listen = machine._replace(host="0.0.0.0")  # noqa: S104 (TLS is required)
         advertise = f'\n[advertise]\nraft = "{machine.raft}"\nmanagement = "{machine.url}"\n'
     return (
@@ -76,15 +94,28 @@ def settings_of(cluster: str, machine: Machine) -> str:
     )
 
 
-def addresses_in(folder: Path) -> list[str]:
-    """Return the two addresses in a machine's node.toml; none if it cannot be read."""
+def machine_in(folder: Path) -> Machine | None:
+    """Return the machine that a folder's node.toml describes; None if that cannot be read."""
     try:
         settings = parse_toml(read_text(folder / SETTINGS_FILE), SETTINGS_FILE)
-        return [
-            address.removeprefix("https://") for address in (settings["listen"] | settings.get("advertise", {})).values()
-        ]
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):
-        return []
+        addresses = settings["listen"] | settings.get("advertise", {})
+        return parse_machine(f"{settings['node_id']}={addresses['management'].removeprefix('https://')}")._replace(
+            raft_port=int(addresses["raft"].rpartition(":")[2])
+        )
+    except (OSError, ValueError, LookupError, TypeError, AttributeError, CtlError):
+        return None
+
+
+def with_addresses(settings: str, machine: Machine) -> str:
+    """Return the text of a node.toml with the addresses of `machine`. Comments and other settings stay."""
+    document: Any = tomlkit.parse(settings)
+    wanted = parse_toml(settings_of("", machine, advertises="advertise" in document), SETTINGS_FILE)
+    for table in ("listen", "advertise"):
+        if table in wanted:
+            document.setdefault(table, tomlkit.table()).update(wanted[table])
+        else:
+            document.pop(table, None)
+    return tomlkit.dumps(document)
 
 
 def _is_address(host: str) -> bool:

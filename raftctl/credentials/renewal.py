@@ -1,4 +1,4 @@
-"""Which command renews a certificate."""
+"""The commands that renew a certificate, and that copy files to a machine."""
 
 from __future__ import annotations
 
@@ -6,21 +6,26 @@ import re
 from pathlib import Path
 from typing import Final
 
-from raftctl.text import for_shell
+from raftctl.advice import Advice, Command, EngineCommand
 
 FOLDER: Final = "certs"
 _MADE_HERE: Final = re.compile(r"ca|node-\d+|client-[a-z0-9-]+")
 
 
-def cert_command(words: str, folder: Path, *, group: str = "cert") -> str:
-    """Return a command of `raftctl cert` or `raftctl token` that works on a folder."""
-    return f"raftctl {group} {words}{'' if folder == Path(FOLDER) else f' --dir {for_shell(str(folder))}'}"
+class Copy(EngineCommand):
+    """A command line of scp. Like one of `raft-engine`, it never gets the options of a cluster."""
+
+    program = "scp"
 
 
-def renewing(stem: str, folder: Path) -> str:
+def in_folder(command: Command, folder: Path) -> Command:
+    """Return a command of `raftctl cert`, `token` or `cluster` that works on a folder of certificates."""
+    return command if folder == Path(FOLDER) else command.with_options(dir=folder)
+
+
+def renewing(stem: str, folder: Path) -> Command:
     """Return the command that renews `ca`, `node-1` or `client-alice`."""
-    kind, _, name = stem.partition("-")
-    return cert_command(f"{kind} {name} --renew" if name else f"{kind} --renew", folder)
+    return in_folder(Command("cert ca", renew=True) if stem == "ca" else Command("cert renew", stem), folder)
 
 
 def folder_of(authority: Path | None) -> Path:
@@ -30,12 +35,12 @@ def folder_of(authority: Path | None) -> Path:
     return authority.parent if authority is not None and (authority.parent / "ca.key").exists() else Path(FOLDER)
 
 
-def how_to_renew(path: Path, *, is_of_etcd: bool = False) -> str:
+def how_to_renew(path: Path, *, is_of_etcd: bool = False) -> Advice:
     """Return how to renew a certificate that is in use: only where the authority's key is, a
     command can. Those of etcd are not ours, even if they have the same names.
     """
     if is_of_etcd or _MADE_HERE.fullmatch(path.stem) is None:
-        return f"renew {path} where it was made"
+        return Advice(f"renew {path} where it was made")
     if (path.parent / "ca.key").exists():
-        return renewing(path.stem, path.parent)
-    return f"where ca.key is: {renewing(path.stem, Path(FOLDER))}; then replace {path} and its key"
+        return Advice(renewing(path.stem, path.parent))
+    return Advice("where ca.key is", renewing(path.stem, Path(FOLDER)), f"then replace {path} and its key")

@@ -18,15 +18,13 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.text import UnreadableTextError, read_text
-from raft_engine.common.token_lines import ROLES, TokenLine, parse_line
+from raft_engine.common.token_lines import ID_DIGITS, ROLES, TokenLine, owner_of, parse_line
 from raftctl.errors import CtlError, usage
 
 TOKENS_FILE: Final = "tokens"
 REVOKED: Final = "# revoked: "
 """Stands before the line of a revoked certificate. Nodes skip it as a comment."""
 _BYTES: Final = 32
-_ID_DIGITS: Final = 8
-_WITH_ID: Final = re.compile(rf"([0-9a-f]{{{_ID_DIGITS}}})\.(client-.+)")
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 
 
@@ -49,13 +47,7 @@ def has_admin(lines: Iterable[TokenLine]) -> bool:
 
 def with_new_id(owner: str) -> str:
     """Return the DNS name of a new credential of `owner`, such as `client-bob.orders`."""
-    return f"{secrets.token_hex(_ID_DIGITS // 2)}.{owner}"
-
-
-def owner_of(host: str) -> str:
-    """Return a DNS name without the id of a credential."""
-    found = _WITH_ID.fullmatch(host)
-    return host if found is None else found[2]
+    return f"{secrets.token_hex(ID_DIGITS // 2)}.{owner}"
 
 
 def has_id(host: str) -> bool:

@@ -12,8 +12,12 @@ from tests.operator.world import CLUSTER, KEYS
 NOT_SIMULATED = {
     **dict.fromkeys(("compact", "defragment", "alarm clear", "snapshot save"), "for etcd only"),
     **dict.fromkeys(("dev up", "dev status", "dev down"), "starts and signals real processes"),
-    **dict.fromkeys(("cluster new", "token create", "token revoke"), "writes local files, and contacts no node"),
-    **dict.fromkeys(("cert ca", "cert node", "cert client", "cert show"), "local files; the simulated network has no TLS"),
+    **dict.fromkeys(
+        ("cluster new", "token create", "token revoke", "context export", "context import"), "writes local files"
+    ),
+    **dict.fromkeys(
+        ("cert ca", "cert node", "cert client", "cert renew", "cert show"), "local files; the simulated network has no TLS"
+    ),
 }
 """With the reason. Their own tests use real processes or files."""
 

@@ -255,7 +255,7 @@ class Operator:
 
 
 BY_HAND = {
-    r"(?:then|^) ?raftctl (cert ca [^;]*)": Operator.renew_authority,
+    r"(?:then:|^) ?raftctl (cert ca [^;]*)": Operator.renew_authority,
     "^copy certs/tokens to every node|the same value into every node.toml": Operator.copy_files,
     "^copy .*ca.crt": Operator.copy_authorities,
     r"^raftctl (cert .*); then copy (node-\d.crt)": Operator.renew_certificate,

@@ -8,17 +8,43 @@ import random
 import shutil
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from raft_engine.node_config import load_node_config
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import load_or_refuse
+from raftctl.client.cluster_client import HttpClusterClient
+from raftctl.cluster.models import Membership
 from raftctl.config.file import read_config
+from raftctl.config.known_clusters import KnownCluster, remember
+from raftctl.credentials.certificate_folder import certificates_in
 from raftctl.credentials.machine_folder import parse_machine
 from raftctl.errors import CtlError
 
 NEW = "cluster new orders 10.0.0.1 10.0.0.2 10.0.0.3"
+
+
+@pytest.fixture(autouse=True)
+def answers(monkeypatch):
+    """What the nodes answer when they are asked for their status: nothing, unless a test adds it."""
+    found = {}
+    monkeypatch.setattr(HttpClusterClient, "statuses_at", lambda _client, _urls: found)
+    return found
+
+
+def formed():
+    """The context has reached the cluster."""
+    remember("orders", KnownCluster("c" * 32, "orders", {f"https://10.0.0.{node}:9101": node for node in (1, 2, 3)}))
+
+
+def hosts():
+    """Return the last number of each node's address, by id, after checking that everything agrees."""
+    configs = [usable(folder) for folder in sorted(Path().glob("orders-*"))]
+    assert sorted(read_config().contexts["orders"].endpoints) == sorted(one.advertise.management for one in configs)
+    assert len(list(Path("certs").glob("node-*"))) == len(configs)
+    return {one.node_id: int(one.advertise.raft.split(":")[0].split(".")[-1]) for one in configs}
 
 
 @pytest.fixture
@@ -70,6 +96,7 @@ def test_each_key_is_in_one_place(raftctl, here):
 
 def test_further_machines_get_the_next_ids(raftctl, here, tmp_path):
     raftctl(NEW)
+    formed()
     shutil.move("orders-3", tmp_path)
     before = files()
     assert "raftctl member add 10.0.0.4 10.0.0.5:9102 --voter" in raftctl("cluster new orders 10.0.0.4 10.0.0.5:9102").out
@@ -79,6 +106,7 @@ def test_further_machines_get_the_next_ids(raftctl, here, tmp_path):
 
 def test_an_id_lets_a_node_take_over_an_address(raftctl, here):
     raftctl(NEW)
+    formed()
     assert "4=10.0.0.3" in raftctl("cluster new orders 10.0.0.3", code=5).err
     raftctl("cluster new orders 4=10.0.0.3")
     assert usable("orders-4").listen_raft == "10.0.0.3:7101"
@@ -87,6 +115,7 @@ def test_an_id_lets_a_node_take_over_an_address(raftctl, here):
 @pytest.mark.parametrize("line", [NEW, "cluster new orders 2=10.0.0.9", "cluster new stock 10.0.0.9", f"{NEW} --dir other"])
 def test_nothing_is_overwritten(raftctl, here, line):
     raftctl(NEW)
+    formed()
     before = files(), raftctl.config.read_text()
     assert "nothing was written" in raftctl(line, code=5).err
     assert (files(), raftctl.config.read_text()) == before
@@ -125,12 +154,13 @@ def test_a_context_that_cannot_be_saved_leaves_nothing(raftctl, here, monkeypatc
     assert files() == {}
 
 
-def test_renewal_replaces_all_certificates_but_revoked_ones(raftctl, here):
+@pytest.mark.parametrize("line", ["cert renew", "cluster new orders --renew"])
+def test_renewal_replaces_all_certificates_but_revoked_ones(raftctl, here, line):
     raftctl("cluster new orders 10.0.0.1")
     raftctl("cert client bob --role read")
     raftctl("token revoke bob")
     before = files()
-    raftctl("cluster new orders --renew")
+    raftctl(line)
     assert changed(before) == [
         *("certs/client-admin.crt", "certs/client-admin.key", "certs/node-1.crt"),
         *("orders-1/node-1.crt", "orders-1/node-1.key"),
@@ -167,6 +197,8 @@ def test_any_text_is_a_machine_or_a_usage_error():
 
 def test_the_next_command_names_the_context_if_another_is_current(raftctl, here):
     raftctl(NEW)
+    formed()
+    raftctl("context use orders")
     raftctl("context use demo")
     assert "--voter -c orders" in raftctl("cluster new orders 10.0.0.4").out
     assert read_config().current_context == "demo"
@@ -174,3 +206,101 @@ def test_the_next_command_names_the_context_if_another_is_current(raftctl, here)
 
 def test_hosts_without_a_name_are_refused(raftctl, here):
     assert "the name comes before the hosts" in raftctl("cluster new 10.0.0.1 10.0.0.2 10.0.0.3", code=2).err
+
+
+@pytest.mark.parametrize("deleted", ["", "orders-3", "orders-*"])
+@pytest.mark.parametrize(
+    ("first", "again", "expected"),
+    [
+        ("1 2 33", "1 2 3", {1: 1, 2: 2, 3: 3}),
+        ("11 2 3", "1 2 3", {1: 1, 2: 2, 3: 3}),
+        ("11 12 13", "1 2 3", {1: 1, 2: 2, 3: 3}),
+        ("1 2 3", "1 2 3", {1: 1, 2: 2, 3: 3}),
+        ("1 2", "1 2 3", {1: 1, 2: 2, 3: 3}),
+        ("1 2 33 3", "1 2 3", {1: 1, 2: 2, 4: 3}),
+    ],
+)
+def test_the_hosts_are_corrected_by_naming_them_again(raftctl, here, first, again, expected, deleted):
+    raftctl("cluster new orders", *(f"10.0.0.{host}" for host in first.split()))
+    for folder in Path().glob(deleted or "nothing"):
+        shutil.rmtree(folder)
+    assert raftctl("cluster new orders", *(f"10.0.0.{host}" for host in again.split())).out.endswith("raftctl init\n")
+    assert hosts() == expected
+
+
+def test_one_host_is_added_unless_it_has_an_id(raftctl, here):
+    raftctl("cluster new orders 10.0.0.1 10.0.0.2 10.0.0.33")
+    with Path("orders-3/node.toml").open("a") as file:
+        file.write("\n[raft]  # mine\nheartbeat_interval_ms = 40\n")
+    assert "ID=HOST" in raftctl("cluster new orders 10.0.0.3").out
+    assert hosts() == {1: 1, 2: 2, 3: 33, 4: 3}
+    assert "Removed node 4" in raftctl("cluster new orders 3=10.0.0.3").out
+    assert hosts() == {1: 1, 2: 2, 3: 3}
+    assert "[raft]  # mine" in Path("orders-3/node.toml").read_text()
+
+
+def test_a_folder_with_data_is_never_deleted(raftctl, here):
+    raftctl(f"{NEW} 10.0.0.4")
+    Path("orders-4/data").mkdir()
+    before = {name: content for name, content in files().items() if name.startswith("orders-4")}
+    raftctl(NEW)
+    assert before.items() <= files().items()
+
+
+def test_the_nodes_say_which_machines_can_be_corrected(raftctl, here, answers, monkeypatch):
+    monkeypatch.setattr("raftctl.commands.cluster_new.NodeStatus", SimpleNamespace)
+    raftctl(NEW)
+    answers["any"] = SimpleNamespace(cluster="orders", membership=Membership(configs=((1, 2, 3),)))
+    assert "raftctl member add 10.0.0.44 --voter" in raftctl("cluster new orders 10.0.0.44").out
+    assert "raftctl member add 10.0.0.4 --voter" in raftctl("cluster new orders 4=10.0.0.4").out
+    assert "raftctl cert node 3=10.0.0.9 --renew" in raftctl("cluster new orders 3=10.0.0.9", code=5).err
+    assert hosts() == {1: 1, 2: 2, 3: 3, 4: 4}
+
+
+def test_a_node_that_denies_access_counts_as_a_member(raftctl, here, answers):
+    raftctl(NEW)
+    answers["any"] = CtlError("unauthorized", "no")
+    raftctl("cluster new orders 3=10.0.0.9", code=5)
+
+
+def test_only_an_unused_folder_gets_the_advice_to_begin_again(raftctl, here):
+    raftctl(NEW)
+    assert "to begin again" in raftctl("cluster new order 10.0.0.1", code=5).err
+    formed()
+    assert "to begin again" not in raftctl("cluster new order 10.0.0.1", code=5).err
+
+
+def test_a_second_cluster_of_a_known_name_is_a_warning(raftctl, here):
+    remember("demo", KnownCluster("c" * 32, "orders", {}))
+    assert "context demo has a cluster orders already" in raftctl(NEW).err
+
+
+def test_a_moved_machine_gets_its_address_in_both_files(raftctl, here):
+    raftctl(NEW)
+    steps = raftctl("cert node 3=10.0.1.3 --renew").err
+    assert usable("orders-3").listen_raft == "10.0.1.3:7101"
+    assert "scp orders-3/node-3.crt orders-3/node-3.key orders-3/node.toml 10.0.1.3:orders-3/" in steps
+    assert "raftctl member set-address 10.0.1.3" in steps
+
+
+def test_a_host_that_is_dropped_from_a_certificate_is_a_warning(raftctl, here):
+    raftctl(NEW)
+    assert "cert node 1=10.0.0.1,lb.example --renew" in raftctl("cert node 1 --host lb.example --renew").err
+
+
+@pytest.mark.parametrize("line", ["token create write shop", "cert client bob --role read", "cert renew", "cert ca --renew"])
+def test_files_are_copied_to_the_machines_of_the_context(raftctl, here, line):
+    raftctl(NEW)
+    shutil.rmtree("orders-2")
+    raftctl.config.write_text(raftctl.config.read_text().replace(', "https://10.0.0.3:9101"', ""))
+    copies = [words for text in raftctl(line).err.splitlines() if (words := text.split())[0] == "scp"]
+    assert [words[-1] for words in copies] == ["10.0.0.1:orders-1/", "10.0.0.2:orders-2/"]
+    assert all(Path(source).is_file() for words in copies for source in words[1:-1])
+
+
+def test_a_renewal_keeps_each_lifetime(raftctl, here):
+    raftctl("cluster new orders 10.0.0.1")
+    raftctl("cert client bob --role read --days 1000")
+    raftctl("cert renew")
+    made = [certificates_in(Path(f"certs/{stem}.crt"))[0] for stem in ("node-1", "client-admin", "client-bob")]
+    assert [round((one.not_after - one.not_before) / 86400) for one in made] == [365, 90, 1000]

@@ -91,3 +91,29 @@ def test_a_line_without_an_id_is_replaced_without_a_gap(raftctl):
     assert (role_of(stolen), role_of(bob())) == (None, "admin")
     Path("orders-1/tokens").write_text(old_file)
     assert role_of(bob()) == "admin"
+
+
+def test_a_certificate_is_rotated_without_a_gap(raftctl):
+    issue(raftctl)
+    old = bob()
+    revoke = f"token revoke {old.hosts[1][:8]}"
+    assert revoke in raftctl("cert client bob --role admin --new-id").err
+    assert (role_of(old), role_of(bob())) == ("admin", "admin")
+    raftctl(revoke)
+    assert (role_of(old), role_of(bob())) == (None, "admin")
+
+
+def test_a_revocation_that_another_line_would_undo_is_refused(raftctl):
+    issue(raftctl)
+    TOKENS.write_text(TOKENS.read_text() + "read robert cert:client-bob.orders\n")
+    [both] = raftctl("token revoke bob -o json", code=5).error["hint_commands"]
+    raftctl("", *both[1:])
+    assert role_of(bob()) is None
+
+
+def test_a_revoked_certificate_is_not_renewed_and_does_not_keep_an_authority(raftctl):
+    issue(raftctl)
+    raftctl("token revoke bob")
+    assert "was revoked" in raftctl("cert renew bob", code=5).err
+    for line in ("cert ca --renew", "cert renew", "cert ca --drop-earlier"):
+        raftctl(line)

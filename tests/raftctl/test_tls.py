@@ -110,7 +110,7 @@ def test_an_expired_node(raftctl, authority, node):
     message, hint = distrusted(raftctl, authority, node, authority.node(1, begins=-10 * DAY, ends=-4 * DAY))
     assert "expired on 20" in message
     assert "this machine's clock says 20" in message
-    assert "renew it: raftctl cert node 1 --renew, or correct the clock" == hint
+    assert "renew it: raftctl cert renew node-1; or correct the clock" == hint
 
 
 def test_a_node_whose_certificate_begins_later(raftctl, authority, node):
@@ -274,7 +274,7 @@ def test_a_certificate_of_raftctl_that_ends_is_a_warning_and_a_finding_with_its_
     raftctl, authority, node, days, message
 ):
     files = authority.client("alice", begins=-100 * DAY, ends=days * DAY)
-    remedy = f"where ca.key is: raftctl cert client alice --renew; then replace {files[0]} and its key"
+    remedy = f"where ca.key is: raftctl cert renew client-alice; then replace {files[0]} and its key"
     with node.serving(authority.node(1), authority.file, ssl.CERT_NONE) as url:
         options = f"-e {url} --cacert {authority.file} {client(files)}"
         warned = raftctl(f"{options} health -o json", code=None).document["warnings"]
@@ -341,7 +341,7 @@ def test_a_long_command_takes_up_certificates_that_were_replaced(authority, stra
 def test_doctor_names_the_remedy_of_a_node_whose_certificate_is_not_accepted(raftctl, authority, node):
     with node.serving(authority.node(1, begins=-10 * DAY, ends=-4 * DAY), authority.file, ssl.CERT_NONE) as url:
         [finding] = raftctl(f"-e {url} --cacert {authority.file} doctor -o json", code=4).data["findings"]
-    assert ("answers", True) == (finding["rule"], finding["fix"].startswith("renew it: raftctl cert node 1 --renew"))
+    assert ("answers", True) == (finding["rule"], finding["fix"].startswith("renew it: raftctl cert renew node-1"))
     with node.serving(None, authority.file, ssl.CERT_NONE) as url:
         [finding] = raftctl(f"-e {url} --cacert {authority.file} doctor -o json", code=4).data["findings"]
     assert "use http://, or switch TLS on there" == finding["fix"]

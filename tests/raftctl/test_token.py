@@ -90,15 +90,18 @@ def test_an_invalid_file_is_not_changed(raftctl, here, tokens):
 
 
 def test_the_list_has_no_hash(raftctl, tokens):
-    raftctl("token create write shop")
+    shop = raftctl("token create write shop -o json").data["id"]
     rows = [line.split() for line in raftctl("token list").out.splitlines()[1:]]
-    assert rows == [["ann", "admin", "certificate", "client-ann.orders"], ["shop", "write", "token"]]
+    assert rows == [
+        ["ann", "admin", "20c2e26d", "any", "certificate", "client-ann.orders"],
+        ["shop", "write", shop, "token"],
+    ]
 
 
 def test_without_a_file_the_nodes_are_asked(cluster, raftctl, here):
     cluster.settings = {node: {"clients": [{"role": "read", "name": "shop"}]} for node in (1, 3)}
     assert raftctl("token list -o json").data["items"] == [
-        {"name": "shop", "role": "read", "certificate": None, "nodes": [1, 3]}
+        {"id": None, "name": "shop", "role": "read", "certificate": None, "nodes": [1, 3]}
     ]
 
 
@@ -111,6 +114,20 @@ def test_revoking_removes_every_token_of_a_name(raftctl, tokens):
     assert len(load_tokens(tokens)) == 3
     raftctl("token revoke shop")
     assert tokens.read_text() == before + "\n"
+
+
+def test_a_token_is_rotated_under_its_name(raftctl, tokens):
+    old = raftctl("token create write shop -o json").data["id"]
+    second = raftctl("token create write shop -o json", code=5).error["hint_commands"][0]
+    assert f"raftctl token revoke {old}" in raftctl("", *second[1:]).err
+    new = [one["id"] for one in raftctl("token list -o json").data["items"] if one["name"] == "shop" and one["id"] != old]
+    raftctl(f"token revoke {old}")
+    assert [one.digest.hex()[:8] for one in load_tokens(tokens) if one.name == "shop"] == new != []
+
+
+def test_two_tokens_of_one_name_are_two_rows_at_the_nodes_too(cluster, raftctl, here):
+    cluster.settings = {node: {"clients": [{"role": "read", "name": "shop"}] * count} for node, count in ((1, 2), (2, 1))}
+    assert [one["nodes"] for one in raftctl("token list -o json").data["items"]] == [[1, 2], [1]]
 
 
 def test_the_last_admin_is_revoked_only_with_an_override(raftctl, tokens):

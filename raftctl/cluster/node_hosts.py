@@ -1,0 +1,44 @@
+"""The host of each node, by which a person may name it in place of its id."""
+
+from __future__ import annotations
+
+import re
+
+from raftctl.advice import see
+from raftctl.cluster.observation import NodeReport, Observation
+from raftctl.config.endpoint_url import host_and_port
+from raftctl.errors import CtlError, usage
+from raftctl.text import node_list, printable
+
+
+def host_of(observed: Observation, node: NodeReport) -> str:
+    """Return the host that the membership has for a node; for any other, that of its endpoint."""
+    member = observed.membership.nodes.get(node.node_id or 0)
+    place = host_and_port(member.management if member is not None and member.management else node.management)
+    return place[0] if place is not None else ""
+
+
+def is_loopback(host: str) -> bool:
+    return host in {"localhost", "::1"} or re.fullmatch(r"127\.[0-9.]+", host) is not None
+
+
+def node_at(typed: str, observed: Observation) -> int:
+    """Return the id of the node at a host. The host may have a port, or be the first part of a name.
+
+    Raises:
+        CtlError: `not_found_here`, no node is there; `usage`, several are.
+    """
+    wanted = typed.lower().rpartition("://")[2].rstrip("/")
+    found = set()
+    for node in observed.nodes:
+        member = observed.membership.nodes.get(node.node_id or 0)
+        urls = [node.management, f"http://{node.raft}", *([member.management] if member is not None else [])]
+        for host, port in filter(None, map(host_and_port, urls)):
+            whole = f"[{host}]" if ":" in host else host
+            if node.node_id and wanted in {host, whole, f"{whole}:{port}", re.sub(r"\..*[a-z].*", "", host)}:
+                found.add(node.node_id)
+    if not found:
+        raise CtlError("not_found_here", f"no node has the id or host {printable(typed)}", hint=see("member list"))
+    if len(found) > 1:
+        raise usage(f"{node_list(sorted(found))} are at {printable(typed)}", "name one by its id, or as HOST:PORT")
+    return found.pop()

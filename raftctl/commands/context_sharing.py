@@ -1,0 +1,162 @@
+"""context export, import: hands a cluster's endpoints, its authority and one credential to a colleague."""
+
+from __future__ import annotations
+
+import re
+import ssl
+import tempfile
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+import typer
+
+from raft_engine.common.certificates import Certificate
+from raft_engine.common.tls import Credentials, TlsFileError, client_context, read_credentials
+from raftctl.advice import FILE, NAME, Advice, Command, Labelled
+from raftctl.config.access_file import VERSION, AccessFile, read_access
+from raftctl.config.editing import add_context, change_context, check_name
+from raftctl.config.endpoint_url import endpoint_url
+from raftctl.config.file import ContextEntry, read_config
+from raftctl.config.locking import exclusive
+from raftctl.config.paths import config_path, path_of
+from raftctl.config.reading import as_config_error, read_text
+from raftctl.config.settings import Flags, Settings
+from raftctl.credentials.secret_files import PUBLIC, SECRET, NewFile, write
+from raftctl.deadline import timeout_means
+from raftctl.errors import CtlError, usage
+from raftctl.output.render import Part
+from raftctl.session import Session
+from raftctl.text import printable
+
+
+@timeout_means(None)
+def export(
+    session: Session,
+    to: Annotated[Path | None, typer.Option("--to", metavar="FILE", help="Default: OWNER-CONTEXT.toml.")] = None,
+) -> None:
+    """Write one file that gives a colleague access to the cluster.
+
+    It holds the endpoints and the authority of the context, and the credential that you name with
+    --cert or --token-file. Your own credential is not included.
+    """
+    flags, settings = session.flags, session.settings
+    name, entry, source = settings.context_name, settings.context, flags.cert or flags.token_file
+    if name is None or entry is None:
+        raise usage("no context is in use, so there is none to export", "name one with -c NAME")
+    if source is None:
+        make, pack = Command("cert client", NAME, role="operate"), Command("context export", cert=FILE)
+        hint = Advice("make a certificate", make, "then export it", pack)
+        raise usage("name the colleague's credential with --cert or --token-file", hint)
+    theirs = Settings(Flags(endpoint=settings.endpoints, cert=flags.cert, key=flags.key, token_file=flags.token_file))
+    cert, key = (theirs.cert, theirs.key or theirs.cert) if flags.cert else (None, None)
+    with as_config_error():
+        client_context(files := read_credentials(cert, key, settings.cacert))
+    access = AccessFile(
+        VERSION,
+        name,
+        settings.endpoints,
+        entry.engine,
+        cacert=_pem(files.authorities),
+        cert=_pem(files.chain),
+        key=read_text(key) if key else "",
+        token=(flags.token_file and theirs.token) or "",
+    )
+    path = path_of(str(to or f"{source.stem.removeprefix('client-')}-{name}.toml"), "--to", code="usage")
+    if str(path) == "-":
+        raise usage("--to -: the file holds a secret, which is not printed", "name a file")
+    if not flags.dry_run:
+        write([NewFile(path, access.encoded())], replaces=_is_access_file(path), hint="name another file with --to")
+    view: list[Part] = [f"would write {printable(str(path))}"]
+    if not flags.dry_run:
+        said = f"Wrote {printable(str(path))}. It holds a secret, so send it privately. Its owner runs:"
+        view = [session.output.prose(said), Labelled("  ", Command("context import", path.name))]
+    data = {"name": name, "file": str(path), "endpoints": list(access.endpoints)}
+    session.output.show("plan" if flags.dry_run else "context", data, view, names=[path])
+
+
+def _pem(certificates: Sequence[Certificate]) -> str:
+    """Return the certificates alone: their file may hold a key, too."""
+    return "".join(ssl.DER_cert_to_PEM_cert(one.der) for one in certificates)
+
+
+def _is_access_file(path: Path) -> bool:
+    with suppress(CtlError):
+        return bool(read_access(path))
+    return False
+
+
+@timeout_means(None)
+def import_context(
+    session: Session,
+    file: Annotated[Path, typer.Argument(metavar="FILE|-", help="A file of context export; - reads stdin.")],
+    name: Annotated[str | None, typer.Option("--name", metavar="NAME", help="Default: the name in the file.")] = None,
+) -> None:
+    """Add a context from a file of context export.
+
+    The credential is stored beside the configuration file, so the file can be deleted afterwards.
+    Importing a later file of the same cluster replaces the credential and the endpoints.
+    """
+    access = read_access(path_of(str(file), "FILE", code="usage"))
+    name = check_name(name or access.name)
+    endpoints = tuple(endpoint_url(url, f"{file}: endpoints") for url in access.endpoints)
+    owner = next(iter(chain[0].hosts), "").partition(".")[0] if (chain := _checked(access, file).chain) else ""
+    stem = owner if re.fullmatch("client-[a-z0-9-]+", owner) else "client"  # the hint for its renewal needs the name
+    folder = config_path().absolute().parent / "credentials" / name
+    wanted = {
+        "cacert": NewFile(folder / "ca.crt", access.cacert.encode(), PUBLIC),
+        "cert": NewFile(folder / f"{stem}.crt", access.cert.encode(), PUBLIC),
+        "key": NewFile(folder / f"{stem}.key", access.key.encode(), SECRET),
+        "token_file": NewFile(folder / "token", access.token.encode(), SECRET),
+    }
+    paths = {field: str(new.path) if new.contents and field != "key" else None for field, new in wanted.items()}
+    with exclusive(config_path()):
+        present = read_config().contexts.get(name)
+        if present is not None and not _may_replace(present, folder, endpoints, access.cacert):
+            hint = Advice("choose another name", Command("context import", file, name=f"{name}-2"))
+            raise CtlError(
+                "refused", f"the context {name} exists already, and has another origin; nothing was changed", hint=hint
+            )
+        if session.flags.dry_run:
+            session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])
+            return
+
+        def save() -> None:
+            if present is None:
+                add_context(name, ContextEntry(endpoints=endpoints, engine=access.engine, **paths))  # type: ignore[arg-type]
+            else:
+                change_context(name, lambda now: msgspec.structs.replace(now, endpoints=endpoints, **paths))
+
+        write([new for new in wanted.values() if new.contents], replaces=True, first=[save])
+    is_current = Settings(Flags()).context_name == name
+    data = {"name": name, "current": is_current, "endpoints": list(endpoints)}
+    done = f"{'updated' if present else 'added'}: {name}{' (current)' * is_current}; its credential is in {folder}"
+    view: list[Part] = [printable(done), Advice("try it", Command("status", c=None if is_current else name))]
+    session.output.show("context", data, view, names=[name])
+
+
+def _checked(access: AccessFile, file: Path) -> Credentials:
+    """Return the certificates of an access file, once OpenSSL has accepted them together with the key."""
+    with tempfile.TemporaryDirectory() as directory:
+        texts = {"cert": access.cert, "key": access.key, "cacert": access.cacert}
+        paths = [Path(directory, field) if text else None for field, text in texts.items()]
+        for path in filter(None, paths):
+            path.write_text(texts[path.name], "utf-8")
+        try:
+            client_context(found := read_credentials(*paths))
+        except TlsFileError as error:
+            message = f"{file}: a certificate or the key is damaged, or they do not belong together"
+            raise CtlError("config", message, hint="ask the cluster's admin to export it again") from error
+    return found
+
+
+def _may_replace(present: ContextEntry, folder: Path, endpoints: Sequence[str], authorities: str) -> bool:
+    """Return whether a context was imported earlier, from a file of the same cluster."""
+    if Path(present.cert or present.token_file or "").parent != folder:
+        return False
+    with suppress(TlsFileError):
+        if any(_pem([one]) in authorities for one in read_credentials(None, None, folder / "ca.crt").authorities):
+            return True
+    return not set(endpoints).isdisjoint(present.endpoints)

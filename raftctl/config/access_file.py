@@ -1,0 +1,63 @@
+"""The access file: a context with the authority and one client's credential inside, to hand to a colleague.
+
+It has no paths and no commands of drivers, so importing it can neither read a file nor run anything.
+Source: docs/formats.md.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import tomlkit
+
+from raftctl.advice import FILE, Command
+from raftctl.config.reading import parse_toml, read_text
+from raftctl.errors import CtlError
+
+VERSION: Final = 1
+_MARK: Final = "raftctl-access"
+
+
+class AccessFile(msgspec.Struct, frozen=True, rename="kebab", omit_defaults=True, forbid_unknown_fields=True):
+    """`raftctl_access`: the version of the format. `cacert`, `cert` and `key` are PEM."""
+
+    raftctl_access: int
+    name: str
+    endpoints: tuple[str, ...]
+    engine: str | None = None
+    cacert: str = ""
+    cert: str = ""
+    key: str = ""
+    token: str = ""
+
+    def encoded(self) -> bytes:
+        """Return the contents of the file."""
+        fields = msgspec.to_builtins(self)
+        lines = {name: tomlkit.string(text, multiline=True) for name, text in fields.items() if "\n" in str(text)}
+        return f"# This file holds a secret. Use it with: {Command('context import', FILE)}\n{tomlkit.dumps(fields | lines)}".encode()
+
+
+def read_access(path: Path) -> AccessFile:
+    """Return the contents of an access file.
+
+    Raises:
+        CtlError: `not_found_here`; `config`, it is no such file. No message quotes a value.
+    """
+    try:
+        document = parse_toml(read_text(path), str(path))
+    except FileNotFoundError as error:
+        raise CtlError("not_found_here", f"there is no file {path}") from error
+    hint = "ask the cluster's admin to export it again"
+    if document.get(_MARK) != VERSION:
+        if _MARK in document:
+            raise CtlError("config", f"{path} has the format of a later version", hint="upgrade raftctl")
+        raise CtlError("config", f"{path} is not an access file: it has no line {_MARK} = {VERSION}", hint=hint)
+    try:
+        access = msgspec.convert(document, AccessFile)
+    except msgspec.ValidationError as error:
+        raise CtlError("config", f"{path}: {error}", hint=hint) from error
+    if not access.endpoints or bool(access.cert) != bool(access.key) or not (access.cert or access.token):
+        raise CtlError("config", f"{path} is incomplete: it needs endpoints, and a token or a cert and a key", hint=hint)
+    return access

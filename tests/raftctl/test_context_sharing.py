@@ -1,0 +1,110 @@
+"""`context export` and `context import`: one file gives a colleague access."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pytest
+
+from raftctl.config.access_file import read_access
+from raftctl.config.settings import Flags, Settings
+from raftctl.errors import CtlError
+
+FILE = Path("bob-orders.toml")
+
+
+@pytest.fixture(autouse=True)
+def _exported(raftctl, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    raftctl("cluster new orders 10.0.0.1 10.0.0.2")
+    assert "raftctl context export --cert certs/client-bob.crt" in raftctl("cert client bob --role operate").err
+    assert f"raftctl context import {FILE}" in raftctl("context export --cert certs/client-bob.crt").out
+
+
+@pytest.fixture
+def colleague(raftctl, tmp_path, monkeypatch):
+    """Runs raftctl with another configuration file."""
+
+    def run(line, code=0):
+        with monkeypatch.context() as patch:
+            patch.setenv("RAFTCTL_CONFIG", str(tmp_path / "bob/config.toml"))
+            result, settings = raftctl(line, code=code), Settings(Flags())
+            result.files = [path and path.read_bytes() for path in (settings.cacert, settings.cert, settings.key)]
+            result.token, result.endpoints = settings.token, settings.endpoints_or_none
+        return result
+
+    return run
+
+
+def files_of_bob():
+    return [Path("certs", name).read_bytes() for name in ("ca.crt", "client-bob.crt", "client-bob.key")]
+
+
+def test_one_file_gives_a_colleague_a_context(colleague):
+    imported = colleague(f"context import {FILE}")
+    assert (imported.files, imported.endpoints) == (files_of_bob(), ("https://10.0.0.1:9101", "https://10.0.0.2:9101"))
+    assert {path.stat().st_mode & 0o777 for path in (FILE, Path("bob/credentials/orders/client-bob.key"))} == {0o600}
+    assert FILE.read_text().count("BEGIN PRIVATE KEY") == 1
+
+
+def test_a_later_file_replaces_the_credential(raftctl, colleague):
+    colleague(f"context import {FILE}")
+    for line in ("token revoke bob", "cert client bob --role read", "context export --cert certs/client-bob.crt"):
+        raftctl(line)
+    assert colleague(f"context import {FILE}").files == files_of_bob()
+
+
+def test_a_token_travels_without_the_certificate_of_the_admin(raftctl, colleague):
+    raftctl("token create write ci")
+    raftctl("context export --token-file ci.token")
+    imported = colleague("context import ci-orders.toml")
+    assert (imported.token, imported.files[1:]) == (Path("ci.token").read_text().strip(), [None, None])
+
+
+def test_the_own_credential_is_neither_exported_nor_replaced(raftctl):
+    raftctl("context export", code=2)
+    before = raftctl.config.read_text()
+    [other_name] = raftctl(f"context import {FILE} -o json", code=5).error["hint_commands"]
+    assert raftctl.config.read_text() == before
+    raftctl("", *other_name[1:])
+
+
+def test_another_cluster_of_the_same_name_replaces_nothing(raftctl, colleague):
+    before = colleague(f"context import {FILE}").files
+    raftctl("context remove orders")
+    raftctl("cluster new orders 10.9.0.1 --dir other/certs")
+    raftctl("context export --cert other/certs/client-admin.crt")
+    assert colleague("context import admin-orders.toml", code=5).files == before
+
+
+def test_only_an_access_file_is_overwritten(raftctl):
+    raftctl("context export --cert certs/client-bob.crt --to certs/ca.key", code=5)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda text: text[: text.index("key =")],
+        lambda text: text.replace('"orders"', '"../up"'),
+        lambda text: text.replace("access = 1", "access = 2"),
+        lambda text: text + '[nodes.1]\nstop = "reboot"\n',
+        lambda text: text[: text.index("key =")] + f'key = """{Path("certs/ca.key").read_text()}"""',
+    ],
+)
+def test_a_wrong_file_writes_nothing(colleague, change):
+    FILE.write_text(change(FILE.read_text()))
+    assert colleague(f"context import {FILE}", code=None).code in {2, 3}
+    assert not Path("bob").exists()
+
+
+def test_any_damage_is_an_error_without_the_key():
+    whole, rng = FILE.read_bytes(), random.Random(1)
+    secret = Path("certs/client-bob.key").read_text().splitlines()[2]
+    for _ in range(200):
+        at = rng.randrange(len(whole))
+        FILE.write_bytes(whole[:at] + rng.choice([b"", b'"', b"\n", b"\xff", b"="]) + whole[at + rng.choice([1, 2000]) :])
+        try:
+            read_access(FILE)
+        except CtlError as error:
+            assert secret not in error.message  # noqa: PT017 (some damage is no error)

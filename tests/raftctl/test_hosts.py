@@ -1,0 +1,97 @@
+"""A host means the same in every command, and the context follows the members."""
+
+from __future__ import annotations
+
+import socket
+import threading
+
+import httpx
+import pytest
+import respx
+
+from raftctl.config.file import read_config
+from tests.raftctl.fake_cluster import REFUSED, url
+
+CONFIRMED = "--yes --confirm demo"
+NODE = httpx.Response(401, json={"code": "unauthorized"})
+WEB_SITE = httpx.Response(404, text="<h1>Not Found</h1>")
+
+
+def endpoints(name="demo"):
+    return list(read_config().contexts[name].endpoints)
+
+
+@pytest.mark.parametrize(
+    ("at_80", "at_9101", "stored"),
+    [
+        (REFUSED, NODE, "http://db1:9101"),
+        (WEB_SITE, NODE, "http://db1:9101"),
+        (WEB_SITE, REFUSED, "http://db1:9101"),
+        (NODE, REFUSED, "http://db1"),
+        (NODE, NODE, "http://db1"),
+        (REFUSED, REFUSED, "db1"),
+        (httpx.Response(502), REFUSED, "db1"),
+    ],
+)
+def test_a_host_means_9101_unless_a_node_answers_on_port_80(raftctl, monkeypatch, at_80, at_9101, stored):
+    monkeypatch.setenv("RAFTCTL_TOKEN", "secret")
+    with respx.mock() as router:
+        router.get("http://db1/v1/status").mock(side_effect=[at_80])
+        router.get("http://db1:9101/livez").mock(side_effect=[at_9101])
+        raftctl("context add new -e db1")
+        assert not any("authorization" in call.request.headers for call in router.calls)
+    assert endpoints("new") == [stored]
+
+
+def test_a_bare_host_reaches_its_node(cluster, raftctl):
+    def refuse_port_80(request):
+        if request.url.port is None:
+            raise REFUSED
+
+    cluster.hooks.append(refuse_port_80)
+    assert raftctl("status -e 127.0.0.1 -o json").data["reachable"] == 3
+
+
+@pytest.mark.parametrize(
+    ("typed", "code"), [("db3", 0), ("DB3.example.com", 0), ("127.0.0.1:9203", 0), ("127.0.0.1", 2), ("db4", 13)]
+)
+def test_a_node_is_named_by_its_host(cluster, raftctl, typed, code):
+    cluster.moved[3] = {"raft": "127.0.0.1:9203", "management": "http://db3.example.com:9103"}
+    cluster.lead(1)
+    result = raftctl(f"member demote {typed} --dry-run", code=code)
+    assert code or "node 3" in result.out
+
+
+def test_the_context_follows_the_members(cluster, raftctl):
+    raftctl.config.write_text(raftctl.config.read_text().replace('"]', '", "http://127.0.0.1:9001"]'))
+    raftctl(f"member set-address 2=127.0.0.1:9202,http://localhost:9102 {CONFIRMED}")
+    assert endpoints() == [url(1), url(3), "http://127.0.0.1:9001", "http://localhost:9102"]
+
+
+def test_a_context_of_a_balancer_stays_as_it_is(cluster, raftctl):
+    raftctl.config.write_text('current-context = "demo"\n[contexts.demo]\nendpoints = ["http://127.0.0.2:9101"]\n')
+    cluster.hosts = {*cluster.hosts, "127.0.0.2"}
+    raftctl(f"member set-address 2=127.0.0.1:9202,http://localhost:9102 {CONFIRMED}")
+    assert endpoints() == ["http://127.0.0.2:9101"]
+
+
+def test_an_endpoint_of_a_context_gets_the_hint_to_name_it(cluster, raftctl):
+    raftctl.config.write_text(raftctl.config.read_text() + 'token-file = "token"\n')
+    cluster.answers("/v1/status", *[NODE] * 5, method="GET")
+    assert "add -c demo" in raftctl(f"heartbeat -e {url(1)}", code=12).err
+
+
+def test_a_tunnel_to_an_ipv6_address_has_brackets(raftctl, monkeypatch):
+    asked = []
+
+    def refuse():
+        with proxy.accept()[0] as client:
+            asked.extend(client.recv(4096).decode().split("\r\n"))
+            client.sendall(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n")
+
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        threading.Thread(target=refuse, daemon=True).start()
+        monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{proxy.getsockname()[1]}")
+        monkeypatch.setenv("no_proxy", "")
+        raftctl("cert show [::1]:9101", code=4)
+    assert {"CONNECT [::1]:9101 HTTP/1.1", "Host: [::1]:9101"} <= {*asked}
