@@ -63,6 +63,10 @@ class Command:
         """Return the command, marked as one that `doctor --fix` may run."""
         return self._but(is_automatic=True)
 
+    def by_hand(self) -> Self:
+        """Return the command without the mark of `automatic`."""
+        return self._but(is_automatic=False)
+
     def taking_over(self) -> Self:
         """Return the command, marked as one that finishes a run. Rules that the run broke do not refuse it."""
         return self._but(takes_over_run=True)
@@ -73,14 +77,23 @@ class Command:
 
     def on_cluster(self, options: Mapping[str, object]) -> Self:
         """Return the command with the options that choose a cluster. The command's own options take precedence."""
-        return self._but(cluster_options={name: value for name, value in options.items() if name not in self.options})
+        own = {name for name, value in {**self.options, **self.cluster_options}.items() if value}
+        if "c" in own:  # the credentials of one context must not go to another
+            return self
+        return self._but(
+            cluster_options={**self.cluster_options, **{key: options[key] for key in options if key not in own}}
+        )
 
     @property
     def argv(self) -> list[str]:
         """The argument list, beginning with the program."""
         arguments, options = [str(one) for one in self.arguments], _words(self.options)
         is_ambiguous = any(one.startswith("-") and one != "-" for one in arguments)
-        rest = [*options, "--", *arguments] if is_ambiguous else [*arguments, *options]
+        rest = (
+            [*options, *["--"] * is_ambiguous, *arguments]
+            if is_ambiguous or "config" in self.options
+            else [*arguments, *options]
+        )
         return [self.program, *_words(self.cluster_options), *self.path.split(), *rest]
 
     def __str__(self) -> str:

@@ -19,6 +19,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import Advice, Command
 from raftctl.cluster.models import LogId
 from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, read_config
@@ -103,7 +104,7 @@ class Sandbox:
             sandbox = cls(directory, msgspec.json.decode(path.read_bytes(), type=State, strict=False))
         except FileNotFoundError:
             raise CtlError(
-                "not_found_here", f"there is no local cluster in {directory}", hint="raftctl dev up starts one"
+                "not_found_here", f"there is no local cluster in {directory}", hint=Advice("to start one", Command("dev up"))
             ) from None
         except (OSError, msgspec.MsgspecError) as error:
             raise CtlError("config", f"{path} cannot be read: {error}", hint=f"remove {directory} yourself") from error
@@ -172,7 +173,10 @@ class Sandbox:
             raise CtlError(
                 "config",
                 f"the nodes are stopped, but {self.directory} could not be removed completely: {'; '.join(left)}",
-                hint="remove the cause (is something mounted there?), then repeat: raftctl dev down --purge",
+                hint=Advice(
+                    "remove the cause (is something mounted there?), then repeat",
+                    Command("dev down", purge=True, dir=self.directory),
+                ),
             )
 
     # -- processes ---------------------------------------------------------------------------------

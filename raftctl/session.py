@@ -9,7 +9,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final
 
 from raftctl import signals
-from raftctl.advice import Advice, Command
+from raftctl.advice import NAME, Advice, Command, Hint
 from raftctl.checks.advice import workable
 from raftctl.client.bare_hosts import urls_of_bare_hosts
 from raftctl.client.cluster_client import HttpClusterClient
@@ -47,7 +47,7 @@ than once.
 """
 _WITHOUT_ACCESS: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.AUTH, ExitCode.CONFIG})
 CREDENTIALS_HINT: Final = "see --token-file, and --cert with --key"
-_ANOTHER: Final = "correct the endpoints; if that is the right cluster now: raftctl context use NAME"
+_ANOTHER: Final = Advice("correct the endpoints", "if that is the right cluster now", Command("context use", NAME))
 
 
 class TypedNode(str):
@@ -381,7 +381,7 @@ def no_answer_error(observed: Observation) -> CtlError:
     if refused is None and set(codes) == {"other_cluster"}:
         refused = "other_cluster"
     if refused is not None:
-        hints = {"unauthorized": CREDENTIALS_HINT, "forbidden": CREDENTIALS_HINT, "other_cluster": _ANOTHER}
+        hints: dict[str, Hint] = {"unauthorized": CREDENTIALS_HINT, "forbidden": CREDENTIALS_HINT, "other_cluster": _ANOTHER}
         own = next((node.error.hint for node in silent if node.error and node.error.code == refused), "")
         hint = own if observed.is_etcd else hints.get(refused, own)
         return CtlError(refused, "; ".join(dict.fromkeys(detail for _code, detail in errors)), hint=hint)

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from raftctl.advice import Hint
+from raftctl.advice import Advice, Hint
 from raftctl.checks.findings import Finding
 from raftctl.cluster.models import ActionReply, Expect, NodeStatus
 from raftctl.cluster.observation import Observation
@@ -77,7 +77,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             "action": self.name,
             "node": self.node,
             "tier": self.tier.value,
-            "steps": list(self.steps),
+            "steps": list(map(Advice, self.steps)),
             "rules": list(self.findings),
             **self.details,
         }

@@ -25,6 +25,7 @@ from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary, damage_named
 from raftctl.actions.backup_retention import Retention
 from raftctl.actions.backup_target import PartFile, Target, delete, described
+from raftctl.advice import Command
 from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
 from raftctl.cluster.models import BackupPart, index_of
 from raftctl.cluster.observation import Observation
@@ -486,7 +487,7 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
         cluster_id=about.cluster_id,
     )
     if (ahead_s := (mine.time - now()).total_seconds()) > CLOCK_TOLERANCE_S:
-        session.output.warn(f"the backup is dated {human_seconds(ahead_s)} ahead; check the clocks: raftctl doctor")
+        session.output.warn(f"the backup is dated {human_seconds(ahead_s)} ahead", "check the clocks", Command("doctor"))
     why = ""
     for _ in range(_RECORD_TRIES):
         try:

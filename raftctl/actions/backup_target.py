@@ -25,6 +25,7 @@ from raft_engine.common.paths import is_pipe
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupDescription, BackupReader, file_name, file_stem
 from raftctl.actions.backup_retention import Retention, Stored
+from raftctl.advice import Advice, Command, Hint
 from raftctl.errors import CtlError, usage
 from raftctl.text import human_bytes
 
@@ -38,8 +39,12 @@ _FULL: Final = "free space there, or choose another location"
 _ELSEWHERE: Final = "check the permissions and the mount, or choose another location"
 
 
-def refuse_pipe(path: Path, hint: str) -> None:
-    """Raises: CtlError: usage: a file cannot be saved there, checked and renamed."""
+def refuse_pipe(path: Path, hint: Hint) -> None:
+    """Refuse a pipe or a device, where a file cannot be saved, checked and renamed.
+
+    Raises:
+        CtlError: `usage`.
+    """
     if is_pipe(path):
         raise usage(f"{path} is a pipe or a device, not a file", hint)
 
@@ -49,7 +54,7 @@ class Target:
 
     def __init__(self, path: Path, written: str) -> None:
         """Raises: CtlError: usage, it cannot be one."""
-        refuse_pipe(path.absolute(), "write - for a pipe: raftctl backup save - | …")
+        refuse_pipe(path.absolute(), Advice("to write to a pipe", Command("backup save", "-")))
         if path.is_symlink():
             path = path.resolve()  # the link stays, and leads to the new backup
         self.path = path

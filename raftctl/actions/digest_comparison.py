@@ -11,12 +11,12 @@ from typing import Any, Final
 
 import msgspec
 
-from raftctl.advice import Hint
+from raftctl.advice import Advice, Command, EngineCommand, Hint, Labelled
 from raftctl.checks.advice import workable
 from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError, ExitCode
-from raftctl.output.render import Output
+from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
 from raftctl.text import node_list
@@ -120,7 +120,7 @@ def compare(session: Session, at: int | None) -> Comparison:
             "not_observed",
             "the nodes are at different log entries, and a mark cannot be written "
             + ("in a dry run" if session.flags.dry_run else "without a leader"),
-            hint="see their positions: raftctl status",
+            hint=Advice("see their positions", Command("status")),
         )
     return compared(answers, index, marked=False)
 
@@ -136,8 +136,10 @@ def _damaged(session: Session, observed: Observation, answers: Answers) -> list[
 
 def _to_rebuild(observed: Observation, node: int) -> Hint:
     if observed.membership.voters == (node,):
-        return "it is the only voter; on its machine this shows the steps: raft-engine inspect --config node.toml"
-    return workable(observed, f"rebuild it with: raftctl rejoin-node {node}")
+        return Advice(
+            "it is the only voter", "on its machine this shows the steps", EngineCommand("inspect", config="node.toml")
+        )
+    return workable(observed, Advice("rebuild it with", Command("rejoin-node", node)))
 
 
 def _why(observed: Observation, node: int) -> str:
@@ -216,7 +218,7 @@ def _row(node: int, reply: DigestReply | CtlError) -> dict[str, Any]:
     return {"node": node, "index": reply.index, "digest": reply.digest, "error": None}
 
 
-def view_of(output: Output, verdict: Comparison) -> list[Table | str]:
+def view_of(verdict: Comparison) -> list[Part]:
     """Return the output for people: one row per node, and a sentence."""
     rows: list[list[Cell | str]] = []
     for node, reply in sorted(verdict.answers.items()):
@@ -230,17 +232,18 @@ def view_of(output: Output, verdict: Comparison) -> list[Table | str]:
     columns = [Column("NODE", right=True), Column(titles[0], right=True, spare=1), Column(titles[1])]
     columns += [Column("NOTE", below=True)] if verdict.missing else []
     table = Table(columns, [row[: len(columns)] for row in rows])
-    damage = [f"DAMAGED: node {node} reports damage in its data; {fix}" for node, fix in verdict.damaged.items()]
-    return [table, "", output.line(*_sentence(verdict)), *(output.line(text, Tone.BAD) for text in damage)]
+    view: list[Part] = [table, "", Cell(*_sentence(verdict))]
+    if verdict.differing:
+        view.append(Labelled("  ", Advice("rebuild it with", Command("rejoin-node", verdict.differing[0]))))
+    for node, fix in verdict.damaged.items():
+        view += [Cell(f"DAMAGED: node {node} reports damage in its data", Tone.BAD), Labelled("  ", fix)]
+    return view
 
 
 def _sentence(verdict: Comparison) -> tuple[str, Tone]:
     place = f"{'revision' if verdict.is_etcd else 'entry'} {verdict.index}"
     if verdict.differing:
-        return (
-            f"NOT EQUAL at {place}: {node_list(verdict.differing, 'differs', 'differ')} from the others; "
-            f"rebuild it with: raftctl rejoin-node {verdict.differing[0]}"
-        ), Tone.BAD
+        return f"NOT EQUAL at {place}: {node_list(verdict.differing, 'differs', 'differ')} from the others", Tone.BAD
     if verdict.missing:
         known = list(verdict.digests)
         have = f"{len(known)} of {len(verdict.answers)} nodes are equal at {place}"

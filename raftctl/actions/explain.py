@@ -92,7 +92,7 @@ def explanation_of(
         node=node,
         requested=requested,
         tier=tier,
-        effect=[*steps, *meaning.effect],
+        effect=list(map(Advice, (*steps, *meaning.effect))),
         quorum=[Case("now", quorum.count(observed)), *meaning.cases],
         elections=elections,
         data_to_send=list(meaning.data_to_send),

@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Final, TypeVar
 
+from raftctl.advice import Advice, Command
 from raftctl.client import transport
 from raftctl.client.http import NoTimeLeftError
 from raftctl.cluster.models import KeyPage
@@ -20,7 +21,7 @@ PAGE_KEYS = 20_000
 """The most that an endpoint returns."""
 _REPORT_AFTER_S = 1.0
 """After this time the user is informed of the retries."""
-_NODES_RUNNING = "are the nodes running? see: raftctl status"
+_NODES_RUNNING = Advice("are the nodes running? see", Command("status"))
 _RESTARTING: Final = frozenset({"raft_stopped", "shutting_down"})
 """Refusals of a node that is being restarted, while the others elect a leader."""
 

@@ -13,10 +13,12 @@ from msgspec.structs import replace
 from raft_engine.common.limits import LAG_MAX
 from raftctl.actions.action import Action, wait_s
 from raftctl.actions.triggers import leader_of
+from raftctl.advice import HOST, Advice, Command, Hint
 from raftctl.checks.findings import Finding, Verdict, finding
 from raftctl.checks.member_rules import config_settled, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.trigger_rules import check_member, has_leader
+from raftctl.cluster.majority import majority
 from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import TRANSIENT_S, poll
@@ -57,7 +59,11 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         send=lambda expect: session.client.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: node in after.membership.members and _caught_up(after, node) is None,
         done=f"node {node} is a member and has caught up",
-        more=[f"node {node} ({address.raft}) receives all data and does not vote; next: raftctl member promote {node}"],
+        more=[
+            Advice(
+                f"node {node} ({address.raft}) receives all data and does not vote", "next", Command("member promote", node)
+            )
+        ],
     )
     return replace(
         action, catches_up=node, works=lambda after: (own := after.replication(node)) is not None and own.state == "snapshot"
@@ -135,7 +141,7 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
             {*nodes} <= {*membership.members},
             are("learner", membership.learners),
             node_list(nodes, "is a learner", "are learners"),
-            hint="raftctl member add HOST",
+            hint=Command("member add", HOST),
         ),
         finding(
             "target-caught-up",
@@ -217,7 +223,7 @@ def _change(
     send: Callable[[Expect | None], ActionReply],
     is_done: Callable[[Observation], bool],
     done: str,
-    more: list[str],
+    more: Sequence[Hint],
 ) -> Action:
     leader = leader_of(session, observed)
     before, after = _arithmetic(observed, observed.membership.voters), _arithmetic(observed, voters)
@@ -255,7 +261,7 @@ def _expectation(leader: NodeStatus | None) -> Expect | None:
 def _arithmetic(observed: Observation, voters: Collection[int], joining: Collection[int] = ()) -> tuple[int, int, int]:
     """Return the number of voters, the quorum, and how many more voters may fail at present."""
     up = [node_id for node_id in voters if node_id in joining or observed.is_up(node_id)]
-    needed = len(voters) // 2 + 1
+    needed = majority(len(voters))
     return len(voters), needed, len(up) - needed
 
 

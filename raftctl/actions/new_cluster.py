@@ -14,7 +14,7 @@ from raft_engine.common.start_position import cluster_id_of
 from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary, opened
 from raftctl.actions.survey import survey
-from raftctl.advice import Advice
+from raftctl.advice import Advice, see
 from raftctl.checks.findings import Finding
 from raftctl.checks.restore_rules import member_rules, no_living_cluster, room_for_backup, shares_address
 from raftctl.client.http import NoTimeLeftError
@@ -76,7 +76,7 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
     voters = max(memberships, key=lambda membership: membership.order).voters if memberships else ()
     cluster, others = printable(statuses[first].cluster), sorted(members.keys() - {first, *voters})
     doing, how = ("completing", "begun with") if begun else ("beginning", "with")
-    findings = member_rules(members, statuses, ids[first], for_shell(str(file)))
+    findings = member_rules(members, statuses, ids[first], file)
     signs = SignsOfLife() if begun else _neighbours(session, summary, members)
     findings.append(no_living_cluster(members, signs, ids[first], session.settings.context_name))
     findings.append(room_for_backup(statuses, first, summary.size_bytes))
@@ -214,7 +214,7 @@ class BackupUpload:
         while observed.leader is None:
             if not self._session.deadline.again():
                 raise CtlError(
-                    "not_observed", f"node {self._node} has the backup, but does not lead yet", hint="see: raftctl status"
+                    "not_observed", f"node {self._node} has the backup, but does not lead yet", hint=see("status")
                 )
             observed = self._session.observe(last=observed)
         self._session.changes.seen()
@@ -252,9 +252,10 @@ class BackupUpload:
                     wait_s=_CHECK_WAIT_S if is_last else 0.0,
                 )
             except CtlError as error:
-                if error.code == "fatal":  # such as a full disk; the message ends with the remedy
-                    cause, _, remedy = error.message.partition("; hint: ")
-                    error.message = f"the restore failed on node {self._node}: {cause}"
-                    error.hint = f"on its machine: {remedy or error.hint}; then repeat this command"
+                if error.code == "fatal":  # such as a full disk
+                    hint = Advice(error.hint.under("on its machine"), "then repeat this command")
+                    raise CtlError(
+                        "fatal", f"the restore failed on node {self._node}: {error.message}", hint=hint
+                    ) from error
                 if not error.is_transient or not self._session.deadline.again(_RETRY_S):
                     raise

@@ -16,7 +16,7 @@ import msgspec
 from raft_engine.common.progress import ProgressBar
 from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
-from raftctl.advice import Labelled
+from raftctl.advice import Advice, Labelled, see
 from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
@@ -29,7 +29,7 @@ from raftctl.output.tables import Tone
 from raftctl.session import Session
 from raftctl.text import are, listed, node_list, printable
 from raftctl.views.catch_up import show_catch_up
-from raftctl.views.cluster import headline
+from raftctl.views.cluster import condition
 from raftctl.views.findings import rules_summary, rules_table
 
 P = TypeVar("P", bound=Plan)
@@ -222,7 +222,7 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply],
         if is_default and any(one.action.works(observed) for one in left):
             session.deadline.restart()
         if observed.statuses and not (last and session.deadline.is_over):  # a poll that was cut short proves nothing
-            last = headline(observed).partition(": ")[2]
+            last = condition(observed)
         if left and not session.deadline.again():
             break
     if left:
@@ -230,7 +230,7 @@ def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply],
             "not_observed",
             f"{left[0].action.what}: {left[0].how}, but not observed within {session.timeout_s:g} s: "
             f"{in_words(left[0].reply.detail) or 'no details'}{f'; last state: {last}' if last else ''}",
-            hint="it may still take effect; see: raftctl status",
+            hint=Advice("it may still take effect", see("status")),
         )
     session.changes.seen()
 

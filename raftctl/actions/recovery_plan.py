@@ -10,7 +10,6 @@ import time
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
@@ -19,14 +18,12 @@ from raft_engine.common.start_position import first_numbers
 from raftctl.actions.perform import warn_of
 from raftctl.actions.survey import survey
 from raftctl.checks.findings import refusal, with_overrides
-from raftctl.checks.recovery import Choice, Report, choose, read_report, rules
+from raftctl.checks.recovery import TO_REPORT, Choice, Report, choose, read_report, rules
 from raftctl.cluster.models import LogId
 from raftctl.config.paths import path_of
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 from raftctl.views.recovery import recovery_view
-
-_REPORT: Final = "on its machine, with the node stopped: raft-engine inspect DIR -o json > n1.json"
 
 
 def plan_recovery(session: Session, names: Sequence[str], lost: Mapping[int, str], to: str | None) -> None:
@@ -104,9 +101,9 @@ def _read(name: str) -> Report:
     try:
         return read_report(path_of(name, "REPORT", code="usage").read_bytes(), name)
     except FileNotFoundError as error:
-        raise CtlError("not_found_here", f"there is no file {name}", hint=_REPORT) from error
+        raise CtlError("not_found_here", f"there is no file {name}", hint=TO_REPORT) from error
     except IsADirectoryError as error:
-        raise usage(f"{name} is a directory; name the report of its node", _REPORT) from error
+        raise usage(f"{name} is a directory; name the report of its node", TO_REPORT) from error
     except OSError as error:
         raise usage(f"{name} cannot be read: {error.strerror}") from error
 

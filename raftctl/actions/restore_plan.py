@@ -17,6 +17,7 @@ from raftctl.actions.backup_file import BackupFile, Row
 from raftctl.actions.backup_history import History
 from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys
 from raftctl.actions.key_requests import pages, until_decided
+from raftctl.advice import FILE, Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, finding
 from raftctl.errors import CtlError
 from raftctl.session import Session
@@ -67,7 +68,7 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
 
     changes: Changes
     keys: Mapping[Fate, Keys]
-    remarks: list[str]
+    remarks: list[Hint]
 
 
 def fate_of(change: Change, request: Request, history: History, end: int) -> Fate | None:
@@ -123,7 +124,7 @@ class Planner:
                 changes.add(change)
         if self._not_in_backup and not request.deletes:
             names = printable(b", ".join(sorted(self._not_in_backup)).decode("utf-8", "backslashreplace"))
-            hint = "check the spelling with raftctl backup list FILE, or try another backup"
+            hint = Advice("check the spelling", Command("backup list", FILE), "or try another backup")
             raise CtlError("key_not_found", f"the backup has no key {names}", hint=hint)
         effect, remarks = self._effect(), self._remarks()
         parts = [f"write {counted(effect.written, 'key')}"] if effect.written or not effect.deleted else []
@@ -192,11 +193,11 @@ class Planner:
             }
         )
 
-    def _remarks(self) -> list[str]:
+    def _remarks(self) -> list[Hint]:
         is_replay = self._request.after is not None
-        remarks = [self._history.note] if self._history.note else []
+        remarks: list[Hint] = [self._history.note] if self._history.note else []
         if not self._selected and not self._request.only:
-            remarks.append("the backup has none of the chosen keys; see: raftctl backup list FILE")
+            remarks.append(Advice("the backup has none of the chosen keys", see("backup list", FILE)))
         if any(key.startswith(OWN_PREFIX) for key in (self._request.prefix, *self._request.only)):
             remarks.append("keys below raftctl/ are never restored or deleted")
         return remarks + self._lines(

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from raft_engine.common.backup_record import BackupRecord
+from raftctl.advice import see
 from raftctl.checks.health import Check, Condition
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -34,7 +35,7 @@ def sources(observed: Observation, *, stale: bool, failed: Mapping[int, str]) ->
         reasons_text = "; ".join(
             f"node {node_id} {why or f'failed: {failed[node_id]}'}" for node_id, why in sorted(reasons.items())
         )
-        raise CtlError("no_healthy_member", f"no node can make a backup: {reasons_text}", hint="see: raftctl doctor")
+        raise CtlError("no_healthy_member", f"no node can make a backup: {reasons_text}", hint=see("doctor"))
 
     def rank(status: NodeStatus) -> tuple[int, int]:
         lag = -index_of(status.applied) if stale else observed.lag(status.node_id) or 0

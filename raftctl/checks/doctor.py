@@ -72,6 +72,6 @@ def exit_code(facts: DoctorInput, report: Report) -> ExitCode:
         return ExitCode.AUTH if refused else ExitCode.UNREACHABLE
     quorum = facts.now.quorum
     is_known = not quorum.unknown
-    if quorum.is_lost or (is_known and (not quorum.reached or facts.now.leader is None)):
+    if quorum.is_lost or (is_known and (not quorum.takes_writes or facts.now.leader is None)):
         return ExitCode.NO_QUORUM
     return ExitCode.DEGRADED if report.worst in {Severity.WARN, Severity.BAD} else ExitCode.DONE

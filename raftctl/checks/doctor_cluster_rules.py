@@ -8,6 +8,7 @@ from shlex import quote
 from typing import Final
 
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
+from raftctl.advice import FILE, HOST, Advice, Command, see
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
@@ -25,7 +26,7 @@ from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import by_count, human_ms, listed, node_list
 
-_GROW: Final = "start a new node, then: raftctl member add HOST --voter"
+_GROW: Final = Advice("start a new node, then", Command("member add", HOST, voter=True))
 _LOOPBACK: Final = re.compile(r"localhost|127\..*|::1")
 
 
@@ -40,27 +41,29 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     if not observed.membership.configs:
         if observed.has_other_cluster:
             return  # `one-cluster` says what to do
-        wrong = [
-            f"{node.management}: {node.error.hint}; then " for node in observed.nodes if node.is_misplaced and node.error
-        ]
+        wrong = [node.error.hint.under(node.management) for node in observed.nodes if node.is_misplaced and node.error]
         living = facts.living_cluster
         evidence = "the cluster is not initialised" if living is None else f"only empty nodes were polled; {living.measured}"
-        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=f"{''.join(wrong)}{to_begin(facts)}")
+        yield Diagnosis(
+            severity=Severity.BAD,
+            evidence=evidence,
+            fix=Advice(*wrong, Advice(to_begin(facts)).under("then" if wrong else "")),
+        )
     elif doubt := observed.doubt_of_lost_leader:
         yield Diagnosis(severity=Severity.WARN, evidence=doubt, fix=FOR_SILENT_LEADER)
     elif sure:
         evidence = f"{leaderless}; {node_list(sure)} could win an election"
-        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=f"raftctl elect --node {sure[0]}")
+        yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=Command("elect", node=sure[0]))
     elif able:
         whose = by_count(len(able), "its", "their")
         evidence = f"{leaderless}; {node_list(able)} could win an election only if {whose} peers reach {node_list(moved)}"
         status = observed.status(moved[0])
         back = "set [listen] raft of these nodes back, and restart their processes"
-        fix = f"{back}; if they moved permanently: {to_move(observed, status)}" if status is not None else back
+        fix = Advice(back, to_move(observed, status).under("if they moved permanently") if status else "")
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=fix)
     else:
         evidence = f"{leaderless}, and no node could win an election"
-        fix = to_restore_quorum(observed) or "raftctl status; no voter may campaign at present"
+        fix = to_restore_quorum(observed) or Advice("no voter may campaign at present", see("status"))
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=fix)
 
 
@@ -73,9 +76,7 @@ def _stale_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.leads and leader is not None and status.node_id != leader.node_id:
             evidence = f"claims to lead term {status.term}, but node {leader.node_id} leads term {leader.term}"
-            fix = (
-                f"none if it ends soon; otherwise check its links to the other nodes: raftctl watch --node {status.node_id}"
-            )
+            fix = Advice("none if it ends soon", "otherwise check its links", Command("watch", node=status.node_id))
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
 
 
@@ -83,8 +84,7 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     observed = facts.now
     quorum = observed.quorum
     if doubt := observed.doubt_of_lost_quorum:
-        fix = f"check that this machine reaches the nodes' endpoints; if they are down: {to_restore_quorum(observed)}"
-        yield Diagnosis(severity=Severity.BAD, evidence=f"{_up(observed)}; {doubt}", fix=fix)
+        yield Diagnosis(severity=Severity.BAD, evidence=f"{_up(observed)}; {doubt}", fix=to_restore_quorum(observed))
     elif quorum.is_lost:
         evidence = f"{_up(observed)}, {quorum.needed} {by_count(quorum.needed, 'is', 'are')} needed: writes are impossible"
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=to_restore_quorum(observed))
@@ -103,7 +103,7 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
     observed = facts.now
     quorum = observed.quorum
-    if not quorum.reached or quorum.tolerance or quorum.unknown:
+    if not quorum.reached or quorum.tolerance or quorum.unknown or quorum.heard:
         return
     if observed.absences:
         evidence = f"{_up(observed)}: the next failure stops writes"
@@ -111,14 +111,14 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
     elif quorum.voters < 3:
         evidence = f"{quorum.voters} voter{'s' if quorum.voters > 1 else ''}: no failure is tolerated"
         learners = observed.membership.learners
-        fix = f"raftctl member promote {learners[0]}" if learners else _GROW
+        fix = Command("member promote", learners[0]) if learners else _GROW
         yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
 
 
 def _up(observed: Observation) -> str:
     """Return how many voters are up, and why some that answer do not count."""
     quorum = observed.quorum
-    parts = [f"node {node} {why}" for node, why in observed.absences.items() if why is not Absence.DOWN]
+    parts = [f"node {node} {why}" for node, why in observed.absences.items() if why not in {Absence.SILENT, Absence.DOWN}]
     why = f" ({listed(parts)})" if parts else ""
     return f"{quorum.reachable} of {quorum.voters} voters {by_count(quorum.reachable, 'is', 'are')} up{why}"
 
@@ -126,8 +126,7 @@ def _up(observed: Observation) -> str:
 def _bring_back(observed: Observation) -> str:
     """Return how to bring nodes back. Nodes that answer have a finding of their own."""
     wrong = [node for node in observed.absences if observed.is_misplaced(node)]
-    silent = [node for node, why in observed.absences.items() if observed.status(node) is None and why is Absence.DOWN]
-    silent = [node for node in silent if node not in wrong]
+    silent = [node for node, why in observed.absences.items() if why is Absence.SILENT and node not in wrong]
     others = [node for node in observed.absences if observed.status(node) is not None or node in wrong]
     parts = [f"bring back {node_list(silent)}"] if silent else []
     return "; ".join([*parts, f"see the findings of {node_list(others)}"] if others else parts)
@@ -141,7 +140,7 @@ def _odd_voters(facts: DoctorInput) -> Iterator[Diagnosis]:
         learners = facts.now.membership.learners
         leader = facts.now.leader.node_id if facts.now.leader is not None else 0
         last = next(node for node in reversed(facts.now.membership.voters) if node != leader)
-        fix = f"raftctl member promote {learners[0]}" if learners else f"raftctl member demote {last}"
+        fix = Command("member promote", learners[0]) if learners else Command("member demote", last)
         yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
 
 
@@ -155,7 +154,7 @@ def _config_settled(facts: DoctorInput) -> Iterator[Diagnosis]:
         and facts.now.leader is not None
         and all(len(one.configs) > 1 or not one.committed for one in polls)
     ):
-        fix = "raftctl status; the leader finishes the change when a quorum of both voter sets is up"
+        fix = Advice("the leader finishes the change when a quorum of both voter sets is up", see("status"))
         yield Diagnosis(
             severity=Severity.WARN,
             evidence=f"a membership change has not finished: {config_settled(facts.now, None).measured}",
@@ -171,7 +170,7 @@ def _data_kept(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Nodes with `[bootstrap.members]` form a healthy, empty cluster when all their disks are lost."""
     if facts.lost_cluster and facts.context is not None:
         evidence = f"this cluster began empty in place of cluster {facts.lost_cluster[:8]}, whose data it does not have"
-        fix = f"{RESTORE_ALL}; if an empty cluster was meant: raftctl context use {quote(facts.context)}"
+        fix = Advice(RESTORE_ALL, "if an empty cluster was meant", Command("context use", facts.context))
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
 
 
@@ -191,7 +190,7 @@ def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
         known = facts.now.membership.configs and facts.now.role(status.node_id) == "-"
         if known and status.bootstrap_state == "started" and not status.stopped:
             evidence = "runs, but is not a member of the cluster"
-            fix = f"stop its process; to add it, start it with an empty data directory, then run {to_add(status)}"
+            fix = Advice("stop its process", "to add it, start it with an empty data directory, then", to_add(status))
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
 
 
@@ -199,7 +198,7 @@ def _term_churn(facts: DoctorInput) -> Iterator[Diagnosis]:
     before, now = facts.before.term, facts.now.term
     if facts.has_two_polls and now > before:
         evidence = f"the term rose from {before} to {now} during this check: elections are in progress"
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix="raftctl watch --kind leader --kind term")
+        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=Command("watch", kind=["leader", "term"]))
 
 
 def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -220,7 +219,7 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
         if retired:
             verbs = "does not answer, and is" if len(retired) == 1 else "do not answer, and are"
             evidence = f"{listed(retired)} {verbs} no member's address: removed, or moved"
-            yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix="name the members: raftctl nodes lists them")
+            yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=Advice("name the members", see("nodes")))
     elif missing or retired:
         parts = [f"lacks {node_list(sorted(missing))}"] if missing else []
         if missing and named.isdisjoint(members):  # which ones it reaches may be the choice of a balancer
@@ -231,7 +230,7 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
             else []
         )
         evidence = f"the context {facts.context} {' and '.join(parts)}"
-        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=f"raftctl context refresh -c {facts.context}")
+        yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=Command("context refresh", c=facts.context))
 
 
 def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -239,14 +238,12 @@ def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
     far = [endpoint for endpoint, place in places.items() if place is not None and not _LOOPBACK.fullmatch(place[0])]
     if far:
         evidence = f"{listed(far)}: the traffic, including tokens, can be read and changed in transit"
-        severity, fix = (
-            Severity.INFO,
-            "use https: docs/security.md has the steps; until then a private network, such as a VPN",
-        )
+        severity = Severity.INFO
+        fix = Advice("use https: docs/security.md has the steps", "until then use a private network, such as a VPN")
         if any(status.tls is not None for status in facts.now.statuses):
             severity = Severity.WARN
-            authority = quote(str(facts.certificate_folder / "ca.crt"))
-            fix = f"use https: raftctl context refresh --cacert {authority}, with --cert and --key if you have a certificate"
+            refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
+            fix = Advice("use https", refresh, "add --cert and --key if you have a certificate")
         yield Diagnosis(severity=severity, evidence=evidence, fix=fix)
 
 
@@ -286,14 +283,15 @@ def _skew(least: float, most: float) -> float:
 def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
     found = sorted({status.version for status in facts.now.statuses if status.version})
     if len(found) > 1:
-        yield Diagnosis(
-            severity=Severity.INFO,
-            evidence=f"the nodes run different versions: {listed(found)}",
-            fix="install one version everywhere, then: raftctl rolling-restart --driver command, or with --driver local or manual",
-        )
+        restart = Command("rolling-restart", driver="command")
+        fix = Advice("install one version everywhere, then", restart, "--driver local and manual work too")
+        yield Diagnosis(severity=Severity.INFO, evidence=f"the nodes run different versions: {listed(found)}", fix=fix)
     elif found and facts.version and facts.version not in found:
         evidence = f"raftctl has version {facts.version}, the nodes have {found[0]}"
-        fix = f"nothing during an upgrade, as consecutive versions are compatible; otherwise use raftctl {found[0]}"
+        fix = Advice(
+            "nothing during an upgrade, as consecutive versions are compatible",
+            f"otherwise use version {found[0]} of raftctl",
+        )
         yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
 
 
@@ -305,7 +303,7 @@ def _unfinished_runs(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _backup(facts: DoctorInput) -> Iterator[Diagnosis]:
     if facts.backup_problem:
-        yield Diagnosis(severity=Severity.WARN, evidence=facts.backup_problem, fix="raftctl backup save FILE")
+        yield Diagnosis(severity=Severity.WARN, evidence=facts.backup_problem, fix=Command("backup save", FILE))
 
 
 RULES: Final[Mapping[str, Rule]] = {

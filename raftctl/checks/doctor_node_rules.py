@@ -6,13 +6,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping
-from shlex import quote
 from typing import Final
 
 from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.certificates import seconds
 from raft_engine.common.limits import LAG_MAX
-from raftctl.advice import Advice, Hint
+from raftctl.advice import DIR, URL, Advice, Command, EngineCommand, Hint, Placeholder
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
@@ -27,6 +26,7 @@ from raftctl.checks.recovery_advice import (
     to_tell,
 )
 from raftctl.cluster.models import Address, NodeStatus, TlsFailure, index_of
+from raftctl.cluster.node_hints import advice_of_node
 from raftctl.cluster.observation import Absence, NodeReport
 from raftctl.config.endpoint_url import ENDPOINT_HINT
 from raftctl.errors import IS_IT_THERE
@@ -35,11 +35,20 @@ from raftctl.text import human_bytes, human_ms
 ENTRIES_SINCE_SNAPSHOT_MAX: Final = 100_000
 """Twenty times the default of the engine. A restart applies them all again."""
 LOG_ENTRIES_MAX: Final = 1_000_000
+_WAIT: Final = Command("health", wait=True)
 _OF_CERTIFICATES: Final = frozenset({"certificate_expires", "certificate_expired", "tls_not_required"})
 _OF_INCARNATION: Final = frozenset({"node_reverted", "not_admitted", "not_added"})
 """Alarms of the leader and of the node itself when the node returned with an empty data
 directory.
 """
+_FOR_ERROR: Final[Mapping[str, Hint]] = {
+    "unauthorized": Advice(
+        "pass --token-file FILE, or --cert FILE --key FILE",
+        "if you did, copy the tokens file that has your line to the node",
+    ),
+    "forbidden": "use a token or certificate with a higher role: --token-file FILE, or --cert FILE --key FILE",
+    "not_an_endpoint": Advice("correct the endpoint", Command("context show")),
+}
 
 
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -51,12 +60,7 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             fix: Hint = "use a longer --timeout"
             yield Diagnosis(severity=Severity.WARN, node=node.node_id, evidence=f"{who}{node.error.detail}", fix=fix)
             continue
-        fix = {
-            "unauthorized": "pass --token-file FILE, or --cert FILE --key FILE; if you did, "
-            "copy the tokens file that has your line to the node",
-            "forbidden": "use a token or certificate with a higher role: --token-file FILE, or --cert FILE --key FILE",
-            "not_an_endpoint": "correct the endpoint: raftctl context show",
-        }.get(node.error.code, "")
+        fix = _FOR_ERROR.get(node.error.code, "")
         if not fix and node.error.hint not in map(Advice, ("", IS_IT_THERE, ENDPOINT_HINT)):
             fix = node.error.hint  # it answers, but not over TLS
         yield Diagnosis(
@@ -67,38 +71,38 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
         )
 
 
-def _to_reach(facts: DoctorInput, node: NodeReport) -> str:
+def _to_reach(facts: DoctorInput, node: NodeReport) -> Advice:
     """A node that moved is found once its new address is named. Without `-c`, `-e` would drop the
     context's certificates and token.
     """
-    start = "start its process (raftctl dev up)" if facts.is_local else "start its process"
-    fix = f"{start}, restart it if it hangs, or unblock {node.management}"
-    if not facts.is_local and facts.now.role(node.node_id) == "voter" and facts.now.quorum.reached:
-        fix += f"; if its machine is gone for good: raftctl replace-node {node.node_id} --with URL"
-    others = dict.fromkeys(f" -e {quote(other.management)}" for other in facts.now.nodes if other.status is not None)
-    scheme = "https" if node.management.startswith("https:") else "http"
-    context = f"-c {quote(facts.context)} " if facts.context is not None else ""
-    search = f"raftctl {context}-e {scheme}://ITS-ADDRESS{''.join(others)} doctor"
-    return f"{fix}; if it has another address now: {search}" if others else fix
+    others = dict.fromkeys(other.management for other in facts.now.nodes if other.status is not None)
+    new = Placeholder(f"{'https' if node.management.startswith('https:') else 'http'}://ITS-ADDRESS")
+    search = (
+        Advice("if it has another address now", Command("doctor").on_cluster({"c": facts.context, "e": [new, *others]}))
+        if others
+        else ""
+    )
+    if facts.now.answers_only_leader(node.node_id or 0):
+        return Advice(f"it runs and answers the leader, so unblock {node.management} for this machine", search)
+    start = f"start its process, restart it if it hangs, or unblock {node.management}"
+    if facts.is_local:
+        return Advice(start, "to start it", Command("dev up"), search)
+    if facts.now.role(node.node_id) == "voter" and facts.now.quorum.reached:
+        return Advice(start, "if its machine is gone for good", Command("replace-node", node.node_id, with_=URL), search)
+    return Advice(start, search)
 
 
 def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.fatal is not None:
             evidence = f"its engine failed: {status.fatal}"
-            fix = "remove the cause, then restart its process; raft-engine inspect DATA_DIR checks its files"
+            fix = Advice("remove the cause, then restart its process", "to check its files", EngineCommand("inspect", DIR))
             if status.directory_gone:
                 fix = for_missing_directory(facts.now, status.node_id)
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
         elif status.stopped:
-            url = quote(f"{_url(facts, status.node_id)}/v1/node/start-raft")
-            fix = f"raftctl runs list; if no run stopped it: curl -H content-type:application/json -d {{}} {url}"
+            fix = Advice("restart its process, unless a run stopped it", "to list the runs", Command("runs list"))
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence="its engine is stopped", fix=fix)
-
-
-def _url(facts: DoctorInput, node: int) -> str:
-    report = facts.now.report(node)
-    return report.management if report is not None else "URL"
 
 
 def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -110,7 +114,7 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
             fix: Hint = for_new_incarnation(facts.now, status.node_id)
             if (known := facts.now.moved_from(status.node_id)) is not None:  # no leader would find it
                 evidence += f", and it advertises {status.advertised.raft} instead of {known}"
-                fix = f"first {_move_back(facts, facts.now.membership.nodes[status.node_id], status)}"
+                fix = _move_back(facts, facts.now.membership.nodes[status.node_id], status).under("first")
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
         elif status.bootstrap_state != "started" and (facts.now.membership.configs or not facts.now.has_other_cluster):
             fix = to_add(status) if facts.now.membership.configs else to_begin(facts)
@@ -156,7 +160,7 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(severity=severity, node=node, evidence=evidence, fix=_move_back(facts, known, status))
         elif not moved and (stale := observed.stale_url(node)) is not None:
             evidence = f"the membership names it at {stale}; the node advertises {status.advertised.management}"
-            fix = f"raftctl member set-address {quote(f'{node}={known.raft},{status.advertised.management}')}"
+            fix = Command("member set-address", f"{node}={known.raft},{status.advertised.management}")
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
 
 
@@ -165,12 +169,14 @@ def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
     certificate = known_certificates(facts).get(node)
     if certificate is not None and (why.reason == "refused_certificate" or seconds(certificate.not_after) < time.time()):
         return renewing_of_node(facts, node, certificate)
-    return why.hint or f"see what it presents: raftctl cert show {quote(facts.now.membership.nodes[node].raft)}"
+    return advice_of_node(why.hint) or Advice(
+        "see what it presents", Command("cert show", facts.now.membership.nodes[node].raft)
+    )
 
 
-def _move_back(facts: DoctorInput, known: Address, status: NodeStatus) -> str:
+def _move_back(facts: DoctorInput, known: Address, status: NodeStatus) -> Advice:
     back = f"set [listen] raft in its node.toml back to {known.raft}, and restart its process"
-    return f"{back}; if it moved permanently: {to_move(facts.now, status)}"
+    return Advice(back, to_move(facts.now, status).under("if it moved permanently"))
 
 
 def _is_new_incarnation(facts: DoctorInput, node: int | None) -> bool:
@@ -182,10 +188,10 @@ def _recovering(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.recovering is not None:
             evidence = f"is recovering up to {status.recovering.until} ({status.recovering.reason})"
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix="raftctl health --wait")
+            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=_WAIT)
         elif facts.now.absence(status.node_id) is Absence.NOT_ADMITTED and not facts.now.is_new_incarnation(status):
             evidence = "its new incarnation is catching up, and does not vote yet"
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix="raftctl health --wait")
+            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=_WAIT)
 
 
 def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -195,12 +201,8 @@ def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
             continue
         if target.state == "snapshot":
             done = f"{human_bytes(target.snapshot_sent_bytes)} of {human_bytes(target.snapshot_size_bytes)}"
-            yield Diagnosis(
-                severity=Severity.INFO,
-                node=node,
-                evidence=f"is receiving a snapshot, {done}",
-                fix=f"raftctl watch --node {node}",
-            )
+            evidence = f"is receiving a snapshot, {done}"
+            yield Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=Command("watch", node=node))
         elif target.state == "reverted" and not _is_new_incarnation(facts, node):
             evidence = "lost entries that it had acknowledged"
             yield Diagnosis(severity=Severity.BAD, node=node, evidence=evidence, fix=for_older_copy(facts.now, node))
@@ -230,7 +232,7 @@ def _applying(facts: DoctorInput) -> Iterator[Diagnosis]:
         behind = index_of(status.committed) - index_of(status.applied)
         if behind > LAG_MAX and not status.stopped:
             evidence = f"has not applied {behind} committed entries"
-            fix = "if the number does not fall, its state machine or disk is too slow: raftctl top"
+            fix = Advice("if the number does not fall, its state machine or disk is too slow", Command("top"))
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
 
 
@@ -239,12 +241,12 @@ def _snapshots(facts: DoctorInput) -> Iterator[Diagnosis]:
         since = index_of(status.last_log) - index_of(status.snapshot)
         if since > ENTRIES_SINCE_SNAPSHOT_MAX and not status.building_snapshot:
             evidence = f"has {since} entries since its last snapshot; a restart applies them all again"
-            fix = f"raftctl snapshot --node {status.node_id}"
+            fix = Command("snapshot", node=status.node_id)
             yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
         end, purged = index_of(status.snapshot), index_of(status.purged)
         if end - purged > LOG_ENTRIES_MAX:
             evidence = f"keeps {end - purged} log entries that a snapshot covers"
-            fix = f"raftctl purge-log --upto {end} --node {status.node_id}"
+            fix = Command("purge-log", upto=end, node=status.node_id)
             yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
 
 
@@ -258,7 +260,7 @@ def _armed(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
 
 
-def _whose_permission(facts: DoctorInput, node: int) -> str:
+def _whose_permission(facts: DoctorInput, node: int) -> Hint:
     """Return how to end the permission: an unfinished run, a rejoin on another machine, or an
     operator granted it.
     """
@@ -268,9 +270,10 @@ def _whose_permission(facts: DoctorInput, node: int) -> str:
     status = facts.now.status(node)
     if _is_new_incarnation(facts, node):
         return "none: the leader uses it when it next connects to the node's new data directory"
+    revoke = Command("allow-next-revert", to=node, no_allow=True)
     if status is not None and status.recovering is not None:
-        return f"the node is being rebuilt and needs it; afterwards: raftctl allow-next-revert --to {node} --no-allow"
-    return f"raftctl allow-next-revert --to {node} --no-allow, unless a rejoin is running on another machine"
+        return Advice("the node is being rebuilt and needs it", "afterwards", revoke)
+    return Advice("unless a rejoin is running on another machine", revoke)
 
 
 def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -280,11 +283,10 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
         off = [f"enable_{name}" for name in names if not getattr(config, f"enable_{name}")]
         if off == ["enable_elect"] and any(other != status.node_id for other in _campaigning(facts)):
             evidence = "is drained: it does not campaign until it is started again"
-            fix = f"none during maintenance; afterwards: raftctl drain {status.node_id} --undo"
+            fix = Advice("none during maintenance", "afterwards", Command("drain", status.node_id, undo=True))
             yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
         elif off:
-            settings = " ".join(f"{name}=on" for name in off)
-            fix = f"raftctl runtime-config set {settings} --node {status.node_id}"
+            fix = Advice(Command("runtime-config set", *(f"{name}=on" for name in off), node=status.node_id))
             evidence = f"switched off: {', '.join(off)}"
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)
 
@@ -314,18 +316,16 @@ def _retired(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, found in facts.retired.items():
         if sizes := [one.size_bytes for one in found.items if one.kept is None]:
             evidence = f"keeps {human_bytes(sum(sizes))} of old data that the cluster does not need"
-            yield Diagnosis(
-                severity=Severity.INFO, node=node, evidence=evidence, fix=f"raftctl retired remove --node {node}"
-            )
+            yield Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=Command("retired remove", node=node))
 
 
-def _free_space_hint(status: NodeStatus) -> str:
+def _free_space_hint(status: NodeStatus) -> Hint:
     """Return how to free space. A purge is suggested only if it would delete something."""
     end = index_of(status.snapshot)
     if status.stopped or status.fatal is not None:
         return "free disk space, then restart its process"
     if end > index_of(status.purged):
-        return f"free disk space; raftctl purge-log --upto {end} --node {status.node_id} deletes old log entries"
+        return Advice("free disk space", "to delete old log entries", Command("purge-log", upto=end, node=status.node_id))
     return "free disk space; there are no old log entries to delete"
 
 
@@ -345,7 +345,7 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
                 continue
             evidence = f"{alarm.code}: {alarm.detail}"
             severity = Severity.INFO if alarm.code in ACCEPTED_ALARMS else Severity.BAD
-            yield Diagnosis(severity=severity, node=alarm.node or status.node_id, evidence=evidence, fix=alarm.hint)
+            yield Diagnosis(severity=severity, node=alarm.node or status.node_id, evidence=evidence, fix=alarm.advice)
 
 
 RULES: Final[Mapping[str, Rule]] = {

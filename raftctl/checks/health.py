@@ -104,8 +104,12 @@ def _quorum(observed: Observation) -> Check:
         return _check(
             "quorum", False, f"{measured}; the leader had contact with it {human_ms(silent_ms)} ago", Condition.NO_QUORUM
         )
+    if not quorum.reached and quorum.takes_writes:
+        return _check("quorum", False, f"{measured}; the leader hears from {quorum.heard} more")
     if not quorum.reached and not quorum.is_lost:
         return _check("quorum", False, f"{measured}; {quorum.unknown} not polled in time")
+    if doubt := observed.doubt_of_lost_quorum:
+        return Check("quorum", Condition.NO_QUORUM, f"{measured}; {doubt}", is_unknown=True)
     return _check("quorum", quorum.reached, measured, Condition.NO_QUORUM)
 
 
@@ -113,7 +117,9 @@ def _members(observed: Observation) -> Check:
     absences = observed.absences
     quorum = observed.quorum
     may_fail = f"{quorum.tolerance} more may fail" if quorum.tolerance else "no more may fail"
-    if not quorum.reached:
+    if not quorum.reached and quorum.takes_writes:
+        may_fail = "writes work"
+    elif not quorum.reached:
         may_fail = "too few for writes" if quorum.is_lost else "not enough polled to know whether writes are possible"
     if observed.doubt_of_lost_quorum:
         may_fail = "too few answer to know whether writes are possible"
@@ -128,6 +134,8 @@ def _members(observed: Observation) -> Check:
 
 
 def _why(observed: Observation, node_id: int, why: Absence) -> str:
+    if observed.answers_only_leader(node_id) and not observed.is_misplaced(node_id):
+        return "answers only the leader"
     report = observed.report(node_id)
     return report.silence if report is not None and report.is_misplaced else why
 
@@ -135,7 +143,7 @@ def _why(observed: Observation, node_id: int, why: Absence) -> str:
 def _absence(node: NodeReport) -> str:
     if node.is_misplaced:
         return node.silence
-    return Absence.UNKNOWN if node.is_unknown else Absence.DOWN
+    return Absence.UNKNOWN if node.is_unknown else Absence.SILENT
 
 
 def _replication(observed: Observation) -> Check:
@@ -147,7 +155,7 @@ def _replication(observed: Observation) -> Check:
     ill: list[str] = []
     lags: list[int] = []
     for node_id, target in (leader.replication or {}).items():
-        if target.state == "unreachable" or observed.status(node_id) is None:
+        if target.state == "unreachable" or (observed.status(node_id) is None and not observed.answers_only_leader(node_id)):
             ill.append(f"node {node_id} unreachable")
         elif target.state != "replicate":
             ill.append(f"node {node_id} {target.condition}")

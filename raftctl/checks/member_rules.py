@@ -5,10 +5,11 @@ other run.
 from __future__ import annotations
 
 from raft_engine.common.limits import LAG_MAX
-from raftctl.advice import Hint
+from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
 from raftctl.checks.recovery_advice import to_restore_quorum
+from raftctl.cluster.majority import majority
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.wording import voter_sets
@@ -16,14 +17,15 @@ from raftctl.text import by_count, human_bytes, human_ms, listed
 
 
 def one_leader(observed: Observation) -> Finding:
-    """Nodes that are stopped, failed or blank have no say."""
+    """Nodes that are stopped, failed, blank or excluded from the quorum have no say."""
     voters = observed.membership.voters
     asked = [status for status in observed.statuses if status.node_id in voters and observed.runs(status.node_id)]
+    asked = [status for status in asked if not status.takes_no_part]
     words = sorted({(status.leader or 0, status.term) for status in asked})
     agree = observed.leader is not None and words == [(observed.leader.node_id, observed.leader.term)]
     measured = listed(f"{f'node {leader}' if leader else 'no node'} leads term {term}" for leader, term in words)
     who = "1 voter reports" if len(asked) == 1 else f"{len(asked)} voters report"
-    hint = "if this persists, raftctl doctor shows the fix"
+    hint = Advice("if this persists", Command("doctor")) if observed.quorum.reached else ""
     return finding("one-leader", agree, f"{who}: {measured}", "all report the same leader and term", hint=hint)
 
 
@@ -71,7 +73,7 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str
         quorum_ms = observed.leader.last_quorum_acked_ms_ago
         return f"leads (quorum contact {human_ms(quorum_ms)} ago)", quorum_ms is None or quorum_ms <= contact_ms
     if status is None or node_id in observed.down:
-        return "is down", False
+        return str(observed.absence(node_id)), False
     replication = observed.replication(node_id)
     if replication is None:
         return "has no leader that reports on it", False
@@ -109,7 +111,9 @@ def snapshot_or_log(observed: Observation, target: int) -> Finding:
         return finding("snapshot-or-log", False, "no node leads", required)
     if leader.is_damaged and leader.node_id != target:
         measured = f"node {leader.node_id} leads, and its data are damaged"
-        return finding("snapshot-or-log", False, measured, required, hint="let another node lead: raftctl transfer-leader")
+        return finding(
+            "snapshot-or-log", False, measured, required, hint=Advice("let another node lead", Command("transfer-leader"))
+        )
     purged = index_of(leader.purged)
     end = index_of(leader.snapshot)
     last = index_of(leader.last_log)
@@ -141,11 +145,11 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None) 
         found.append(
             f"node {target} already has permission to rejoin with less data (for {human_ms(replication.revert_armed_ms_left)} more)"
         )
-        hint = hint or f"another rejoin may be running; if not: raftctl allow-next-revert --to {target} --no-allow"
+        hint = hint or Advice("unless another rejoin is running", Command("allow-next-revert", to=target, no_allow=True))
     status = observed.status(target)
     if status is not None and status.recovering is not None:
         found.append(f"node {target} is recovering up to {status.recovering.until}")
-        hint = hint or "it may recover by itself: raftctl health --wait; to start over: --override no-lock"
+        hint = hint or Advice("it may recover by itself", Command("health", wait=True), "to start over: --override no-lock")
     threshold = "no other runbook is running on this cluster"
     return finding("no-lock", not found, ", ".join(found) or "free", threshold, hint=hint, overridable=True)
 
@@ -153,10 +157,10 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None) 
 def quorum_without_target(observed: Observation, target: int) -> Finding:
     """The old incarnation never answers again, so the other voters decide the change."""
     count = len(observed.membership.voters)
-    quorum = count // 2 + 1
+    quorum = majority(count)
     up = observed.up_without(target)
     measured = voters_up_without(observed, target)
-    hint = to_restore_quorum(observed, without=target)
+    hint: Hint = to_restore_quorum(observed, without=target)
     if count <= 2:
         hint = f"with so few voters the others have no quorum: restore the data directory of node {target} as it was when the node stopped"
     return finding("quorum-without-target", len(up) >= quorum, measured, f"at least {quorum}", hint=hint)
@@ -164,7 +168,7 @@ def quorum_without_target(observed: Observation, target: int) -> Finding:
 
 def tolerance_left(observed: Observation, target: int) -> int:
     """Return how many more voters may fail while the target is away; negative: writes stop."""
-    return len(observed.up_without(target)) - (len(observed.membership.voters) // 2 + 1)
+    return len(observed.up_without(target)) - majority(len(observed.membership.voters))
 
 
 def other_voters(observed: Observation, target: int) -> list[int]:

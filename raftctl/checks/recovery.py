@@ -11,15 +11,20 @@ Source: Raft paper 5.4.1 and figure 8; docs/disaster.md.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 import msgspec
 
 from raft_engine.common.start_position import has_predecessor
+from raftctl.advice import DIR, FILE, Advice, Command, EngineCommand, Placeholder
 from raftctl.checks.findings import Finding, finding, unknown
+from raftctl.cluster.majority import majority
 from raftctl.cluster.models import BEFORE_LOG, Address, LogId
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.errors import usage
 from raftctl.text import by_count, listed, node_list, printable
+
+TO_REPORT: Final = Advice("on its machine, with the node stopped", EngineCommand("inspect", DIR, o="json").into("n1.json"))
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True):
@@ -215,8 +220,7 @@ def read_report(data: bytes, name: str) -> Report:
     try:
         return msgspec.json.decode(data, type=Report)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        hint = "make it on that machine, with the node stopped: raft-engine inspect DIR -o json > n1.json"
-        raise usage(f"{name} is not a report of raft-engine inspect, or its identity is lost: {error}", hint) from error
+        raise usage(f"{name} is not a report of a node, or its identity is lost: {error}", TO_REPORT) from error
 
 
 def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
@@ -253,9 +257,7 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
 
 def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
     if not reports:
-        raise usage(
-            "no report is given", "name the report of each surviving node: raft-engine inspect DIR -o json > n1.json"
-        )
+        raise usage("no report is given", Advice("name the report of each surviving node", TO_REPORT))
     seen: dict[int, Report] = {}
     for report in reports:
         node = report.node_id
@@ -290,7 +292,7 @@ def _holds_one_of_each_quorum(config: Mapping[int, str], present: Mapping[int, s
     """Whether every quorum of these voters had one of the survivors: then what was acknowledged is
     in one of their logs.
     """
-    quorum = len(config) // 2 + 1
+    quorum = majority(len(config))
     return _left(config, present) >= len(config) - quorum + 1
 
 
@@ -326,10 +328,10 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
     """
     configuration, sound = choice.configuration, choice.sound
     left = [
-        f"{_left(config, sound)} of {len(config)} voters {by_count(_left(config, sound), 'is', 'are')} left, {len(config) // 2 + 1} needed"
+        f"{_left(config, sound)} of {len(config)} voters {by_count(_left(config, sound), 'is', 'are')} left, {majority(len(config))} needed"
         for config in configuration.configs
     ]
-    has_quorum = bool(left) and all(_left(config, sound) > len(config) // 2 for config in configuration.configs)
+    has_quorum = bool(left) and all(_left(config, sound) >= majority(len(config)) for config in configuration.configs)
     missing = [node for node in sorted(configuration.members) if choice.survivor(node) is None and node not in choice.lost]
     alive = {
         status.node_id
@@ -369,7 +371,7 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
 
 def _state_rules(choice: Choice) -> list[Finding]:
     """Return the rules that damaged data breaks."""
-    chosen, restore = choice.chosen, "raftctl backup restore FILE"
+    chosen, restore = choice.chosen, Command("backup restore", FILE)
     if not chosen.has_state:
         measured = "the snapshot or the database of each survivor is damaged, and their logs are purged"
         return [finding("has-state", False, measured, "a survivor with readable data", hint=restore)]
@@ -418,10 +420,8 @@ def _not_recovered(choice: Choice, signs: SignsOfLife) -> Finding:
             and status.membership.configs
             and (is_in_its_place or choice.cluster_id in status.continues)
         ):
-            hint = (
-                "go on with that one: raftctl recover finish, with its plan; a second recovery makes two clusters "
-                f"that both take writes. If that is meant: --override {rule}"
-            )
+            danger = f"a second recovery makes two clusters that both take writes; if that is meant: --override {rule}"
+            hint = Advice("go on with that one, and its plan", Command("recover finish", Placeholder("PLAN")), danger)
             measured = printable(f"{url} is node {status.node_id} of the newer cluster {status.cluster_id[:8]}")
             return finding(rule, False, measured, required, hint=hint, overridable=True)
     return finding(rule, True, "none was found", required, overridable=True)

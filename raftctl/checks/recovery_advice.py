@@ -9,29 +9,32 @@ Source: docs/rejoin.md.
 
 from __future__ import annotations
 
-from shlex import quote
 from typing import Final
 
-from raftctl.advice import Hint
+from raftctl.advice import FILE, URL, Advice, Command, EngineCommand, Hint, N, see
 from raftctl.checks.diagnosis import DoctorInput
+from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.text import node_list
 
-_NO_QUORUM: Final = "re-adding it empty needs a quorum of the other voters, which is not up; if a majority is destroyed: raftctl recover plan"
+_RECOVER: Final = Advice("if a majority is destroyed", Command("recover plan"))
+_NO_QUORUM: Final = Advice("re-adding it empty needs a quorum of the other voters, which is not up", _RECOVER)
+_CHECK_ENDPOINTS: Final = "check that this machine reaches the nodes' endpoints"
 
-FOR_SILENT_LEADER: Final = (
-    "if it has just failed, they elect another one by themselves; if this lasts, it leads, and only its endpoint is "
-    "out of reach from here"
+FOR_SILENT_LEADER: Final = Advice(
+    "if the leader has just failed, the other voters elect a new one by themselves",
+    "if this lasts, it still leads, and only its endpoint is out of reach from here",
 )
-TO_RESTORE_ETCD: Final = "raftctl backup restore --from-survivor, which runs etcdutl and shows its plan first"
-IF_ALL_CORRUPT: Final = "if no majority has sound data: raftctl backup restore FILE"
+TO_RESTORE_ETCD: Final = Command("backup restore", from_survivor=True)
+IF_ALL_CORRUPT: Final = Advice("if no majority has intact data", Command("backup restore", FILE))
 RESTORE_ALL: Final = 'restore a backup (docs/disaster.md, "Everything is gone")'
-FROM_A_DATABASE: Final = (
-    "start the members with their old data; if a majority is destroyed: raftctl backup restore FILE, with a snapshot "
-    "or with a copy of a survivor's member/snap/db"
+FROM_A_DATABASE: Final = Advice(
+    "start the members with their old data",
+    "if a majority is destroyed, take a snapshot or a copy of a survivor's member/snap/db",
+    Command("backup restore", FILE),
 )
-"""For etcd when nothing answers: a member that was started without a quorum does not."""
+"""Advice for when no etcd member answers. A member that starts without a quorum serves no requests."""
 
 
 def is_older_copy(observed: Observation, status: NodeStatus) -> bool:
@@ -53,112 +56,120 @@ def is_retired(observed: Observation, node: NodeReport) -> bool:
     return is_silent and observed.knows_members and all(observed.status(member) for member in observed.membership.nodes)
 
 
-def to_add(status: NodeStatus) -> str:
+def to_add(status: NodeStatus) -> Command:
     """Return the command that adds a node to the cluster."""
-    return f"raftctl member add {_member(status)}"
+    return Command("member add", _member(status))
 
 
-def to_move(observed: Observation, status: NodeStatus) -> str:
+def to_move(observed: Observation, status: NodeStatus) -> Advice:
     """Return how the others learn the new address of a member that moved for good.
 
     Without a leader no member can be changed. If the voters that did not move are no quorum, there
     will be none, and every node must be given the addresses while it is stopped.
     """
     if observed.leader is not None or _has_quorum_in_place(observed):
-        return f"raftctl member set-address {_member(status)}"
+        return Advice(Command("member set-address", _member(status)))
     moved = [other for other in observed.statuses if observed.moved_from(other.node_id) is not None]
-    words = " ".join(map(_member, moved))
-    return f"stop every node, run on each: raft-engine set-address --config node.toml {words}; then start them"
+    command = EngineCommand("set-address", *map(_member, moved), config="node.toml")
+    return Advice("stop every node, run on each", command, "then start them")
 
 
-def to_tell(node: int, moved: NodeStatus) -> str:
+def to_tell(node: int, moved: NodeStatus) -> Advice:
     """Return how a node learns of a move that it has missed."""
-    return f"stop node {node}, run there: raft-engine set-address --config node.toml {_member(moved)}; then start it"
+    return Advice(
+        f"stop node {node}, run there", EngineCommand("set-address", _member(moved), config="node.toml"), "then start it"
+    )
 
 
 def _has_quorum_in_place(observed: Observation) -> bool:
     """Return whether enough voters are up at the addresses that their peers use."""
     there = [node for node in observed.membership.voters if observed.is_up(node) and observed.moved_from(node) is None]
-    return len(there) > len(observed.membership.voters) // 2
+    return len(there) >= majority(len(observed.membership.voters))
 
 
 def _member(status: NodeStatus) -> str:
-    """Return `ID=RAFT,URL`, quoted for a shell."""
-    return quote(f"{status.node_id}={status.advertised.raft or 'RAFT'},{status.advertised.management or 'URL'}")
+    """Return `ID=RAFT,URL`."""
+    return f"{status.node_id}={status.advertised.raft or 'RAFT'},{status.advertised.management or 'URL'}"
 
 
 def has_quorum_without(observed: Observation, node: int) -> bool:
-    return len(observed.up_without(node)) > len(observed.membership.voters) // 2
+    return len(observed.up_without(node)) >= majority(len(observed.membership.voters))
 
 
-def to_readmit(membership: Membership, node: int) -> str:
+def to_readmit(membership: Membership, node: int) -> Command:
     """Return the command that lets a node rejoin with an empty data directory. A learner has no
     vote to lose.
     """
     if node in membership.learners and node not in membership.voters:
-        return f"raftctl allow-next-revert --to {node}"
-    return f"raftctl rejoin-node {node} --blank"
+        return Command("allow-next-revert", to=node)
+    return Command("rejoin-node", node, blank=True)
 
 
-def for_missing_directory(observed: Observation, node: int) -> str:
-    """For a running node whose data directory was moved or removed."""
+def _or_readmit(observed: Observation, node: int, back: str, emptied: str) -> Advice:
+    """Return `back`, and then how the node rejoins empty, or why it cannot."""
+    if not has_quorum_without(observed, node):
+        return Advice(back, _NO_QUORUM)
+    return Advice(back, emptied, "then", to_readmit(observed.membership, node))
+
+
+def for_missing_directory(observed: Observation, node: int) -> Advice:
+    """Return advice for a running node whose data directory was moved or removed."""
     back = f"restore the data directory of node {node} and restart its process"
+    return _or_readmit(observed, node, back, "if it is lost, restart the process with an empty directory")
+
+
+def for_older_copy(observed: Observation, node: int) -> Advice:
+    """Return advice for a node that lost acknowledged entries."""
     if not has_quorum_without(observed, node):
-        return f"{back}; {_NO_QUORUM}"
-    return f"{back}; if it is lost, restart the process with an empty directory, then run {to_readmit(observed.membership, node)}"
+        return Advice(f"stop node {node} and restore the data directory that it used last", _NO_QUORUM)
+    emptied = f"stop node {node}, move its data directory away, start it with an empty one"
+    return Advice(emptied, "then", to_readmit(observed.membership, node))
 
 
-def for_older_copy(observed: Observation, node: int) -> str:
-    """For a node that lost acknowledged entries."""
-    if not has_quorum_without(observed, node):
-        return f"stop node {node} and restore the data directory that it used last; {_NO_QUORUM}"
-    return f"stop node {node}, move its data directory away, start it with an empty one, then run {to_readmit(observed.membership, node)}"
-
-
-def for_new_incarnation(observed: Observation, node: int) -> str:
-    """For a node that runs with an empty data directory."""
+def for_new_incarnation(observed: Observation, node: int) -> Advice:
+    """Return advice for a node that runs with an empty data directory."""
     if has_quorum_without(observed, node):
-        return to_readmit(observed.membership, node)
-    return (
-        f"restore the data directory of node {node} as it was when the node stopped, and restart its process; {_NO_QUORUM}"
-    )
+        return Advice(to_readmit(observed.membership, node))
+    back = f"restore the data directory of node {node} as it was when the node stopped, and restart its process"
+    return Advice(back, _NO_QUORUM)
 
 
-def for_silent_node(observed: Observation, node: int) -> str:
-    """For a node that does not answer: perhaps it is only stopped."""
+def for_silent_node(observed: Observation, node: int) -> Advice:
+    """Return advice for a node that does not answer. Perhaps it is only stopped, or only its endpoint is blocked."""
+    if observed.answers_only_leader(node):
+        return Advice(f"node {node} runs and answers the leader, so {_CHECK_ENDPOINTS}")
     start = "start or restart its process with its old data directory"
-    if not has_quorum_without(observed, node):
-        return f"{start}; {_NO_QUORUM}"
-    return f"{start}; only if that is lost, start it with an empty one, then run {to_readmit(observed.membership, node)}"
+    return _or_readmit(observed, node, start, "only if that is lost, start it with an empty one")
 
 
-def no_leader(observed: Observation) -> tuple[str, str]:
-    """Return that no node leads, and what to do. An election is suggested only if a quorum is
-    up.
-    """
+def no_leader(observed: Observation) -> tuple[str, Hint]:
+    """Return what is known about the missing leader, and what to do. An election is suggested only if a quorum is up."""
     quorum = observed.quorum
     if not quorum.voters and observed.has_other_cluster:
-        return "no node of the expected cluster leads, and a node of another one answers", "see: raftctl doctor"
+        return "no node of the expected cluster leads, and a node of another one answers", see("doctor")
     if not quorum.voters:
-        return "no node leads", "see: raftctl doctor"
+        return "no node leads", see("doctor")
     if quorum.unknown:
         return "no polled node leads, and not all were polled in time", "use a longer --timeout"
     if not quorum.reached:
-        text = f"no node leads: {quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
-        return text, f"no election can succeed without a quorum: {to_restore_quorum(observed)}; see: raftctl doctor"
+        up = f"{quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
+        if doubt := observed.doubt_of_lost_quorum:
+            return f"{up}; {doubt}", Advice(to_restore_quorum(observed), see("doctor"))
+        restore = to_restore_quorum(observed).under("no election can succeed without a quorum")
+        return f"no node leads: {up}", Advice(restore, see("doctor"))
     if doubt := observed.doubt_of_lost_leader:
-        return f"no node that answers leads; {doubt}", f"{FOR_SILENT_LEADER}; see: raftctl doctor"
+        return f"no node that answers leads; {doubt}", Advice(FOR_SILENT_LEADER, see("doctor"))
     if observed.is_etcd:
         return "no node leads", "members of etcd elect a leader by themselves; if none does, check their logs and links"
     moved = [status for status in observed.statuses if observed.moved_from(status.node_id) is not None]
     if moved and not _has_quorum_in_place(observed):
         numbers = node_list([status.node_id for status in moved])
         return f"no node leads, as peers use old addresses of {numbers}", to_move(observed, moved[0])
-    return "no node leads", "see: raftctl status; raftctl elect --node N starts an election"
+    return "no node leads", Advice(see("status"), "to start an election", Command("elect", node=N))
 
 
-def to_restore_quorum(observed: Observation, *, without: int | None = None) -> str:
-    """Return how to bring back the missing voters.
+def to_restore_quorum(observed: Observation, *, without: int | None = None) -> Advice:
+    """Return how to bring back the missing voters. A recovery is named only if no witness suggests that writes work.
 
     Args:
         without: this voter is not expected back.
@@ -169,11 +180,15 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> s
         if node != without and observed.absence(node) not in {None, Absence.UNKNOWN}
     ]
     silent = [node for node in down if observed.status(node) is None]
+    had = "its old data directory" if len(silent) == 1 else "their old data directories"
+    if observed.doubt_of_lost_quorum or (silent and all(map(observed.answers_only_leader, silent))):
+        return Advice(_CHECK_ENDPOINTS, f"if they are down: start {node_list(silent)} with {had}" if silent else "")
     if observed.is_etcd:
-        return f"start {node_list(silent)} with the old data directory; if a majority is destroyed: {TO_RESTORE_ETCD}"
+        return Advice(
+            f"start {node_list(silent)} with the old data directory", "if a majority is destroyed", TO_RESTORE_ETCD
+        )
     lost = [node for node in down if _is_lost(observed, node)]
     ill = [node for node in down if node not in silent and node not in lost]
-    had = "its old data directory" if len(silent) == 1 else "their old data directories"
     answering = [status for status in observed.statuses if status.node_id in ill]
     parts = [_to_count_again(observed, status) for status in answering if status.stopped]  # the quickest way
     if silent:
@@ -184,12 +199,10 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> s
             f"restore the data directory of node {' or '.join(map(str, lost))} as it was when the node stopped, and restart its "
             "process; once there is a quorum, the others can rejoin with an empty one"
         )
-    if silent or lost:
-        parts.append("if a majority is destroyed: raftctl recover plan")
-    return "; ".join(parts)
+    return Advice(*parts, _RECOVER if (silent or lost) and not observed.quorum.heard else "")
 
 
-def _to_count_again(observed: Observation, status: NodeStatus) -> str:
+def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
     """For a voter that answers and has its data directory. `doctor` may have no finding of its own
     about it, as that of a run takes their place.
     """
@@ -201,7 +214,7 @@ def _to_count_again(observed: Observation, status: NodeStatus) -> str:
         return f"restart the process of node {node} to start its stopped engine{', unless a run is still at work' if runs else ''}"
     if why is Absence.UNREACHED:
         return f"check the link from the leader to node {node}"
-    return f"node {node} {why}, see raftctl status"
+    return Advice(f"node {node} {why}, see", Command("status"))
 
 
 def _is_lost(observed: Observation, node: int) -> bool:
@@ -216,7 +229,9 @@ def to_begin(facts: DoctorInput) -> Hint:
     if facts.living_cluster is not None:
         return facts.living_cluster.hint
     if facts.known_cluster:
-        return f"if the data of cluster {facts.known_cluster[:8]} are lost, {RESTORE_ALL}; to begin empty: raftctl init"
+        lost = f"if the data of cluster {facts.known_cluster[:8]} are lost, {RESTORE_ALL}"
+        return Advice(lost, "to begin empty", Command("init"))
     if len(facts.now.nodes) == 1:  # an empty node does not know that it was a member
-        return "if it is a member that lost its disk, ask another member: raftctl doctor -e URL; otherwise: raftctl init"
-    return "raftctl init"
+        ask = Advice("if it is a member that lost its disk, ask another member", Command("doctor", e=URL))
+        return Advice(ask, "otherwise", Command("init"))
+    return Command("init")

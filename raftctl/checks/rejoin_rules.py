@@ -204,7 +204,7 @@ def _blank_target(observed: Observation, target: int, *, starts: bool) -> Findin
     return finding("blank-target", is_voter and same_cluster and is_blank, measured, threshold, hint=hint)
 
 
-def _advice_for_known_incarnation(observed: Observation, status: NodeStatus) -> str:
+def _advice_for_known_incarnation(observed: Observation, status: NodeStatus) -> Advice:
     """Return what to do about a node that still has its incarnation, and so needs no
     re-admission.
     """
@@ -212,7 +212,7 @@ def _advice_for_known_incarnation(observed: Observation, status: NodeStatus) -> 
         return for_missing_directory(observed, status.node_id)
     if is_older_copy(observed, status):
         return for_older_copy(observed, status.node_id)
-    return f"it still has its data and its vote; use raftctl rejoin-node {status.node_id}"
+    return Advice("it still has its data and its vote, so use", Command("rejoin-node", status.node_id))
 
 
 def _blank_space(observed: Observation, target: int, *, starts: bool) -> Finding:

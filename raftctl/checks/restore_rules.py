@@ -6,28 +6,30 @@ Source: docs/disaster.md.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Final
 
+from raftctl.advice import Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.recovery import not_identified
 from raftctl.checks.recovery_advice import to_readmit
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.text import for_shell, human_bytes, listed, node_list, printable
+from raftctl.text import human_bytes, listed, node_list, printable
 
 _NO_MEMBER: Final = ("no-living-cluster", "no running cluster has a member at these addresses")
 
 
 def member_rules(
-    members: Mapping[int, Address], statuses: Mapping[int, NodeStatus], cluster_id: str, file: str
+    members: Mapping[int, Address], statuses: Mapping[int, NodeStatus], cluster_id: str, file: Path
 ) -> list[Finding]:
     """Return the rules about the named nodes.
 
     Args:
         statuses: What answers at the address of each.
         cluster_id: Of the cluster that begins with the backup. Its nodes may have data.
-        file: The backup, quoted for a shell.
+        file: The backup.
     """
     wrong = [
         f"{members[node].management} is node {status.node_id}, not node {node}"
@@ -37,12 +39,11 @@ def member_rules(
     full = sorted(node for node, status in statuses.items() if status.cluster_id not in {"", cluster_id})
     names = sorted({printable(status.cluster) for status in statuses.values()})
     if any(status.cluster_id == cluster_id for status in statuses.values()):
-        emptying = f"stop it, then on its machine: raft-engine new-cluster --config node.toml --join {cluster_id}"
+        emptying = Advice("stop it, then on its machine", EngineCommand("new-cluster", config="node.toml", join=cluster_id))
     else:
-        emptying = (
-            f"to restore keys into a running cluster: raftctl backup restore-keys {file} --all --dry-run; to begin a new "
-            f"one, stop all nodes, then on the first machine: raft-engine new-cluster --config node.toml --from {file}"
-        )
+        keys = Advice("to restore keys into a running cluster", Command("backup restore-keys", file, all=True, dry_run=True))
+        anew = EngineCommand("new-cluster", config="node.toml", from_=file)
+        emptying = Advice(keys, "to begin a new one, stop all nodes, then on the first machine", anew)
     return [
         finding(
             "right-nodes",
@@ -69,7 +70,10 @@ def member_rules(
 
 
 def room_for_backup(statuses: Mapping[int, NodeStatus], first: int, size_bytes: int) -> Finding:
-    """Return the rule that no empty node reports too little space. `first` holds the file beside its data."""
+    """Return the rule that no empty node reports too little space.
+
+    The first node needs space for the backup file as well as for the restored data.
+    """
     short = [
         f"node {node} has {human_bytes(status.free_bytes)} free"
         for node, status in sorted(statuses.items())
@@ -100,10 +104,12 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
         for node, address in sorted(status.membership.nodes.items()):
             if not any(shares_address(address, member) for member in members.values()):
                 continue
-            there = (f"-c {for_shell(context)} " if context else "") + f"-e {for_shell(url)}"
-            hint = f"that cluster has the newest data; give the node its data: {to_readmit(status.membership, node)} {there}"
+            readmit = to_readmit(status.membership, node).with_options(c=context, e=url)
+            hint = Advice("that cluster has the newest data", "give the node its data", readmit)
             if status.leader is None:
-                hint = "it has the newest data: start the other nodes, or if they are destroyed: raftctl recover plan"
+                hint = Advice(
+                    "it has the newest data: start the other nodes", "if they are destroyed", Command("recover plan")
+                )
             measured = (
                 f"node {status.node_id} of cluster {status.cluster_id[:8]} runs, and has node {node} at {address.raft}"
             )

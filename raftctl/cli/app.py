@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final, cast
 import typer
 import typer.main
 
+from raftctl.advice import see
 from raftctl.cli.help import Command, Group, command_help, topic_page
 from raftctl.cli.reference import reference
 from raftctl.command_table import COMMANDS, panel_of, subcommands
@@ -144,5 +145,5 @@ def _help(
     elif not words or (" ".join(words) in COMMANDS and " ".join(words).split() == words):
         page = command_help(words, context)
     else:
-        raise usage(f"there is no command {' '.join(words)}", "see: raftctl --help")
+        raise usage(f"there is no command {' '.join(words)}", see("", help=True))
     typer.echo(page.rstrip())

@@ -12,6 +12,7 @@ from typing import Final, NoReturn
 import typer
 
 from raftctl import signals
+from raftctl.advice import see
 from raftctl.cli import completion
 from raftctl.cli.app import root
 from raftctl.cli.help import is_for_etcd
@@ -112,10 +113,11 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
         refusal = CtlError("not_supported", f"{typed} does not work on etcd", hint=instead_on_etcd(typed))
         current.session.output.error(refusal)
         return refusal.exit_code
-    hint = f"see: {context.command_path if context is not None else f'raftctl {typed}'.strip()} --help"
+    path = typed if context is None else context.command_path.partition(" ")[2]
+    hint = see(path, help=True)
     if context is not None and (wanted := _NO_SUCH.search(message)) is not None:
-        meant = EQUIVALENTS.get(f"{context.command_path} {wanted[1]}".removeprefix("raftctl "))
+        meant = EQUIVALENTS.get(f"{path} {wanted[1]}".lstrip())
         if meant is not None:  # Typer's guess goes by spelling, and may name the opposite
-            message, hint = _GUESS.sub("", message), f"see: {meant}"
+            message, hint = _GUESS.sub("", message), meant
     current.session.output.error(CtlError("usage", " ".join(message.split()), hint=hint))
     return ExitCode.USAGE

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from raftctl.advice import Advice, see
 from raftctl.client.http import Http
 from raftctl.client.http_types import Reply
 from raftctl.client.replies import code_of
@@ -50,7 +51,7 @@ def send_to_node(
             return reply
         if method != "GET" and reply.status < 300:
             message = f"{method} {url} was meant for node {node}, but node {answering} has carried it out"
-            raise CtlError("needs_attention", message, hint=f"see: raftctl status; then {_HINT}")
+            raise CtlError("needs_attention", message, hint=Advice(see("status"), f"then {_HINT}"))
         if method != "GET" and reply.status >= 500:
             return reply  # its outcome may be unknown
         named["connection"] = "close"  # a balancer of connections chooses anew for the next one

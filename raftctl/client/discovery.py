@@ -1,6 +1,26 @@
 """Finds the nodes of a cluster, their URLs, and the leader.
 
-All endpoints are polled, and the members that they name.
+raftctl is given a few endpoints, and must report on every member. The simple way, to ask one endpoint
+for the members and then ask each member, fails when it matters: that endpoint may be dead, removed,
+empty or of another cluster; it may be a balancer in front of members that cannot be reached directly;
+and one silent node would hold up every command for a whole timeout.
+
+So `Discovery.observe` polls in rounds:
+
+1. All endpoints are asked in parallel, with a short timeout. Each reply may name members, which are
+   asked at once (`_ask_each`). If nothing answers, this machine may be the slow one, so the round is
+   repeated with the full timeout.
+2. Replies of another cluster become errors, and members that only such a reply named are dropped
+   (`_of_one_cluster`). If that changes which cluster is meant, the poll starts again.
+3. If no member answers at its own URL, the endpoints may be balancers. Each is asked repeatedly until
+   it has led to every member (`_through_balancers`).
+4. If the leader that the others name is silent, the others are asked again, because an election may
+   have ended meanwhile.
+5. The leader and the nodes that the command acts on get the full timeout. Only they can turn a slow
+   reply into a wrong decision.
+
+The result has one row for each member, whether it answered or not. Later requests use the URLs of the
+last poll, and follow a redirect only to an address that an endpoint or a membership has named.
 """
 
 from __future__ import annotations
@@ -10,6 +30,7 @@ from typing import Final, cast
 
 import msgspec
 
+from raftctl.advice import see
 from raftctl.client.addressing import Search, check_is_safe
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.endpoint_selection import ALONE_S, EndpointHistory
@@ -339,8 +360,8 @@ class Discovery:
             self.observe()
         if self._leader is None:
             if not self.urls:
-                raise CtlError("unreachable", f"none of {', '.join(self.endpoints)} answers", hint="see: raftctl status")
-            raise CtlError("no_leader", "no node leads", hint="see: raftctl status")
+                raise CtlError("unreachable", f"none of {', '.join(self.endpoints)} answers", hint=see("status"))
+            raise CtlError("no_leader", "no node leads", hint=see("status"))
         return self._leader
 
     def leader_of(self, reply: Reply, replying_url: str) -> str:
@@ -377,7 +398,7 @@ class Discovery:
         url = self.urls.get(node)
         if url is None:
             known = ", ".join(map(str, sorted(self.urls))) or "none answered"
-            raise CtlError("node_not_found", f"there is no node {node}; known nodes: {known}", hint="see: raftctl nodes")
+            raise CtlError("node_not_found", f"there is no node {node}; known nodes: {known}", hint=see("nodes"))
         return self._own_url(node, url)
 
     def url_to_change(self, node: int) -> str:

@@ -179,8 +179,7 @@ def _upto(data: Mapping[str, Any]) -> str:
 def _alarm(data: Mapping[str, Any]) -> str:
     if not data.get("raised", True):
         return f"cleared: {data.get('code')}"
-    hint = f" (fix: {data.get('hint')})" if data.get("hint") else ""
-    return f"{data.get('code')}: {in_words(str(data.get('detail')))}{hint}"
+    return f"{data.get('code')}: {in_words(str(data.get('detail')))}"
 
 
 def _status(data: Mapping[str, Any]) -> str:

@@ -256,7 +256,7 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
     if method == "GET":
         return CtlError("unreachable", f"{url}: {why}")
     message = f"{method} {url} was sent, but there was no reply: {why}"
-    return CtlError("reply_lost", message, hint="it may have been carried out; check with: raftctl status")
+    return CtlError("reply_lost", message, hint=Advice("it may have been carried out", "check with", Command("status")))
 
 
 def no_node_answers(silent: Sequence[tuple[str, Advice]], check_with: Command) -> CtlError:
@@ -264,7 +264,7 @@ def no_node_answers(silent: Sequence[tuple[str, Advice]], check_with: Command) -
     parts = [reason for reason, _hint in silent]
     hints = list(dict.fromkeys(hint for _reason, hint in silent))
     hint: Hint = Advice("are the nodes running? see", check_with)
-    if any(NO_HOST in reason for reason in parts):
+    if Advice(ENDPOINT_HINT) in hints:
         hint = ENDPOINT_HINT
     elif not {NO_ADVICE, Advice(IS_IT_THERE)} & set(hints):
         hint = Advice(*hints)

@@ -2,21 +2,30 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
 from raftctl import signals
+from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.http_types import Reply
 from raftctl.cluster import models
 from raftctl.cluster.models import NodeStatus
+from raftctl.cluster.node_hints import advice_of_node
 from raftctl.errors import CtlError
 from raftctl.text import printable
 
 T = TypeVar("T")
 
 _PACKED: Final = "application/vnd.msgpack"
-_CHECK_ENDPOINTS: Final = "check the endpoints: raftctl context list"
+_CHECK_ENDPOINTS: Final = Advice("check the endpoints", Command("context list"))
+_IN_PLACE_OF_HTTP: Final[Mapping[str, Hint]] = {
+    "not_leader": "the leader has changed; repeat the command",
+    "raft_stopped": Advice("for the fix", Command("doctor")),
+    "raft_running": Advice("the engine was started meanwhile", see("status")),
+}
+"""The hints of these errors name an HTTP request, which does not help a user of raftctl."""
 _CANNOT_SERVE: Final = frozenset({"no_leader", "raft_stopped", "recovering", "blank", "shutting_down", "other_cluster"})
 """Error codes of a node that did nothing; another node may be able to."""
 GAVE_UP: Final = "timed_out"
@@ -153,14 +162,15 @@ def failure(reply: Reply, where: str) -> CtlError:
         return CtlError(
             "not_an_endpoint",
             f"{where} answered with status {reply.status} and no explanation",
-            hint=f"{_CHECK_ENDPOINTS}; for an etcd cluster: --engine etcd",
+            hint=Advice(_CHECK_ENDPOINTS, "for an etcd cluster: --engine etcd"),
             status=reply.status,
         )
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None
+    detail, _, remedy = (problem.detail or problem.title).partition("; hint: ")  # as a storage error ends
     return CtlError(
         problem.code,
-        printable(problem.detail or problem.title),
-        hint=printable(problem.hint or ""),
+        printable(detail),
+        hint=_IN_PLACE_OF_HTTP.get(problem.code) or advice_of_node(printable(remedy or problem.hint or "")),
         rule_ids=problem.rule_ids,
         status=reply.status,
         leader=leader,

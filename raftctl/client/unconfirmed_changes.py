@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from http import HTTPStatus
 from typing import Final
 
-from raftctl.advice import Advice, Command, Hint
+from raftctl.advice import Advice, Command
 from raftctl.cluster.history import MARK
 from raftctl.errors import CtlError
 from raftctl.text import listed
@@ -37,7 +37,7 @@ class UnconfirmedChanges:
     """
 
     def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
-        self.check_with: Hint = Command("status")
+        self.check_with: Command | str = Command("status")
         self.reason = self.run = self.command = self.typed = ""
         self.has_changed_members = False
         self._mark = os.urandom(4).hex()

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
+from raftctl.advice import DIR, FILE, NAME, Advice, Command, EngineCommand
 from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.errors import CtlError
 from raftctl.text import printable
@@ -55,7 +56,7 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
             continue
         if superseded is not None:
             message = f"is node {status.node_id} of the replaced cluster {status.cluster_id[:8]}"
-            found[url] = SupersededError("other_cluster", message, hint=superseded.hint)
+            found[url] = SupersededError("other_cluster", message, hint=superseded.advice)
             continue
         is_reached = any(other.cluster_id == cluster_id for other in statuses.values())
         hint = _remedy(url, status, name, cluster_id if is_reached else None)
@@ -63,7 +64,7 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
     return found
 
 
-def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> str:
+def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> Advice:
     """Return what to do about a node of another cluster. Its data may be the only copy, unless it
     has none.
 
@@ -72,20 +73,21 @@ def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> 
     """
     drop = f"otherwise remove {url} from the context"
     if not status.membership.configs:
-        return f"if it is meant for this cluster: {AWAY}, so that it starts empty with cluster = {printable(name)!r}; {drop}"
+        return Advice(f"if it is meant for this cluster: {AWAY}, so that it starts empty with cluster = {name!r}", drop)
     if cluster_id is None:
-        return (
-            "keep its data; if that is the right cluster now, as after a recovery: raftctl context use NAME, or "
-            f'cluster-id = "{status.cluster_id}" if the context has that key; {drop}'
-        )
+        use = Advice("if that is the right cluster now, as after a recovery", Command("context use", NAME))
+        return Advice("keep its data", use, f'or cluster-id = "{status.cluster_id}" if the context has that key', drop)
     if status.cluster == name:
-        return (
-            "two clusters of this name run, and both may hold writes that the other lacks: decide which writes count, "
-            "stop all nodes of the other cluster, and save its data with raft-engine backup DIR FILE "
-            '(docs/disaster.md, "Two clusters"); '
-            f"if {cluster_id[:8]} is the one to keep, then on each of them: raft-engine new-cluster --config node.toml --join {cluster_id}"
+        return Advice(
+            "two clusters of this name run, and both may hold writes that the other lacks: decide which writes count",
+            'stop all nodes of the other cluster, and save its data (docs/disaster.md, "Two clusters")',
+            EngineCommand("backup", DIR, FILE),
+            f"if {cluster_id[:8]} is the one to keep, then on each of them",
+            EngineCommand("new-cluster", config="node.toml", join=cluster_id),
         )
-    return f"if it is meant for this cluster: back up cluster {printable(status.cluster)!r} and remove the node from it first; {drop}"
+    return Advice(
+        f"if it is meant for this cluster: back up cluster {status.cluster!r} and remove the node from it first", drop
+    )
 
 
 def formed_and_valid(statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus]:

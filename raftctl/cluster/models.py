@@ -13,6 +13,8 @@ import msgspec
 
 from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.run_record import RunSummary
+from raftctl.advice import Advice
+from raftctl.cluster.node_hints import advice_of_node
 from raftctl.cluster.wording import in_words, replication_state
 
 
@@ -124,6 +126,10 @@ class Alarm(msgspec.Struct, frozen=True):
 
     def __post_init__(self) -> None:
         msgspec.structs.force_setattr(self, "detail", in_words(self.detail))
+
+    @property
+    def advice(self) -> Advice:
+        return advice_of_node(self.hint)
 
 
 class RuntimeConfig(msgspec.Struct, frozen=True):

@@ -1,6 +1,13 @@
 """One poll of all nodes: a row for every endpoint and member, whether it answers or not, and quorum
 arithmetic.
 
+raftctl sees the cluster from outside. A node that does not answer raftctl may be dead, or only its
+endpoint may be blocked while it replicates as usual. Counting such a node as up would let an operator
+stop the last voter that a quorum needs; calling it down would send the operator to a recovery that
+loses writes. So there are two questions. Rules that guard an action ask `is_up` and `Quorum.reached`,
+which count only what raftctl has seen. Statements about the cluster ask `Quorum.is_lost` and
+`doubt_of_lost_quorum`, which also hear the leader and its followers as witnesses.
+
 No I/O: a client gathers the replies. Nothing here needs a leader, so reads work without one.
 Source: docs/observing.md (which nodes count as up).
 """
@@ -16,6 +23,7 @@ from typing import Final
 import msgspec
 
 from raftctl.advice import NO_ADVICE, Advice
+from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus, Replication, index_of
 from raftctl.config.endpoint_url import host_and_port
 
@@ -38,6 +46,7 @@ MISPLACED: Final = frozenset({"other_cluster", "duplicate_id", SUPERSEDED})
 class Absence(enum.StrEnum):
     """Why a node does not count as up, as the text that follows its name."""
 
+    SILENT = "does not answer"
     DOWN = "is down"
     UNKNOWN = "was not polled in time"
     NOT_ADMITTED = "is not admitted"
@@ -92,7 +101,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
 
 class Quorum(msgspec.Struct, frozen=True):
     """`tolerance`: how many more voters may fail before writes stop. `unknown`: voters that were
-    not polled in time.
+    not polled in time. `heard`: voters that do not answer raftctl, but have just answered the leader.
     """
 
     voters: int
@@ -100,15 +109,21 @@ class Quorum(msgspec.Struct, frozen=True):
     reachable: int
     tolerance: int
     unknown: int = 0
+    heard: int = 0
 
     @property
     def reached(self) -> bool:
         return self.voters > 0 and self.reachable >= self.needed
 
     @property
+    def takes_writes(self) -> bool:
+        """Whether a quorum is up, by what raftctl or the leader has seen."""
+        return self.voters > 0 and self.reachable + self.heard >= self.needed
+
+    @property
     def is_lost(self) -> bool:
         """No quorum, even if every voter that was not polled is up."""
-        return self.voters > 0 and self.reachable + self.unknown < self.needed
+        return self.voters > 0 and self.reachable + self.heard + self.unknown < self.needed
 
 
 class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
@@ -186,6 +201,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @property
     def doubt_of_lost_quorum(self) -> str:
         """Why writes may be possible although too few voters answer; empty if nothing suggests it."""
+        if self.quorum.is_lost and self.is_etcd and self.leader is not None:  # which resigns soon after it lost its quorum
+            return f"node {self.leader.node_id} still leads, so writes may be possible"
         if self._silent_leader is None or not self.quorum.is_lost:
             return ""
         return f"leader {self._silent_leader} does not answer but still has a follower, so writes may be possible"
@@ -212,13 +229,33 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def quorum(self) -> Quorum:
         """In a joint configuration: the voter set that tolerates fewer failures."""
         sets = [self._quorum_of(config) for config in self.membership.configs]
-        return min(sets, key=lambda quorum: quorum.reachable - quorum.needed, default=Quorum(0, 0, 0, 0))
+        return min(sets, key=lambda one: (one.takes_writes, one.reachable - one.needed), default=Quorum(0, 0, 0, 0))
 
     def _quorum_of(self, config: tuple[int, ...]) -> Quorum:
-        needed = len(config) // 2 + 1
+        needed = majority(len(config))
         reachable = sum(1 for node_id in config if self.is_up(node_id))
         unknown = sum(1 for node_id in config if self.absence(node_id) is Absence.UNKNOWN)
-        return Quorum(len(config), needed, reachable, max(0, reachable - needed), unknown)
+        return Quorum(
+            len(config), needed, reachable, max(0, reachable - needed), unknown, sum(map(self.answers_only_leader, config))
+        )
+
+    def answers_only_leader(self, node_id: int) -> bool:
+        """Whether a node that does not answer raftctl has just acknowledged entries of the leader.
+
+        "Just" is half the longest election timeout: several heartbeats, and less than a failure takes to show.
+        """
+        leader, target = self.leader, self.replication(node_id)
+        if leader is None or target is None or target.state != "replicate" or self.absence(node_id) is not Absence.SILENT:
+            return False
+        is_recent = (
+            target.last_ack_ms_ago is not None and target.last_ack_ms_ago <= (leader.election_timeout_max_ms or 0) / 2
+        )
+        return is_recent and not self.is_etcd
+
+    def without(self, node_id: int) -> Observation:
+        """Return the poll as if a node had not answered."""
+        nodes = (msgspec.structs.replace(one, status=None) if one.node_id == node_id else one for one in self.nodes)
+        return Observation(nodes=tuple(nodes), is_etcd=self.is_etcd, balancers=self.balancers)
 
     def leads(self, node_id: int) -> bool:
         return self.leader is not None and self.leader.node_id == node_id
@@ -243,7 +280,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         status = self.status(node_id)
         if status is None and (report := self.report(node_id)) is not None and report.is_unknown:
             return Absence.UNKNOWN
-        if status is None or status.stopped or status.fatal is not None:
+        if status is None:
+            return Absence.SILENT
+        if status.stopped or status.fatal is not None:
             return Absence.DOWN
         incarnations = self.membership.incarnations.get(node_id, ())
         if incarnations and status.incarnation != incarnations[0]:  # two are named while the second replaces the first
@@ -357,10 +396,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if self.leads(node_id):
             return 0
         replication = self.replication(node_id)
-        is_known = (
-            replication is not None and replication.state != "unreachable" and self.absence(node_id) is not Absence.DOWN
-        )
-        return replication.lag if replication is not None and is_known else None
+        is_away = self.absence(node_id) in {Absence.SILENT, Absence.DOWN}
+        return None if replication is None or replication.state == "unreachable" or is_away else replication.lag
 
 
 def _are_apart(one: str, other: str) -> bool:

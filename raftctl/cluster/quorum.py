@@ -12,6 +12,7 @@ from collections.abc import Collection
 
 import msgspec
 
+from raftctl.cluster.majority import in_every_majority, majority
 from raftctl.cluster.models import LogId, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.text import node_list
@@ -72,7 +73,7 @@ def joint_count(observed: Observation, voters: Collection[int], *, without: Coll
 
 
 def _count(observed: Observation, config: Collection[int], without: Collection[int]) -> Count:
-    needed = len(config) // 2 + 1
+    needed = majority(len(config))
     up = len([node for node in config if node not in without and observed.is_up(node)])
     return Count(len(config), needed, up, up - needed)
 
@@ -116,9 +117,9 @@ def _candidate(observed: Observation, node: int, sets: Collection[Collection[int
     own = status.last_log or NO_ENTRY
     votes = tuple(other for other in electors if other == node or _log_end(observed, other) <= own)
     refuses = [other for other in electors if other not in votes]
-    if all(len([other for other in config if other in votes]) > len(config) // 2 for config in sets):
+    if all(len([other for other in config if other in votes]) >= majority(len(config)) for config in sets):
         switched_off = (
-            "" if status.runtime_config.enable_elect else "; only with raftctl elect, as its elections are switched off"
+            "" if status.runtime_config.enable_elect else "; only if told to campaign, as its elections are switched off"
         )
         return Candidate(node, True, votes, f"log up to {index_of(own)}{switched_off}")
     longer = f"; longer logs: {node_list(refuses)}" if refuses else ""
@@ -151,5 +152,4 @@ def holders(observed: Observation, *, without: Collection[int] = ()) -> tuple[in
 
 def holders_needed(observed: Observation) -> int:
     """n - q + 1: with this many holders, every quorum includes one."""
-    voters = len(observed.membership.voters)
-    return voters - (voters // 2 + 1) + 1
+    return in_every_majority(len(observed.membership.voters))

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import NAME, URL, Advice, Command
 from raftctl.checks.health import EXIT_OF, Condition, Health
 from raftctl.cluster.observation import Observation
 from raftctl.config.environment import SECRETS, variable
@@ -78,7 +79,11 @@ def _config_of(session: Session) -> ConfigFile:
         session.output.warn("the client certificate of --cert or RAFTCTL_CERT replaces that of every context")
     config = read_config()
     if not config.contexts:
-        raise CtlError("config", f"{config_path()} has no context", hint="raftctl context add NAME --endpoint URL adds one")
+        raise CtlError(
+            "config",
+            f"{config_path()} has no context",
+            hint=Advice("to add one", Command("context add", NAME, endpoint=URL)),
+        )
     return config
 
 

@@ -131,7 +131,7 @@ def _compare(session: Session) -> None:
     """Raises: CtlError: `digest_mismatch`."""
     verdict = compare(session, None)
     if verdict.differing:
-        for part in view_of(session.output, verdict):
+        for part in view_of(verdict):
             session.output.note(part)
         message = f"{node_list(verdict.differing, 'holds', 'hold')} other data than the rest; nothing was saved"
         raise CtlError("digest_mismatch", message, hint="see: raftctl verify digest")

@@ -10,16 +10,18 @@ import typer
 from raftctl.actions.backup_file import require_file
 from raftctl.actions.new_cluster import BackupUpload, choose_context, plan_restore
 from raftctl.actions.perform import approve
+from raftctl.advice import FILE, HOST, URL, Advice, Command
 from raftctl.commands.etcd_restore import restore_etcd
 from raftctl.commands.member_addresses import ask_members, urls_of
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
 from raftctl.errors import usage
+from raftctl.output.render import Part
 from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
 from raftctl.runbook.etcd.restore import BUMP
 from raftctl.runbook.runner import start
 from raftctl.session import Session
-from raftctl.text import for_shell, node_list, printable
+from raftctl.text import node_list, printable
 
 _CATCH_UP_S: Final = 900.0
 
@@ -53,15 +55,17 @@ def restore(
     """
     if session.settings.engine is Engine.ETCD:
         if (file is not None) == from_survivor:
-            hint = "raftctl backup restore FILE; after a lost quorum: raftctl backup restore --from-survivor"
+            hint = Advice(
+                Command("backup restore", FILE), "after a lost quorum", Command("backup restore", from_survivor=True)
+            )
             raise usage("name either a snapshot or --from-survivor", hint)
         restore_etcd(session, file, member or [], driver=driver, program=etcdutl, bump=bump_revision or BUMP)
         return
     if from_survivor or (driver, etcdutl, bump_revision) != (None, None, None):
         message = "--from-survivor, --driver, --etcdutl and --bump-revision are for contexts of etcd"
-        raise usage(message, "after a lost quorum of raft_engine: raftctl recover plan")
+        raise usage(message, Advice("after a lost quorum of raft_engine", Command("recover plan")))
     if file is None or not member:
-        raise usage(f"missing {'option --member' if file else 'argument FILE'}", "raftctl backup restore FILE --member URL")
+        raise usage(f"missing {'option --member' if file else 'argument FILE'}", Command("backup restore", FILE, member=URL))
     require_file(file, "restore")
     choose_context(session, urls_of(member))
     members = ask_members(session, member)
@@ -72,8 +76,8 @@ def restore(
     observed = BackupUpload(session, plan).run()
     if plan.has_begun:
         session.output.warn(
-            "nothing was restored now: the cluster began with this backup earlier, and what was written since stays; "
-            f"to see the difference: raftctl backup restore-keys {for_shell(str(file))} --all --dry-run"
+            "nothing was restored now: the cluster began with this backup earlier, and what was written since stays",
+            Advice("to see the difference", Command("backup restore-keys", file, all=True, dry_run=True)),
         )
     if len(members) > 1:
         session.override_flags(yes=True, override=())  # the plan has named these steps
@@ -85,5 +89,5 @@ def restore(
     state = "began with the backup earlier" if plan.has_begun else "holds the backup"
     message = f"cluster {printable(plan.cluster)} ({plan.cluster_id[:8]}) of {node_list(voters)} {state}"
     data = {"cluster": plan.cluster, "cluster_id": plan.cluster_id, "voters": voters, "restored_earlier": plan.has_begun}
-    view = [message, *(["add others with raftctl member add"] if len(voters) == 1 else [])]
+    view: list[Part] = [message, *([Advice("to add others", Command("member add", HOST))] if len(voters) == 1 else [])]
     session.output.show("new-cluster", data, view, names=[plan.cluster_id])

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from raftctl.advice import Advice, Command
 from raftctl.checks.health import Condition, health_of
 from raftctl.client.cluster_identity import ClusterIdentity
 from raftctl.client.http_types import Tls
@@ -16,9 +17,10 @@ from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.locking import exclusive
 from raftctl.errors import CtlError
 from raftctl.local_cluster import BASE_PORT, CONTEXT, Sandbox, sandbox_path
+from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.session import Session
-from raftctl.text import counted, for_shell, node_list, printable
+from raftctl.text import counted, node_list
 from raftctl.views.cluster import cluster_data, headline, status_table
 
 
@@ -42,24 +44,18 @@ def up(
     if session.flags.dry_run:
         session.output.show("plan", {"directory": str(path), "nodes": nodes}, [f"would start {nodes} nodes in {path}"])
         return
+    remove = Advice("to remove it", Command("dev down", purge=True, dir=directory))
     with exclusive(path):  # two commands would both create it, or take each other's ports for taken
         sandbox = Sandbox.load(path) if (path / "sandbox.json").exists() else Sandbox.create(path, nodes, base_port, tls=tls)
         if base_port not in {BASE_PORT, sandbox.base_port}:
-            raise CtlError(
-                "config",
-                f"the local cluster in {path} has its ports from {sandbox.base_port} on, not from {base_port}",
-                hint="choose another --dir for a second cluster, or remove this one: raftctl dev down --purge",
-            )
+            message = f"the local cluster in {path} has its ports from {sandbox.base_port} on, not from {base_port}"
+            raise CtlError("config", message, hint=Advice("choose another --dir for a second cluster", remove))
         if tls and not sandbox.state.tls:
             message = f"the local cluster in {path} has no certificates"
-            raise CtlError("config", message, hint="raftctl dev down --purge removes it")
+            raise CtlError("config", message, hint=remove)
         if len(sandbox.state.nodes) != nodes:
-            had = len(sandbox.state.nodes)
-            raise CtlError(
-                "config",
-                f"the local cluster in {path} has {had} nodes, not {nodes}",
-                hint="raftctl dev down --purge removes it",
-            )
+            message = f"the local cluster in {path} has {len(sandbox.state.nodes)} nodes, not {nodes}"
+            raise CtlError("config", message, hint=remove)
         sandbox.check_ports([number for number in sandbox.state.nodes if not sandbox.running(number)])
         current = _write_context(sandbox)  # RAFTCTL_CONTEXT may name it already
         _ = session.settings.context  # an unknown one is an error before anything is started
@@ -70,23 +66,14 @@ def up(
     text = f"context {CONTEXT} is current" if current else _not_current()
     page = f"status page: {observed.nodes[0].management}/"
     data = {"directory": str(path), "context": CONTEXT, "current": current, **cluster_data(observed)}
-    view: list[Table | str] = [
-        session.output.prose(headline(observed)),
-        "",
-        status_table(observed, wide=False),
-        "",
-        page,
-        text,
-    ]
+    view: list[Part] = [session.output.prose(headline(observed)), "", status_table(observed, wide=False), "", page, text]
     session.output.show("dev", data, view, names=[node.node_id for node in observed.nodes])
 
 
-def _not_current() -> str:
+def _not_current() -> Advice:
     """Return which cluster commands without -c go to: not to this one."""
-    return (
-        f"context {CONTEXT} was written; the current one is still {printable(read_config().current_context or '')}: "
-        f"type raftctl -c {CONTEXT} ..., or first raftctl context use {CONTEXT}"
-    )
+    written = f"context {CONTEXT} was written; the current one is still {read_config().current_context}"
+    return Advice(written, f"add -c {CONTEXT} to each command, or first", Command("context use", CONTEXT))
 
 
 def _started(numbers: list[int], nodes: int) -> str:
@@ -115,18 +102,14 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
         client.close()
 
 
-def _client_options(sandbox: Sandbox) -> str:
-    files = dict(zip(("--cacert", "--cert", "--key"), sandbox.client_files or (), strict=False))
-    return "".join(f" {option} {for_shell(str(path))}" for option, path in files.items())
-
-
-def _restart_hint(sandbox: Sandbox, observed: Observation) -> str:
+def _restart_hint(sandbox: Sandbox, observed: Observation) -> Advice:
     """Return what to do: a node that hangs or failed needs a new process."""
     ill = [node.node_id or 0 for node in observed.nodes if node.status is None or node.status.fatal is not None]
     logs = ", ".join(str(sandbox.log_path(node)) for node in ill if node in sandbox.state.nodes)
     if not logs:
-        return f"raftctl{_client_options(sandbox)} -e {sandbox.endpoints[0]} doctor shows the fix; the logs are in {sandbox.directory}"
-    return f"see the log: {logs}; raftctl dev down, then raftctl dev up restarts all nodes"
+        doctor = Command("doctor", c=CONTEXT)
+        return Advice("for the fix", doctor, f"the logs are in {sandbox.directory}")
+    return Advice(f"see the log: {logs}", "to restart all nodes", Command("dev down"), "then", Command("dev up"))
 
 
 def _unhealthy(observed: Observation) -> str:

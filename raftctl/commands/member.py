@@ -12,6 +12,7 @@ from raftctl.actions.action import Action
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.membership import observe_settled
 from raftctl.actions.perform import perform, perform_in_turn
+from raftctl.advice import NODE, Advice, Command
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.completers import complete_nodes
 from raftctl.commands.etcd import client_of
@@ -36,7 +37,7 @@ def add(
     """
     if session.settings.engine is Engine.ETCD:
         if voter or len(member) > 1:
-            hint = "add one, start it, then: raftctl member promote NODE"
+            hint = Advice("add one, start it, then", Command("member promote", NODE))
             raise usage("etcd adds one learner at a time, which is started afterwards", hint)
         perform(session, [etcd_members.add(client_of(session, ""), session.observe_with_leader(), member[0])])
         return

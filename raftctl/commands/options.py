@@ -17,7 +17,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from raft_engine.common.quantities import whole_number
-from raftctl.advice import Command
+from raftctl.advice import Command, see
 from raftctl.command_table import subcommands
 from raftctl.commands.completers import complete_contexts, complete_nodes, complete_runs
 from raftctl.config.settings import ColorChoice, Engine, Flags, OutputFormat
@@ -212,10 +212,8 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
             return
         given = [name for name in options if str(typer_context.get_parameter_source(name)).endswith("COMMANDLINE")]
         if given:
-            raise usage(
-                f"--{given[0]} is not an option of {typer_context.invoked_subcommand}",
-                f"see: raftctl {typer_context.info_name} {typer_context.invoked_subcommand} --help",
-            )
+            called = typer_context.invoked_subcommand
+            raise usage(f"--{given[0]} is not an option of {called}", see(f"{path} {called}", help=True))
 
     command.__dict__["raftctl_function"] = function
     own = list(inspect.signature(function, eval_str=True).parameters.values())[1:]

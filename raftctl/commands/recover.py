@@ -8,6 +8,8 @@ import typer
 
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, UnreadablePlanError, decode_plan
 from raftctl.actions.recovery_plan import plan_recovery
+from raftctl.advice import FILE, Advice, Command, Placeholder
+from raftctl.checks.recovery import TO_REPORT
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.commands.member_addresses import ask_members
 from raftctl.config.endpoint_url import host_and_port
@@ -17,9 +19,10 @@ from raftctl.errors import CtlError, usage
 from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
 from raftctl.runbook.runner import start
 from raftctl.session import Session
-from raftctl.text import for_shell
 
 _CATCH_UP_S: Final = 900.0
+
+_PLAN: Final = Command("recover plan", Placeholder("REPORT"), to=FILE)
 
 
 @timeout_means(TIMEOUT_S, "Time to check whether the lost nodes answer")
@@ -99,8 +102,7 @@ def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str,
             raise CtlError(
                 "refused",
                 f"node {recovery.chosen} still belongs to the old cluster: the plan was not carried out; nothing was changed",
-                hint="it was started after its report, so stop it and begin again: raft-engine inspect DIR -o json, then "
-                f"raftctl recover plan; {for_shell(plan_file)} is out of date",
+                hint=Advice(f"it was started after its report, so {plan_file} is out of date", TO_REPORT, "then", _PLAN),
                 rule_ids=["all-prepared"],
             )
 
@@ -111,10 +113,8 @@ def read_plan(name: str) -> RecoveryPlan:
         with path_of(name, "PLAN", code="usage").open("rb") as file:
             return decode_plan(file.read(PLAN_BYTES_MAX))
     except FileNotFoundError as error:
-        raise CtlError(
-            "not_found_here", f"there is no file {name}", hint="raftctl recover plan --to FILE writes it"
-        ) from error
+        raise CtlError("not_found_here", f"there is no file {name}", hint=Advice("to write it", _PLAN)) from error
     except OSError as error:
         raise CtlError("usage", f"{name} cannot be read: {error.strerror}") from error
     except UnreadablePlanError as error:
-        raise usage(f"{name}: {error}", "create it again: raftctl recover plan") from error
+        raise usage(f"{name}: {error}", Advice("create it again", _PLAN)) from error

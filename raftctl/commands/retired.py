@@ -10,6 +10,7 @@ import typer
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.node_reports import Reports
 from raftctl.actions.perform import approve
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.cluster.models import Retired
 from raftctl.cluster.observation import Observation
@@ -50,7 +51,7 @@ def remove(
     observed = session.observe_with_leader()
     found, is_whole = _found(session, observed, node)
     if absent := sorted(set(names or ()) - {one.name for _, one in found}):
-        raise CtlError("not_found_here", f"there is no retired data {absent[0]}", hint="see: raftctl retired list")
+        raise CtlError("not_found_here", f"there is no retired data {absent[0]}", hint=see("retired list"))
     chosen = [(at, one) for at, one in found if (one.name in names if names else one.kept is None)]
     kept = [_kept(at, one) for at, one in found if one.kept and (not names or one.name in names)]
     size = human_bytes(sum(one.size_bytes for _, one in chosen))
@@ -70,7 +71,7 @@ def remove(
     )
     if not approve(session, plan):
         return
-    session.changes.check_with = "raftctl retired list"
+    session.changes.check_with = Command("retired list")
     for at, one in chosen:
         session.deadline.restart()
         session.client.remove_retired(at, cluster=observed.cluster, retired=one.name)
@@ -85,9 +86,7 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
     """Return the rules for the cluster. Each node knows whether its own undo needs a directory."""
     absent = [f"node {at} {why}" for at, why in observed.absences.items() if at in observed.membership.voters]
     absent += ["there is no leader"] * (observed.leader is None)
-    up = finding(
-        "voters-up", not absent, "; ".join(absent) or "all are up", "a leader, and every voter", hint="raftctl doctor"
-    )
+    up = finding("voters-up", not absent, "; ".join(absent) or "all are up", "a leader, and every voter", hint=see("doctor"))
     try:
         held = read_lock(session.client)  # also if it has expired: that run may be resumed
     except CtlError as error:
@@ -97,7 +96,7 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
         if held is not None and not is_over(held.holder.run)
         else unfinished_run(observed.cluster, observed.cluster_id)
     )
-    hint = held.advice() if held is not None and held.left_s > 0 else "finish it first; see: raftctl doctor"
+    hint = held.advice() if held is not None and held.left_s > 0 else Advice("finish it first", see("doctor"))
     measured = f"run {printable(run)} is not over" if run else "there is none"
     return [up, finding("no-run", run is None, measured, "no unfinished run", hint=hint)]
 
@@ -106,7 +105,7 @@ def _found(session: Session, observed: Observation, node: int | None) -> tuple[l
     """Return the directories with their nodes, and whether every chosen node has listed its own."""
     if node is not None:
         if (report := observed.report(node)) is None:
-            raise CtlError("node_not_found", f"there is no node {node}", hint="see: raftctl status")
+            raise CtlError("node_not_found", f"there is no node {node}", hint=see("status"))
         if report.status is None:
             raise CtlError("unreachable", f"node {node} {report.silence}")
         observed = Observation(nodes=(report,))

@@ -19,6 +19,7 @@ from raftctl.commands.options import AllContextsOption
 from raftctl.config.durations import parse_duration
 from raftctl.config.settings import OutputFormat
 from raftctl.errors import CtlError, ExitCode, usage
+from raftctl.output.render import Part
 from raftctl.output.tables import Table
 from raftctl.runbook.journal import naming_unfinished, unfinished_run
 from raftctl.runbook.takeover import current_run
@@ -84,12 +85,12 @@ def _show_status(session: Session, observed: Observation) -> None:
         output.warn(warning)
     run = current_run(session, observed)
     data = cluster.cluster_data(observed) | {"run": msgspec.to_builtins(run)}
-    view: list[Table | str] = []
+    view: list[Part] = []
     if output.for_people:
         if observed.statuses:
             runs = cluster.run_lines(run, observed, unfinished_run(observed.cluster, observed.lasting_id))
             view += [*map(output.prose, [cluster.headline(observed), *runs]), ""]
-        view += [cluster.status_table(observed, wide=output.wide), *map(output.prose, cluster.alarm_lines(observed, run))]
+        view += [cluster.status_table(observed, wide=output.wide), *cluster.alarm_lines(observed, run)]
     output.show(
         "status", data, view, items=data["nodes"] if not observed.statuses else [data], names=cluster.node_names(observed)
     )
@@ -148,7 +149,7 @@ def health(
 
 def _show_all(session: Session, *, is_alone: bool) -> None:
     if not is_alone:
-        raise usage("--all-contexts polls once", "repeat it, for example with: watch raftctl status --all-contexts")
+        raise usage("--all-contexts polls once", "repeat it, for example with the program watch")
 
     def judge(of_context: Session) -> tuple[Observation, Health]:
         observed = of_context.client.observe()

@@ -31,7 +31,7 @@ def digest(
     session.output.show(
         "digests",
         comparison_data(verdict),
-        view_of(session.output, verdict),
+        view_of(verdict),
         items=comparison_data(verdict)["nodes"],
         names=verdict.names,
     )

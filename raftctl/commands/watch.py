@@ -7,7 +7,9 @@ from typing import Annotated
 
 import typer
 
+from raftctl.advice import see
 from raftctl.client.event_watch import KINDS, Event, Watch, sentence
+from raftctl.cluster.node_hints import advice_of_node
 from raftctl.commands.options import OnlyNodeOption
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
@@ -15,6 +17,7 @@ from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.document import now
 from raftctl.output.tables import Tone
 from raftctl.session import Session
+from raftctl.text import printable
 
 
 @timeout_means(None)
@@ -48,7 +51,7 @@ def watch(
     known = [report.node_id for report in observed.nodes if report.node_id is not None and report.management]
     if node is not None and node not in known:
         message = f"there is no node {node}; known nodes: {', '.join(map(str, known))}"
-        raise CtlError("node_not_found", message, hint="see: raftctl nodes")
+        raise CtlError("node_not_found", message, hint=see("nodes"))
     following = Watch(client)
     for one in [node] if node is not None else known:
         following.listen_to(one)
@@ -72,5 +75,9 @@ def _show(session: Session, event: Event) -> None:
     output = session.output
     at = now()
     line = f"{at[11:23]}  node {event.node}  {event.kind:<11}  {sentence(event)}"
-    data = {"node": event.node, "event": event.kind, "id": event.event_id, "data": event.data}
+    fields = dict(event.data)
+    if event.kind == "alarm" and fields.get("hint"):
+        fields["hint"] = advice_of_node(str(fields["hint"]))
+        line += printable(f" (fix: {output.aim(fields['hint'])!s})") if fields.get("raised", True) else ""
+    data = {"node": event.node, "event": event.kind, "id": event.event_id, "data": fields}
     output.show_one_of_many("event", data, output.line(line, tones.get(event.kind, Tone.PLAIN)), name=event.kind)

@@ -31,7 +31,7 @@ _ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "pass
 
 def on_cluster(command: Command, settings: Settings) -> Command:
     """Return a command that reaches the same cluster as the command that recommends it."""
-    if not reaches_cluster(command.path) or isinstance(command, EngineCommand) or {"c", "help"} & {*command.options}:
+    if not reaches_cluster(command.path) or isinstance(command, EngineCommand) or "help" in command.options:
         return command
     return command.on_cluster({name.lstrip("-").replace("-", "_"): value for name, value in _typed(settings)})
 

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from raft_engine.common.run_record import RunSummary
+from raftctl.advice import Labelled
 from raftctl.checks.advice import workable
 from raftctl.checks.health import Check, Health
 from raftctl.checks.runs import is_planned, run_line
 from raftctl.cluster.models import LogId, NodeStatus, Replication
 from raftctl.cluster.observation import NodeReport, Observation, Quorum
 from raftctl.cluster.wording import replication_state
+from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
-from raftctl.text import human_bytes, human_ms, printable
+from raftctl.text import by_count, human_bytes, human_ms, printable
 
 STATE_TONES = {
     "leader": Tone.GOOD,
@@ -171,7 +173,12 @@ def no_status_headline(observed: Observation) -> str:
 
 
 def headline(observed: Observation) -> str:
-    """One line: the leader, and how many voters may fail."""
+    """Return the name of the cluster and its `condition`."""
+    return f"Cluster {printable(observed.cluster)}: {condition(observed)}"
+
+
+def condition(observed: Observation) -> str:
+    """Return who leads, and how many voters may fail, in one line."""
     quorum = observed.quorum
     leader = observed.leader
     who = (
@@ -180,17 +187,19 @@ def headline(observed: Observation) -> str:
         else observed.doubt_of_lost_leader or f"no leader (latest term {observed.term})"
     )
     if not quorum.voters:
-        return f"Cluster {printable(observed.cluster)}: {who}, not initialised"
+        return f"{who}, not initialised"
     up = f"{quorum.reachable} of {quorum.voters} voters up, {quorum.needed} needed"
     if doubt := observed.doubt_of_lost_quorum:
-        return f"Cluster {printable(observed.cluster)}: {up}; {doubt}"
-    return f"Cluster {printable(observed.cluster)}: {who}; {up}; {_tolerance(quorum)}"
+        return f"{up}; {doubt}"
+    return f"{who}; {up}; {_tolerance(quorum)}"
 
 
 def _tolerance(quorum: Quorum) -> str:
     not_asked = f"{quorum.unknown} not polled in time"
     if quorum.is_lost:
         return "NO QUORUM: writes are impossible"
+    if quorum.heard and quorum.takes_writes:
+        return f"writes work: {quorum.heard} more {by_count(quorum.heard, 'answers', 'answer')} the leader, but not this machine"
     if not quorum.reached:
         return f"{not_asked}, so it is unknown whether writes are possible"
     spare = f"{quorum.tolerance} more may fail" if quorum.tolerance else "no more may fail"
@@ -206,17 +215,14 @@ def run_lines(run: RunSummary | None, observed: Observation, own: str | None = N
     return [printable(run_line(run, observed) + ("" if run.running else f"; to finish it: {command}"))]
 
 
-def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[str]:
-    """One line per alarm, with the command that fixes it."""
-    return [
-        printable(
-            f"alarm: node {status.node_id}: {alarm.code}: {alarm.detail}"
-            + (f" (fix: {workable(observed, alarm.hint, run)})" if alarm.hint else "")
-        )
-        for status in observed.statuses
-        for alarm in status.alarms
-        if not is_planned(run, status, alarm)
-    ]
+def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Part]:
+    """Return a line for each alarm, followed by its fix."""
+    lines: list[Part] = []
+    for status in observed.statuses:
+        for alarm in (alarm for alarm in status.alarms if not is_planned(run, status, alarm)):
+            lines.append(printable(f"alarm: node {status.node_id}: {alarm.code}: {alarm.detail}"))
+            lines += [Labelled("  fix: ", workable(observed, alarm.advice, run))] if alarm.hint else []
+    return lines
 
 
 def cluster_data(observed: Observation) -> dict[str, Any]:
@@ -233,7 +239,7 @@ def cluster_data(observed: Observation) -> dict[str, Any]:
         "quorum": quorum.needed,
         "reachable": quorum.reachable,
         "failure_tolerance": quorum.tolerance,
-        "has_quorum": quorum.reached if quorum.reached or quorum.is_lost or not quorum.voters else None,
+        "has_quorum": quorum.takes_writes if quorum.takes_writes or quorum.is_lost or not quorum.voters else None,
         "nodes": [node_data(observed, node) for node in observed.nodes],
     }
 
@@ -246,10 +252,19 @@ def node_data(observed: Observation, node: NodeReport) -> dict[str, Any]:
         "management": node.management,
         "raft": node.raft or None,
         "lag": observed.lag(node.node_id) if node.node_id is not None else None,
-        "status": node.raw,
+        "status": _with_advice(node),
         "error": node.error,
         **({"name": node.name} if node.name else {}),
     }
+
+
+def _with_advice(node: NodeReport) -> Mapping[str, object] | None:
+    """Return the status as the node sent it, with the hints of its alarms as advice."""
+    raw: Any = node.raw
+    if node.status is None or not node.status.alarms or raw is None:
+        return node.raw
+    alarms = [sent | {"hint": alarm.advice} for sent, alarm in zip(raw["alarms"], node.status.alarms, strict=True)]
+    return {**raw, "alarms": alarms}
 
 
 def node_names(observed: Observation) -> list[int]:

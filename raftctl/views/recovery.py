@@ -4,12 +4,15 @@ be missing, what to type next.
 
 from __future__ import annotations
 
+from raftctl.advice import Advice, Command, EngineCommand, Labelled
 from raftctl.checks.recovery import Choice, Report
+from raftctl.cluster.majority import majority
+from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
-from raftctl.text import for_shell, node_list
+from raftctl.text import node_list
 
 
-def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> list[Table | str]:
+def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> list[Part]:
     """Return the view. `written`: the file that has the plan, None if there is none."""
     voters = choice.configuration.voters
     left = choice.sound_voters
@@ -21,8 +24,8 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
         Column("NOTE"),
     ]
     verb = "is" if len(left) == 1 else "are"
-    count = f"{len(left)} of {len(voters)} voters {verb} left, {len(voters) // 2 + 1} are needed"
-    lines: list[Table | str] = [
+    count = f"{len(left)} of {len(voters)} voters {verb} left, {majority(len(voters))} are needed"
+    lines: list[Part] = [
         f"Cluster {choice.cluster} ({choice.cluster_id[:8]}): {count}",
         "",
         Table(columns, [_row(choice, report, is_refused=is_refused) for report in choice.survivors]),
@@ -34,26 +37,23 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
     if written is None:
         return [*lines, "Nothing was written. Add --to plan.json to write the plan."]
     others = [report.node_id for report in choice.survivors if report is not choice.chosen]
-    file = for_shell(written)
-    command = f"raft-engine new-cluster --config node.toml --plan {file} --confirm {for_shell(choice.cluster)}"
+    command = EngineCommand("new-cluster", config="node.toml", plan=written, confirm=choice.cluster)
     return [
         *lines,
         f"The plan is in {written}. Next:",
-        f"  1. on the machine of node {choice.chosen.node_id}: {command}",
+        Labelled("  1. ", Advice(f"on the machine of node {choice.chosen.node_id}", command)),
         *([f"     the same on {'that' if len(others) == 1 else 'those'} of {node_list(others)}"] if others else []),
         "  2. start these nodes",
         "  3. start an empty node in place of each lost one",
-        f"  4. raftctl recover finish {file}{_to_add(choice)}",
+        Labelled("  4. ", Command("recover finish", written, add=_to_add(choice))),
     ]
 
 
-def _to_add(choice: Choice) -> str:
-    """Return the options for empty nodes at the addresses of the lost ones."""
+def _to_add(choice: Choice) -> list[str]:
+    """Return the values of `--add` for empty nodes at the addresses of the lost ones."""
     nodes = choice.configuration.nodes
     lost = {node: nodes[node] for node in choice.configuration.voters if choice.survivor(node) is None and node in nodes}
-    return "".join(
-        " --add " + for_shell(f"{node}={address.raft},{address.management or 'URL'}") for node, address in lost.items()
-    )
+    return [f"{node}={address.raft},{address.management or 'URL'}" for node, address in lost.items()]
 
 
 def _row(choice: Choice, report: Report, *, is_refused: bool) -> list[Cell | str]:
@@ -79,14 +79,16 @@ def _row(choice: Choice, report: Report, *, is_refused: bool) -> list[Cell | str
     ]
 
 
-def _kept(choice: Choice) -> list[str]:
+def _kept(choice: Choice) -> list[Part]:
     last, sure = choice.chosen.last.index, choice.committed.index
     if last <= sure:
         return [f"Kept      everything up to entry {last}"]
     unsure = f"entry {last}" if last == sure + 1 else f"entries {sure + 1} to {last}"
     return [
         f"Kept      everything up to entry {last}; {unsure} may never have been acknowledged",
-        f"          to read them: raft-engine inspect {for_shell(choice.chosen.path)} --entries {sure + 1}..{last}",
+        Labelled(
+            " " * 10, Advice("to read them", EngineCommand("inspect", choice.chosen.path, entries=f"{sure + 1}..{last}"))
+        ),
     ]
 
 

@@ -133,7 +133,8 @@ class Operator:
         if any(not first.has_ended for first in world.runs.values() if first is machine.stopped_by):
             return False
         self.typed.append(found[0])
-        machine.start_engine()
+        machine.stop()
+        machine.start()
         return True
 
     def restart(self, node, found):
@@ -186,6 +187,6 @@ BY_HAND = {
     r"move its data directory away": Operator.empty,
     r"stop (?:every node|node (\d+)), run [\w ]+: raft-engine set-address --config node.toml ([^;]*)": Operator.set_addresses,
     r"^raftctl (backup save FILE)$": Operator.save_backup,
-    r"curl .*/v1/node/start-raft": Operator.start_engine,
+    r"^restart its process, unless a run stopped it": Operator.start_engine,
     r"if a majority is destroyed: raftctl recover plan": Operator.recover,
 }

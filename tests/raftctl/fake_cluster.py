@@ -75,6 +75,8 @@ class FakeCluster:
         self.hooks: list[Callable[[httpx.Request], object]] = []
         """Each is called with every request first; it may take time, or raise an error of httpx."""
         self.down: dict[int, Exception] = {}
+        self.blocked: set[int] = set()
+        """Nodes of `down` that still answer the leader: only their endpoints are out of reach."""
         self.keys: dict[bytes, tuple[bytes, int]] = {}
         self.retired: dict[int, list[Json]] = {}
         self.voters = list(ids)
@@ -229,7 +231,7 @@ class FakeCluster:
                     raise answer
                 return answer if isinstance(answer, httpx.Response) else answer(request)
         if path == "/v1/status":
-            return httpx.Response(200, json=self.nodes[node] | {"run": self._run()})
+            return httpx.Response(200, json=self._as_reported(node))
         if path == "/livez":
             return httpx.Response(200, headers={"x-raft-cluster": self.nodes[node]["cluster_id"]})
         if path.startswith("/v1/kv") and self.leader is None:
@@ -239,6 +241,15 @@ class FakeCluster:
             reply.headers["x-raft-node"] = str(node)
             return reply
         return self._act(node, path, body)
+
+    def _as_reported(self, node: int) -> Json:
+        """Return the status of a node. A leader has not heard from nodes that are down for an election timeout."""
+        status = self.nodes[node] | {"run": self._run()}
+        for other in self.down.keys() - self.blocked:
+            if (target := (status.get("replication") or {}).get(str(other))) and target["last_ack_ms_ago"]:
+                aged = target | {"last_ack_ms_ago": max(target["last_ack_ms_ago"], 300.0)}
+                status["replication"] = status["replication"] | {str(other): aged}
+        return status
 
     def _run(self) -> Json | None:
         holder = decode_holder(self.keys.get(LOCK_KEY, (b"", 0))[0])

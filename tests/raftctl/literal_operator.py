@@ -130,10 +130,6 @@ class Operator:
             new = max(self.world.nodes) + 1
             self.world.starts_empty(new)
             fix = fix.replace("HOST", self.world.address(new)["management"])
-        if "curl " in fix:
-            _curl, _h, kind, _d, body, address = shlex.split(fix[fix.index("curl ") :])
-            name, _, value = kind.partition(":")
-            assert 200 == httpx.post(address, headers={name: value.strip()}, content=body, verify=False).status_code
         for line in re.findall(r"raftctl ([^;]+)", fix):
             words = shlex.split(line.partition(", or")[0].partition(", unless")[0])
             sure = [] if words[0] in READS else ["--yes", "--confirm", "demo"]
@@ -144,7 +140,7 @@ class Operator:
     def put_right(self, node: int, found: re.Match[str]) -> bool:
         own = re.search(r"node_id = (\d+)", found.string)
         self.world.starts_empty(node, node_id=int(own[1]) if own else self.world.nodes[node]["node_id"])
-        return "then run " not in found.string
+        return "then: raftctl" not in found.string
 
     def tell_all_nodes(self, _node: int, found: re.Match[str]) -> bool:
         addresses = dict(re.findall(r"(\d)=(127.0.0.1:\d+),", found.string))
@@ -156,6 +152,11 @@ class Operator:
 
     def start(self, node: int, found: re.Match[str]) -> bool:
         self.world.starts_again(*(map(int, re.findall(r"\d+", found[0])) if re.search(r"\d", found[0]) else [node]))
+        return True
+
+    def restart(self, node: int, _found: re.Match[str]) -> bool:
+        self.world.lead(1, self.world.nodes[1]["term"])
+        self.world.starts_again(node)
         return True
 
     def stop(self, node: int, _found: re.Match[str]) -> bool:
@@ -266,11 +267,12 @@ BY_HAND = {
     "raft-engine set-address": Operator.tell_all_nodes,
     r"^start nodes? [\d, and]+ with|^bring back nodes? [\d, and]+": Operator.start,
     "^start its process": Operator.start,
+    "^restart its process, unless": Operator.restart,
     "^stop its process": Operator.stop,
     "^remove the cause|^free disk space|check (its|the) (disk|links?)": Operator.repair,
     "^synchronise": Operator.set_clocks,
     "^use https": Operator.use_https,
-    "otherwise use raftctl": Operator.take_other_raftctl,
+    "otherwise use version": Operator.take_other_raftctl,
     "^renew it where it was made": Operator.have_it_renewed,
     "^install one version": Operator.install,
     "^name the members": Operator.name_members,

@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftctl.advice import URL, Advice, Command, EngineCommand, Labelled, see
+from raftctl.cluster.node_hints import advice_of_node
 from raftctl.config.settings import Flags, OutputFormat, Settings
 from raftctl.errors import CtlError
 from raftctl.output.folding import folded_step
@@ -105,3 +106,41 @@ def test_a_command_is_never_broken(width):
     lines = folded_step("hint: if its machine is gone for good: ", "raftctl replace-node 3 --with URL", width, "    ")
     assert "raftctl replace-node 3 --with URL" in lines
     assert all(len(line) <= width or line.startswith("raftctl") for line in lines.splitlines())
+
+
+@pytest.mark.parametrize(
+    ("hint", "steps"),
+    [
+        ("raftctl rejoin-node 3 --blank", [("", Command("rejoin-node", 3, blank=True))]),
+        (
+            "stop it; then: raftctl member add 4=h:1,http://h:2",
+            [("stop it", None), ("then", Command("member add", "4=h:1,http://h:2"))],
+        ),
+        ("if it lasts, raftctl doctor finds the cause", [("if it lasts, this finds the cause", Command("doctor"))]),
+        (
+            "raftctl drain 2, then raftctl trigger snapshot",
+            [("", Command("drain", 2)), ("then", Command("trigger snapshot"))],
+        ),
+        ("raftctl cannot say; see /bin/raftctl status", [("raftctl cannot say", None), ("see /bin/raftctl status", None)]),
+    ],
+)
+def test_the_hint_of_a_node_becomes_steps(hint, steps):
+    assert list(advice_of_node(hint).steps) == steps
+
+
+@given(
+    st.lists(st.sampled_from(["raftctl ", "member add", " 1=$(x)", " --to", " 2", " URL", ", ", "; ", "'", " so"])).map(
+        "".join
+    )
+)
+def test_no_hint_of_a_node_gives_a_command_that_a_shell_would_split_differently(hint):
+    for command in advice_of_node(hint).commands:
+        assert (shlex.split(str(command)), command.is_automatic) == (command.argv, False)
+
+
+def test_advice_is_judged_without_the_node_that_an_earlier_step_deals_with(cluster, raftctl):
+    cluster.nodes[3].update(leader=None, term=1)
+    cluster.target(3).update(state="reverted")
+    cluster.nodes[3]["alarms"] = [{"code": "x", "hint": "empty its directory; then: raftctl rejoin-node 3 --blank"}]
+    fixes = [one["fix"] for one in raftctl("doctor -o json", code=10).data["findings"] if one["rule"] == "alarms"]
+    assert fixes == ["empty its directory; then: raftctl rejoin-node 3 --blank"]

@@ -400,7 +400,7 @@ def test_the_age_of_a_backup_is_judged():
 def test_a_record_from_the_future_is_reported_and_replaced(raftctl, cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(doctor, "_POLL_AGAIN_S", 0.0)
     ahead, later = saved_in(tmp_path, 2999, 2020)
-    assert "ahead; check the clocks" in raftctl(f"backup verify {ahead} --record").err
+    assert "check the clocks" in raftctl(f"backup verify {ahead} --record").err
     assert "dated in the future" in raftctl("backup status --max-age 26h", code=10).out
     assert "dated in the future" in raftctl("doctor", code=10).out
     assert raftctl(f"backup verify {later} --record -o json").data["recorded"]

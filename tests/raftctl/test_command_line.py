@@ -52,7 +52,7 @@ def test_help_omits_options_without_effect(raftctl):
 @pytest.mark.parametrize("typed", EQUIVALENTS)
 def test_a_verb_of_another_tool_gets_a_pointer_and_no_guess(raftctl, typed):
     error = raftctl(typed, "-ojson", code=2).error
-    assert error["hint"] == f"see: {EQUIVALENTS[typed]}"
+    assert error["hint"] == str(EQUIVALENTS[typed])
     assert not re.search("Did you mean|Possible", error["message"])
 
 

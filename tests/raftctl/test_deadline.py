@@ -361,7 +361,7 @@ def test_without_time_to_poll_no_node_answers(clock):
 def test_a_doctor_without_time_for_a_second_poll_keeps_the_first(raftctl, clock, hanging, seconds):
     hanging.add(3)
     result = raftctl(f"doctor -o json --timeout {seconds}", code=10)
-    assert {("answers", 3), ("tolerance", None)} == {(one["rule"], one["node"]) for one in result.data["findings"]}
+    assert {("answers", 3)} == {(one["rule"], one["node"]) for one in result.data["findings"]}
     (warning,) = result.document["warnings"]
     assert "only one poll fitted into" in warning
     assert clock.now <= BEGUN + 1.000001

@@ -69,7 +69,7 @@ CASES = {
         "allow-next-revert --to 3 --no-allow",
     ),
     "recovering": (lambda c: c.nodes[3].update(recovering={"until": log_id(90), "reason": "wiped"}), "health --wait"),
-    "engine": (lambda c: c.nodes[3].update(state="shutdown"), "start-raft"),
+    "engine": (lambda c: c.nodes[3].update(state="shutdown"), "restart its process"),
     "alarms": (
         lambda c: c.nodes[1].update(alarms=[{"code": "x", "detail": "d", "hint": "raftctl y", "node": 3}]),
         "raftctl y",
@@ -110,7 +110,7 @@ def test_a_stopped_node_of_dev_up_is_started_by_dev_up(cluster, raftctl, is_loca
     if is_local:
         raftctl.config.write_text(raftctl.config.read_text("utf-8") + 'sandbox = "dev"\n', "utf-8")
     cluster.down[3] = REFUSED
-    assert is_local is ("start its process (raftctl dev up)" in found(raftctl)["answers"]["fix"])
+    assert is_local is ("to start it: raftctl dev up" in found(raftctl)["answers"]["fix"])
 
 
 @pytest.mark.parametrize("rule", sorted(HARMLESS))
@@ -167,7 +167,7 @@ def test_a_node_that_hangs_is_to_be_restarted(cluster, raftctl):
 
 def test_a_voter_that_came_back_with_less_is_sent_to_begin_afresh(cluster, raftctl):
     cluster.target(3).update(state="reverted")
-    assert found(raftctl, code=None)["lag"]["fix"].endswith("with an empty one, then run raftctl rejoin-node 3 --blank")
+    assert found(raftctl, code=None)["lag"]["fix"].endswith("with an empty one; then: raftctl rejoin-node 3 --blank")
 
 
 def test_without_a_leader_the_node_that_could_win_is_named_and_it_exits_with_11(cluster, raftctl):

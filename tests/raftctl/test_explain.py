@@ -31,6 +31,7 @@ KEYS = {
     "shipments",
     "undo",
     "undo_commands",
+    "effect_commands",
     "rules",
     "refused",
 }

@@ -132,3 +132,33 @@ def test_the_dead_address_of_a_member_behind_a_balancer_is_no_endpoint(cluster, 
     cluster.nodes[1]["leader"] = None
     forward(cluster, 1, 3, 2)
     assert [row["node_id"] for row in raftctl("status -o json").data["nodes"]] == [1, 2, 3]
+
+
+def block(cluster, *nodes):
+    cluster.down |= dict.fromkeys(nodes, REFUSED)
+    cluster.blocked |= {*nodes}
+
+
+@pytest.mark.parametrize("command", ["status", "health", "doctor"])
+def test_a_leader_that_has_just_heard_from_a_quorum_is_believed(cluster, raftctl, command):
+    block(cluster, 2, 3)
+    printed = raftctl(command, code=0 if command == "status" else 10).out
+    assert "writes work" in printed
+    assert [] == [claim for claim in ("impossible", "is down", "recover plan", "replace-node") if claim in printed]
+
+
+def test_a_leader_that_heard_from_them_an_election_timeout_ago_is_not(cluster, raftctl):
+    cluster.down |= dict.fromkeys((2, 3), REFUSED)
+    assert "writes are impossible" in raftctl("doctor", code=11).out
+
+
+def test_the_word_of_the_leader_passes_no_rule(cluster, raftctl):
+    block(cluster, 2)
+    assert "holders-without-target" in raftctl("rejoin-node 3 --dry-run -o json", code=5).error["rule_ids"]
+
+
+def test_no_recovery_is_advised_while_a_follower_hears_its_leader(cluster, raftctl):
+    block(cluster, 1, 2)
+    error = raftctl("heartbeat -o json", code=11).error
+    assert "writes may be possible" in error["message"]
+    assert "recover" not in error["hint"]

@@ -483,7 +483,7 @@ def test_an_older_copy_is_refused_either_way_and_sent_to_begin_afresh(cluster: R
     copy(cluster)
     hint = raftctl(f"{line} -o json", code=5).error["hint"]
     assert hint.startswith(
-        "stop node 3, move its data directory away, start it with an empty one, then run raftctl rejoin-node 3"
+        "stop node 3, move its data directory away, start it with an empty one; then: raftctl rejoin-node 3"
     )
     assert [] == cluster.mutations
 

@@ -118,7 +118,7 @@ def test_two_machines_with_the_same_id_form_no_cluster_and_both_addresses_are_na
     assert [] == cluster.mutations
     fix = raftctl("doctor -o json", code=11).data["findings"][0]["fix"]
     assert fix.startswith("http://127.0.0.1:9103: stop it, correct its settings")
-    assert fix.endswith("; then raftctl init")
+    assert fix.endswith("; then: raftctl init")
     rows = raftctl("status -o json").data["nodes"]
     assert [1, 2, None] == [row["node_id"] for row in rows]
     assert "as a second node 2, besides http://127.0.0.1:9102" in raftctl("status").out
@@ -246,13 +246,13 @@ def test_dev_up_does_not_wait_for_a_failed_node_and_says_how_to_start_it_anew(cl
     )
     with pytest.raises(CtlError) as caught:
         dev._wait_until_healthy(Session(Flags()), sandbox)
-    assert f"{tmp_path}/n2/node.log; raftctl dev down, then raftctl dev up" in caught.value.hint
+    assert f"{tmp_path}/n2/node.log; to restart all nodes: raftctl dev down; then: raftctl dev up" in caught.value.hint
     cluster.nodes[2].update(state="follower", fatal=None, alarms=[{"code": "older_copy", "detail": "d"}])
     sandbox.directory = tmp_path
     monkeypatch.setattr(Deadline, "again", lambda *_, **__: False)
     with pytest.raises(CtlError) as caught:
         dev._wait_until_healthy(Session(Flags()), sandbox)
-    assert f"raftctl -e {url(1)} doctor shows the fix" in caught.value.hint
+    assert "for the fix: raftctl doctor -c dev" in caught.value.hint
 
 
 def test_a_sandbox_that_cannot_be_removed_wholly_says_what_remains_and_can_be_purged_again(raftctl, monkeypatch, tmp_path):

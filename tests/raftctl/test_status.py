@@ -182,7 +182,7 @@ def admitted(cluster):
         (lambda cluster: cluster.nodes[3].update(WIPED), "is recovering"),
         (lambda cluster: cluster.nodes[3].update(incarnation="f" * 32, birth="blank"), "is not admitted"),
         (admitted, "is not admitted"),
-        (lambda cluster: cluster.down.update({3: REFUSED}), "is down"),
+        (lambda cluster: cluster.down.update({3: REFUSED}), "does not answer"),
     ],
 )
 def test_a_voter_on_which_the_next_write_cannot_count_is_not_up_whatever_it_answers(cluster, raftctl, prepare, why):
@@ -194,7 +194,7 @@ def test_a_voter_on_which_the_next_write_cannot_count_is_not_up_whatever_it_answ
     cluster.down[2] = REFUSED
     assert "NO QUORUM" in raftctl("status").out
     members = next(check for check in raftctl("health -o json", code=11).data["checks"] if check["name"] == "members")
-    assert f"node 2 is down and node 3 {why}; too few for writes" == members["measured"]
+    assert f"node 2 does not answer and node 3 {why}; too few for writes" == members["measured"]
 
 
 @pytest.mark.parametrize("state", ["probe", "replicate", "snapshot"])
@@ -352,4 +352,4 @@ def test_plans_and_errors_break_no_word_on_a_narrow_terminal(cluster, raftctl, m
 def test_a_wait_for_health_that_ends_in_vain_shows_the_last_poll_that_had_its_time(cluster, raftctl, clock):
     cluster.hooks.append(lambda _: clock.sleep(0.1))
     cluster.down[3] = REFUSED
-    assert "node 3 is down" in raftctl("health --wait --timeout 2s", code=10).out
+    assert "node 3 does not answer" in raftctl("health --wait --timeout 2s", code=10).out

@@ -85,8 +85,8 @@ DAMAGED = {"code": "state_damaged", "detail": "the key-value store on disk is da
 def test_a_node_with_the_alarm_of_the_scrub_is_14_even_if_its_digest_is_equal(cluster, raftctl):
     cluster.nodes[3]["alarms"] = [DAMAGED]
     assert raftctl("verify digest -o json", code=14).data["damaged"] == [3]
-    last = raftctl("verify digest", code=14).out.splitlines()[-1]
-    assert last == "DAMAGED: node 3 reports damage in its data; rebuild it with: raftctl rejoin-node 3"
+    last = raftctl("verify digest", code=14).out.splitlines()[-2:]
+    assert last == ["DAMAGED: node 3 reports damage in its data", "  rebuild it with: raftctl rejoin-node 3"]
 
 
 @pytest.mark.parametrize(("code", "alarms"), [("storage_failed", []), ("fatal", [DAMAGED])])
