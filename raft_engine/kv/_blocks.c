@@ -4,8 +4,8 @@
  *
  * returns the first block of the keys from `start` up to `end` (NULL: no end) as `blocks.py`
  * encodes it, then its last key, and the length of that key and the number of rows as u32. It
- * returns NULL if a row is not as it was written; the plain twin, `database.read_rows`, then reads
- * the same rows and says what is wrong.
+ * returns NULL if a row is not as it was written or out of order; the plain twin,
+ * `database.read_rows`, then reads the same rows and says what is wrong.
  *
  * It calls SQLite only through the table that the calling library passes, so it never uses a second
  * copy of the library. `extension.py` loads it. Source: sqlite.org/loadext.html.
@@ -55,8 +55,15 @@ static byte *put_bytes(byte *at, const byte *data, size_t size) {
     return at + size;
 }
 
+/* Orders two keys as SQLite does. */
+static int compare(const byte *one, size_t one_bytes, const byte *other, size_t other_bytes) {
+    size_t shared = one_bytes < other_bytes ? one_bytes : other_bytes;
+    int order = shared ? memcmp(one, other, shared) : 0;
+    return order ? order : (one_bytes > other_bytes) - (one_bytes < other_bytes);
+}
+
 /* Verifies and appends the current row. Returns SQLITE_OK, SQLITE_NOMEM or ALTERED. */
-static int add_row(Block *block, sqlite3_stmt *rows) {
+static int add_row(Block *block, sqlite3_stmt *rows, sqlite3_value *start) {
     static const int types[] = {SQLITE_BLOB, SQLITE_BLOB, SQLITE_INTEGER, SQLITE_INTEGER};
     for (int column = 0; column < 4; column++)
         if (sqlite3_column_type(rows, column) != types[column]) return ALTERED;
@@ -69,6 +76,9 @@ static int add_row(Block *block, sqlite3_stmt *rows) {
     if (key_bytes) crc = crc32(crc, key, key_bytes); /* NULL would reset it */
     if (value_bytes) crc = crc32(crc, value, value_bytes);
     if (revision < 0 || (sqlite3_int64)crc != sqlite3_column_int64(rows, 3)) return ALTERED;
+    if (block->rows ? compare(key, key_bytes, block->data + block->key_at, block->key_bytes) <= 0
+                    : compare(key, key_bytes, sqlite3_value_blob(start), sqlite3_value_bytes(start)) < 0)
+        return ALTERED;
 
     size_t needed = block->size + 2 * key_bytes + value_bytes + EXTRA_BYTES; /* the key may be the last */
     if (needed > block->capacity) {
@@ -112,7 +122,7 @@ static void read_block(sqlite3_context *context, int count, sqlite3_value **argu
     if (code == SQLITE_OK && has_end) code = sqlite3_bind_value(rows, 2, arguments[1]);
     while (code == SQLITE_OK && block.counted_bytes < bytes_max && block.rows < rows_max) {
         code = sqlite3_step(rows);
-        if (code == SQLITE_ROW) code = add_row(&block, rows);
+        if (code == SQLITE_ROW) code = add_row(&block, rows, arguments[0]);
     }
     if (code == ALTERED) sqlite3_result_null(context);
     else if (code != SQLITE_OK && code != SQLITE_DONE) sqlite3_result_error_code(context, code);

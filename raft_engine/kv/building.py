@@ -7,33 +7,32 @@ after a crash, so it needs neither.
 from __future__ import annotations
 
 import os
-import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 from zlib import crc32
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.common.pacer import paced
+from raft_engine.kv.connections import ERRORS, connect, raise_translated
 from raft_engine.kv.database import (
-    TABLES,
     WRITER_CACHE_KIB,
     Field,
     Meta,
     Numbered,
-    connect,
+    create_tables,
     insert,
-    raise_translated,
-    remembered_row,
+    new_format,
+    write_items,
     write_meta,
+    write_remembered,
 )
 from raft_engine.kv.stream import KeyBlock, decode_blocks
-from raft_engine.kv.views import Remembered
+from raft_engine.kv.views import Item, Remembered
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.types.log_id import LogId
 
 _ROWS_PER_INSERT: Final = 200
-"""SQLite before 3.32 allows 999 values in a statement."""
 
 
 def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> None:
@@ -57,55 +56,59 @@ def build_database(path: Path, chunks: Iterable[bytes], last_log_id: LogId, file
         finally:
             builder.close()
         files.fsync(descriptor)
-    except sqlite3.Error as error:
+    except ERRORS as error:
         raise_translated(error, "restoring the state machine", path)
     finally:
         files.close(descriptor)
 
 
 class Builder:
-    """Fills a new database file row by row. The file is valid only after `finish`."""
+    """Fills a new database file row by row. The file is valid only after `finish`. The methods may
+    raise one of `ERRORS`.
+
+    Attributes:
+        key_count: The number of keys so far.
+        data_bytes: The size of keys and values so far.
+        window_from: The number of the first idempotency key. It may be set before that is added.
+    """
 
     def __init__(self, path: Path) -> None:
-        self._path = path
-        self._key_count = self._data_bytes = self._remembered_count = 0
+        self.key_count = self.data_bytes = self.window_from = self._remembered_count = 0
         descriptor = os.open(path, os.O_CREAT | os.O_TRUNC | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, FILE_MODE)
         os.close(descriptor)
         self._connection = connect(path, WRITER_CACHE_KIB)
-        self._connection.execute("PRAGMA journal_mode = OFF")
-        self._connection.execute("PRAGMA synchronous = OFF")
-        self._connection.execute("BEGIN IMMEDIATE")
-        for table in TABLES:
-            self._connection.execute(table)
-
-    @property
-    def data_bytes(self) -> int:
-        """The size of keys and values so far."""
-        return self._data_bytes
+        self._connection.pragma("journal_mode", "OFF")
+        self._connection.pragma("synchronous", "OFF")
+        create_tables(self._connection)
 
     def add_items(self, rows: Sequence[tuple[bytes, bytes, int]]) -> None:
-        """Add rows with new keys. May raise sqlite3.Error."""
+        """Add rows with new keys."""
         for start in range(0, len(rows), _ROWS_PER_INSERT):
             # by columns, so that no Python runs for a single row
             keys, values, revisions = zip(*rows[start : start + _ROWS_PER_INSERT], strict=True)
             fields: list[Field] = [0] * (4 * len(keys))
-            fields[0::4] = map(bytearray, keys)  # see `bound`
-            fields[1::4] = map(bytearray, values)
+            fields[0::4] = keys
+            fields[1::4] = values
             fields[2::4] = revisions
             fields[3::4] = map(crc32, values, map(crc32, keys, revisions))  # `item_crc`
             self._connection.execute(insert(len(keys)), fields)
-            self._data_bytes += sum(map(len, keys)) + sum(map(len, values))
-        self._key_count += len(rows)
+            self.data_bytes += sum(map(len, keys)) + sum(map(len, values))
+        self.key_count += len(rows)
+
+    def change(self, changes: Mapping[bytes, Item | None]) -> None:
+        """Put and delete (None) keys that may exist."""
+        keys, size = write_items(self._connection, changes)
+        self.key_count += keys
+        self.data_bytes += size
 
     def add_remembered(self, rows: Sequence[Remembered]) -> None:
-        numbered = [Numbered(number, known) for number, known in enumerate(rows, self._remembered_count)]
-        self._connection.executemany(
-            "INSERT INTO remembered VALUES (?, ?, ?, ?, ?)", [remembered_row(each) for each in numbered]
-        )
+        first = self.window_from + self._remembered_count
+        write_remembered(self._connection, [Numbered(number, known) for number, known in enumerate(rows, first)])
         self._remembered_count += len(rows)
 
     def finish(self, applied: LogId) -> None:
-        write_meta(self._connection, Meta(applied, self._key_count, self._data_bytes, 0, self._remembered_count))
+        window = self.window_from, self.window_from + self._remembered_count
+        write_meta(self._connection, Meta(applied, self.key_count, self.data_bytes, *window, new_format()))
         self._connection.execute("COMMIT")
         self._connection.close()
 

@@ -1,52 +1,62 @@
-"""The SQLite file of the store: tables, transactions, checksums, and the translation of SQLite's
-errors.
+"""The SQLite file of the store: its tables, transactions and reads.
 
     items        key, value, revision, CRC-32 of all three
     remembered   number, idempotency key, fingerprint, result (msgpack), CRC-32: recent commands
-    meta         one row: format, applied log id, counts, the ends of the window, CRC-32
+    meta         one row: format, applied log id, counts, the ends of the window, CRC-32, cluster id
 
 Every transaction changes all three, so the data always matches the applied log id. The write-ahead
 log is synced before each checkpoint and not at each commit (`synchronous=NORMAL`). A power failure
 may remove the newest transactions, but only as a whole, and the node's log has their entries:
 it is purged only after `sync`.
-SQLite does not detect altered pages, so every row carries a checksum that each read verifies.
-Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; decision 10.
+Each read verifies the CRC of its row. In format 2 it also verifies every page that it passes, so
+that an absent key is verified too. Format 1 has neither page checksums nor the cluster id.
+Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; decisions 10 and 23.
 """
 
 from __future__ import annotations
 
-import os
-import sqlite3
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing
-from functools import lru_cache
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import lru_cache, partial
+from itertools import chain, islice
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Any, Final, TypeVar
 from zlib import crc32
 
+import apsw
 import msgspec
 
 from raft_engine.common.pacer import Pacer
-from raft_engine.errors import Damaged, NewerFormat, StorageError, StorageFailed
-from raft_engine.kv.blocks import Block, Row, pack_blocks
+from raft_engine.errors import Damaged, NewerFormat, RaftError, SnapshotDeferred, Stopped, StorageError
+from raft_engine.kv import connections
+from raft_engine.kv.blocks import BLOCK_ROWS_MAX, Block, Row, pack_blocks
 from raft_engine.kv.commands import Applied, ConditionFailed
-from raft_engine.kv.extension import read_block, with_extension
+from raft_engine.kv.connections import (
+    BUSY_MS,
+    ERRORS,
+    REBUILD_HINT,
+    add_checksums,
+    connect,
+    raise_translated,
+    require_checksums,
+)
+from raft_engine.kv.extension import read_block
 from raft_engine.kv.views import Item, Remembered
-from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE, Files, storage_failed
+from raft_engine.kv.write_ahead_log import WriteAheadLog
+from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.spare_descriptors import SPARES
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
-FORMAT: Final = 1
-REBUILD_HINT: Final = (
-    "rebuild the node from the others: raftctl rejoin-node, after raft-engine serve --stopped if it does not start; "
-    "for a single voter, raft-engine inspect shows the steps"
-)
-Field = bytes | bytearray | int
-"""A value bound to a statement: see `bound`."""
-_COPIED_BYTES: Final = 4096
+T = TypeVar("T")
+
+FORMAT: Final = 2
+UNCHECKED_FORMAT: Final = 1
+"""The format without page checksums."""
+Field = bytes | int
 ROWS_PER_STATEMENT: Final = 64
 """The interpreter's lock is released once per statement. With many rows in one, the writer waits
 for it less often."""
@@ -54,23 +64,14 @@ WRITER_CACHE_KIB: Final = 4 * 1024
 _READER_CACHE_KIB: Final = 2 * 1024
 _VIEW_CACHE_KIB: Final = 4 * 1024
 """Each layer adds its new rows in order, so a scan has one page of every layer in use."""
-_FETCH_ROWS: Final = 256
 _STEPS_PER_PAUSE: Final = 50_000
-_BUSY_S: Final = 10
+_PAGES_PER_STEP: Final = 1024
+_REUSED_WAL_BYTES: Final = 4 * 1024 * 1024
 _CHECKPOINT_TRIES: Final = 10
 _CHECKPOINT_RETRY_S: Final = 0.003
 """Enough for the read of a key or of a page of a list to end."""
-_ADVICE: Final = {
-    "SQLITE_FULL": NO_SPACE_ADVICE,
-    "SQLITE_IOERR_READ": DISK_FAILS_ADVICE,
-    "SQLITE_IOERR_SHORT_READ": DISK_FAILS_ADVICE,
-    "SQLITE_IOERR": "raise the quota or the limit on file sizes (LimitFSIZE=, ulimit -f) if one is reached, then start the node "
-    f"again; otherwise {DISK_FAILS_ADVICE}",
-    "SQLITE_READONLY": "check owner, mode and mount of the data directory, then start the node again",
-    "SQLITE_CANTOPEN": "check owner and mode of the data directory, then start the node again",
-}
-"""By the prefix of the error's name. SQLite reports a write refused by a quota like one refused by
-the disk."""
+_LONG_KEY_BYTES: Final = 480
+"""The index keeps at least this much of a key on its own page, and the rest on an overflow page."""
 TABLES: Final = (
     """CREATE TABLE items(
         key BLOB NOT NULL PRIMARY KEY, value BLOB NOT NULL, revision INTEGER NOT NULL, crc INTEGER NOT NULL)""",
@@ -80,10 +81,12 @@ TABLES: Final = (
     """CREATE TABLE meta(
         only INTEGER PRIMARY KEY CHECK (only = 1), format INTEGER NOT NULL, term INTEGER NOT NULL, node_id INTEGER NOT NULL,
         log_index INTEGER NOT NULL, key_count INTEGER NOT NULL, data_bytes INTEGER NOT NULL, window_from INTEGER NOT NULL,
-        window_to INTEGER NOT NULL, crc INTEGER NOT NULL)""",
+        window_to INTEGER NOT NULL, crc INTEGER NOT NULL, cluster_id TEXT NOT NULL)""",
 )
-_SELECT_META: Final = (
-    "SELECT format, term, node_id, log_index, key_count, data_bytes, window_from, window_to, crc FROM meta WHERE only = 1"
+_SELECT_ITEM: Final = "SELECT value, revision, crc FROM items WHERE key = ?"
+_SELECT_NEIGHBOURS: Final = (
+    "SELECT key, value, revision, crc FROM items WHERE key < ? ORDER BY key DESC LIMIT 1",
+    "SELECT key, value, revision, crc FROM items WHERE key > ? ORDER BY key LIMIT 1",
 )
 _ROWS_FROM: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? ORDER BY key"
 _ROWS_BETWEEN: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? AND key < ? ORDER BY key"
@@ -102,6 +105,9 @@ class Meta(msgspec.Struct, frozen=True):
     data_bytes: int = 0
     window_from: int = 0
     window_to: int = 0
+    format: int = FORMAT
+    cluster_id: str = ""
+    """Empty if it is not known."""
 
 
 class Numbered(msgspec.Struct, frozen=True, gc=False):
@@ -111,76 +117,86 @@ class Numbered(msgspec.Struct, frozen=True, gc=False):
     known: Remembered
 
 
+class Closed(Stopped):
+    """The database is closed, perhaps because another one has replaced it."""
+
+
 class Database:
     """An open database: a connection for the writing thread, and one that any thread may read
     with.
     """
 
-    def __init__(self, path: Path, files: Files | None = None) -> None:
+    def __init__(self, path: Path, files: Files | None = None, cluster_id: Callable[[], str] = str) -> None:
         """Open the file, or create it.
 
-        May raise Damaged, NewerFormat or StorageFailed.
+        Args:
+            cluster_id: Returns the id of the node's cluster, or "" while it has none. Each write records it.
+
+        Raises:
+            Damaged: The file is damaged, or it belongs to another cluster.
+            NewerFormat: A later version wrote it.
+            StorageFailed: The disk failed.
         """
         self.path = path
-        self._reading = threading.Lock()
+        self._cluster_id = cluster_id
         self._files = files or Files()
         self._reading_file = threading.Lock()
-        try:
+        self._reader = Reader(self, _READER_CACHE_KIB)
+        with _translating("opening the state machine", path), ExitStack() as on_failure:
             # SQLite gives its other files the mode of this one. Closing any descriptor of the file
             # would drop SQLite's locks, so this one stays open.
             self._descriptor = self._files.open(path, create=True)
-        except OSError as error:
-            raise_translated(error, "opening the state machine", path)
-        try:
-            self._connect()
-        except BaseException:
-            self._files.close(self._descriptor)
-            raise
-
-    def _connect(self) -> None:
-        path = self.path
-        try:
-            self._writer = connect(path, WRITER_CACHE_KIB)
-        except sqlite3.Error as error:
-            raise_translated(error, "opening the state machine", path)
-        try:
-            self._writer.execute("PRAGMA journal_mode = WAL")
-            self._writer.execute("PRAGMA synchronous = NORMAL")
+            on_failure.callback(self._files.close, self._descriptor)
+            self._writer = writer = on_failure.enter_context(closing(connect(path, WRITER_CACHE_KIB)))
+            if not writer.execute("SELECT count(*) FROM sqlite_master").get:
+                create_tables(writer)
+                write_meta(writer, Meta(format=new_format()))
+                writer.execute("COMMIT")
+            self.meta = read_meta(writer, path)
+            require_cluster(self.meta, cluster_id(), path)
+            writer.pragma("journal_mode", "WAL")
+            writer.pragma("synchronous", "NORMAL")
             # SQLite's own checkpoints would ignore a failed sync. Without the limit, the file of
             # the write-ahead log would not shrink, and its size would not show how much of it is in
             # use.
-            self._writer.execute("PRAGMA wal_autocheckpoint = 0")
-            self._writer.execute("PRAGMA journal_size_limit = 0")
-            if not self._writer.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
-                self._create()
-            self.meta = read_meta(self._writer, path)
-            self._reader = connect(path, _READER_CACHE_KIB)
-            self._reader.execute("PRAGMA query_only = ON")
-        except sqlite3.Error as error:
-            self._writer.close()
-            raise_translated(error, "opening the state machine", path)
-        except BaseException:
-            self._writer.close()
-            raise
+            writer.pragma("wal_autocheckpoint", 0)
+            writer.pragma("journal_size_limit", 0)
+            _busy, frames, _moved = writer.execute("PRAGMA wal_checkpoint(NOOP)").get
+            self.wal = on_failure.enter_context(closing(WriteAheadLog(path, writer.pragma("page_size"), self._files)))
+            if self.wal.has_commit_after(max(0, frames)):
+                self._check_recovered()
+            self.shrink()
+            self._reader.connection()
+            on_failure.pop_all()
 
-    def _create(self) -> None:
-        self._writer.execute("BEGIN IMMEDIATE")
-        for table in TABLES:
-            self._writer.execute(table)
-        write_meta(self._writer, Meta())
-        self._writer.execute("COMMIT")
+    def _check_recovered(self) -> None:
+        """Check the whole database after SQLite has dropped commits from the write-ahead log.
+
+        After a power failure none of them was in the file. If a frame was altered instead, the file
+        may have newer pages than the frames that are left.
+        """
+        with closing(self.pinned()) as pinned:
+            pinned.check_structure()
+            deque(chain(pinned.blocks(), pinned.remembered()), maxlen=0)
+        if self._writer.execute("SELECT 1 FROM items WHERE revision > ? LIMIT 1", (self.meta.applied.index,)).get:
+            raise Damaged(
+                "the write-ahead log has lost commits that the file has in part", path=str(self.path), hint=REBUILD_HINT
+            )
 
     def close(self) -> None:
-        """Close both connections. Closing the last one of a file moves the write-ahead log into it.
-        May be called repeatedly.
-        """
-        with self._reading:
-            self._reader.close()
+        """Move the write-ahead log into the file if it is intact, and close. May be called repeatedly."""
+        self._reader.close()
+        if self._descriptor < 0:
+            return
+        with suppress(RaftError):
+            self.check_in_place()
+            if self.shrink():
+                self._writer.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0)  # SQLite then removes its other files
         self._writer.close()
+        self.wal.close()
         with self._reading_file:
             descriptor, self._descriptor = self._descriptor, -1
-        if descriptor >= 0:
-            self._files.close(descriptor)
+        self._files.close(descriptor)
 
     # --- writing ----------------------------------------------------------------------------------
 
@@ -191,18 +207,21 @@ class Database:
         applied: LogId,
         window: tuple[int, int],
     ) -> None:
-        """Write changes (None: delete) and the applied log id in one transaction.
+        """Write changes (None: delete) and the applied log id in one transaction, and move it into
+        the file unless a view prevents that.
 
         Raises:
-            StorageFailed, Damaged: Nothing was changed.
+            StorageFailed, Damaged: The database must not be written again.
         """
-        try:
+        with _translating("writing the state machine", self.path):
             self._writer.execute("BEGIN IMMEDIATE")
             meta = self._write(changes, remembered, applied, window)
+            self.wal.verify(self.wal.held)  # the statements have read held frames without a check
             self._writer.execute("COMMIT")
-        except sqlite3.Error as error:
-            raise_translated(error, "writing the state machine", self.path)
-        self.meta = meta
+            self.meta = meta
+            # An empty log cannot be altered, or replayed by a program without the checksum VFS. The
+            # blocks of a large one are used again instead.
+            self._checkpoint("TRUNCATE" if self.wal.size() < _REUSED_WAL_BYTES else "PASSIVE")
 
     def _write(
         self,
@@ -211,55 +230,23 @@ class Database:
         applied: LogId,
         window: tuple[int, int],
     ) -> Meta:
-        keys = sorted(changes)  # adjacent keys share pages
-        key_count, data_bytes = self.meta.key_count, self.meta.data_bytes
-        for start in range(0, len(keys), ROWS_PER_STATEMENT):
-            part = keys[start : start + ROWS_PER_STATEMENT]
-            bound_keys = [*map(bytearray, part)]
-            old_count, old_bytes = size_of(self._writer, bound_keys)
-            key_count -= old_count
-            data_bytes -= old_bytes
-            rows: list[Field] = []
-            gone: list[Field] = []
-            for key, bound_key in zip(part, bound_keys, strict=True):
-                item = changes[key]
-                if item is None:
-                    gone.append(bound_key)
-                else:
-                    value, revision = item
-                    crc = crc32(value, crc32(key, revision & 0xFFFFFFFF))  # `item_crc`
-                    rows += (bound_key, bound(value), revision, crc)
-                    key_count += 1
-                    data_bytes += len(key) + len(value)
-            if rows:
-                self._writer.execute(_upsert(len(rows) // 4), rows)
-            if gone:
-                self._writer.execute(_delete(len(gone)), gone)
-        self._write_window(remembered, window)
-        meta = Meta(applied, key_count, data_bytes, *window)
+        old = self.meta
+        keys, size = write_items(self._writer, changes)
+        if window[0] != old.window_from:
+            self._writer.execute("DELETE FROM remembered WHERE number < ?", (window[0],))
+        write_remembered(self._writer, [numbered for numbered in remembered if numbered.number >= window[0]])
+        cluster_id = "" if old.format == UNCHECKED_FORMAT else old.cluster_id or self._cluster_id()
+        meta = Meta(applied, old.key_count + keys, old.data_bytes + size, *window, old.format, cluster_id)
         write_meta(self._writer, meta)
         return meta
-
-    def _write_window(self, remembered: Sequence[Numbered], window: tuple[int, int]) -> None:
-        if window[0] != self.meta.window_from:
-            self._writer.execute("DELETE FROM remembered WHERE number < ?", (window[0],))
-        self._writer.executemany(
-            "INSERT INTO remembered VALUES (?, ?, ?, ?, ?)",
-            [remembered_row(numbered) for numbered in remembered if numbered.number >= window[0]],
-        )
-
-    def checkpoint(self, wal_bytes_max: int) -> None:
-        """Move the write-ahead log into the file if it has grown beyond `wal_bytes_max`; readers
-        are not blocked.
-        """
-        if self.wal_bytes() > wal_bytes_max:
-            self._checkpoint("PASSIVE")
 
     def shrink(self) -> bool:
         """Move the write-ahead log into the file and truncate it, as far as readers allow. Return
         whether the file holds every commit.
         """
-        return self._checkpoint("TRUNCATE")
+        with _translating("checkpointing the state machine", self.path):
+            self.wal.verify(self.wal.held)
+            return self._checkpoint("TRUNCATE")
 
     def complete_file(self) -> bool:
         """Do the same as `shrink`, but wait a moment for readers."""
@@ -270,60 +257,89 @@ class Database:
         return False
 
     def _checkpoint(self, mode: str) -> bool:
-        try:
-            self._writer.execute("PRAGMA busy_timeout = 0")
-            _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()
-            self._writer.execute(f"PRAGMA busy_timeout = {_BUSY_S * 1000}")
-        except sqlite3.Error as error:
-            raise_translated(error, "checkpointing the state machine", self.path)
-        return bool(frames == moved >= 0)
+        if self.meta.format != UNCHECKED_FORMAT:
+            require_checksums(self._writer, self.path)
+        with self._reader.lock:  # a read that began before the commit would prevent the checkpoint
+            self._writer.set_busy_timeout(0)
+        _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
+        self._writer.set_busy_timeout(BUSY_MS)
+        is_complete = bool(frames == moved >= 0)
+        if is_complete:
+            self.wal.release()
+        elif frames > 0:
+            self.wal.hold(frames)
+        return is_complete
 
     def sync(self) -> int:
-        """Make every commit durable, and return the size of the file. May raise StorageFailed.
+        """Make every commit durable, and return the size of the file.
 
         A checkpoint alone is not enough: beside a view it may do nothing.
+
+        Raises:
+            StorageFailed, Damaged: The commits may be lost.
         """
-        files, wal = self._files, self.path.with_name(f"{self.path.name}-wal")
         try:
-            descriptor = files.open(wal)  # SQLite has no locks on this file
-            try:
-                files.fsync(descriptor)
-            finally:
-                files.close(descriptor)
-            files.fsync_dir(self.path.parent)
+            self._files.fsync(self.wal.descriptor)
+            self._files.fsync_dir(self.path.parent)
             self.shrink()
+            self.check_in_place()
             return self.file_size()
         except OSError as error:
             raise storage_failed(error, "syncing the state machine", self.path) from error
 
-    def wal_bytes(self) -> int:
-        try:
-            return os.stat(f"{self.path}-wal").st_size  # noqa: PTH116 (no path object for a name asked for ten times a second)
-        except FileNotFoundError:
-            return 0
+    def check_in_place(self) -> None:
+        """Check that the next start would find the files that are being written.
+
+        Raises:
+            Damaged: One of them was deleted, moved or replaced.
+        """
+        with _translating("looking for the state machine", self.path):
+            for descriptor, path in ((self._descriptor, self.path), (self.wal.descriptor, self.wal.path)):
+                if not self._files.is_still_at(descriptor, path):
+                    raise Damaged(
+                        f"{path.name} was deleted or replaced while the node ran", path=str(path), hint=REBUILD_HINT
+                    )
 
     # --- reading ----------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Item | None:
-        """May raise Damaged or StorageFailed. Raise sqlite3.ProgrammingError if the database is
-        closed.
+        """Return the item under a key.
+
+        Raises:
+            Damaged: The item, or a page that leads to it, is altered.
+            StorageFailed: The disk failed.
+            Closed: The database is closed.
         """
+        reader = self._reader
         try:
-            with self._reading:
-                row = self._reader.execute("SELECT value, revision, crc FROM items WHERE key = ?", (key,)).fetchone()
-        except sqlite3.ProgrammingError:
-            raise
-        except sqlite3.Error as error:
-            raise_translated(error, "reading the state machine", self.path)
+            with reader.lock:
+                row = reader.connection().execute(_SELECT_ITEM, (key,)).get
+                if row is None and len(key) >= _LONG_KEY_BYTES:
+                    self._check_neighbours(key)
+        except ERRORS as error:
+            raise_translated(error, f"reading key {key!r}", self.path)
         if row is None:
             return None
         value, revision, crc = row
         return checked_item(key, value, revision, crc, self.path)
 
+    def _check_neighbours(self, key: bytes) -> None:
+        """Verify the two keys between which a search has ended. A page of zeros has a valid checksum,
+        and as an overflow page of the index it would mislead the search.
+        """
+        for query in _SELECT_NEIGHBOURS:
+            if row := self._reader.connection().execute(query, (key,)).get:
+                checked_item(row[0], row[1], row[2], row[3], self.path)
+
     def file_size(self) -> int:
-        """Return the size of the file without its write-ahead log. May raise OSError."""
+        """Return the size of the file without its write-ahead log, or 0 if it is closed. May raise OSError."""
         with self._reading_file:
-            return self._files.size(self._descriptor)
+            return self._files.size(self._descriptor) if self._descriptor >= 0 else 0
+
+    def used_bytes(self) -> int:
+        """Return the size of the pages that are not free. Called by the writing thread."""
+        pragma = self._writer.pragma
+        return int((pragma("page_count") - pragma("freelist_count")) * pragma("page_size"))
 
     def read_file(self, offset: int, count: int) -> bytes:
         """Return bytes of the file. May raise OSError, or StorageError if it is closed."""
@@ -335,42 +351,99 @@ class Database:
     def recall(self, key: bytes) -> Numbered | None:
         """Return the stored result for an idempotency key. Fails as `get`."""
         try:
-            with self._reading:
-                row = self._reader.execute(f"{_SELECT_REMEMBERED} WHERE key = ?", (key,)).fetchone()
-        except sqlite3.Error as error:
+            with self._reader.lock:
+                row = self._reader.connection().execute(f"{_SELECT_REMEMBERED} WHERE key = ?", (key,)).get
+        except ERRORS as error:
             raise_translated(error, "reading the state machine", self.path)
-        return None if row is None else _checked_remembered(row, self.path)
+        return None if row is None else checked_remembered(row, self.path)
 
     def pinned(self) -> Pinned:
         """Return a view of the database that later writes do not affect. Called by the writing
         thread.
         """
-        try:
-            return Pinned(self.path)
-        except sqlite3.Error as error:
-            raise_translated(error, "opening a view of the state machine", self.path)
+        return Pinned(self.path, wal=self.wal)
+
+
+class Reader:
+    """Reads the newest state of a database, for one caller at a time, who holds `lock`."""
+
+    def __init__(self, database: Database, cache_kib: int = 1024) -> None:
+        self.lock = threading.Lock()
+        self._database = database
+        self._cache_kib = cache_kib
+        self._connections: dict[bool, apsw.Connection] = {}
+        self._is_closed = False
+
+    def connection(self) -> apsw.Connection:
+        """Return a connection that verifies the frames of the write-ahead log, if some are held.
+
+        Raises:
+            Closed: The reader is closed.
+            Damaged, apsw.Error: The database cannot be opened.
+        """
+        database = self._database
+        is_held = database.wal.held.size > 0
+        found = self._connections.get(is_held)
+        if found is None:
+            if self._is_closed:
+                raise Closed("the key-value store is closed")
+            with SPARES.lent(), ExitStack() as on_failure:
+                found = connect(database.path, self._cache_kib, database.wal.vfs if is_held else "")
+                on_failure.callback(found.close)
+                read_meta(found, database.path)
+                on_failure.pop_all()
+            self._connections[is_held] = found
+        return found
+
+    @contextmanager
+    def transaction(self) -> Iterator[apsw.Connection]:
+        """Yield a connection in a read transaction, with the lock held. Fails as `Database.get`."""
+        with self.lock, _translating("reading the state machine", self._database.path):
+            connection = self.connection()
+            connection.execute("BEGIN")
+            try:
+                yield connection
+            finally:
+                if connection.in_transaction:
+                    connection.execute("COMMIT")
+
+    def close(self) -> None:
+        """Wait for the current caller, then close. May be called repeatedly."""
+        with self.lock:
+            self._is_closed = True
+            while self._connections:
+                self._connections.popitem()[1].close()
 
 
 class Pinned:
-    """A read transaction on a connection of its own.
+    """A read transaction on a connection of its own. Any thread may close it.
 
     Args:
         uri: Opened by SQLite instead of `path`, with its options.
+        wal: The write-ahead log of the open database, whose held frames a complete read verifies.
+        verify: False ignores the checksums of pages, so that the intact rows of a damaged page can be read.
 
-    May raise Damaged, NewerFormat or sqlite3.Error.
+    Raises:
+        Damaged: The database is damaged; so do the methods.
+        NewerFormat: A later version wrote it.
+        StorageFailed: The disk failed; so do the methods.
+        SnapshotDeferred: From the methods: the view was closed.
     """
 
-    def __init__(self, path: Path, uri: str | None = None) -> None:
+    def __init__(self, path: Path, uri: str | None = None, *, wal: WriteAheadLog | None = None, verify: bool = True) -> None:
         self._path = path
+        self._verify_frames: Callable[[], None] = (lambda: None) if wal is None else partial(wal.verify, wal.held)
+        self._lock = threading.RLock()
+        self._why_closed = ""
         self.read_count = 0
         """The number of keys that `blocks` has yielded."""
-        with SPARES.lent():
-            self._connection = connect(path if uri is None else uri, _VIEW_CACHE_KIB)
+        with SPARES.lent(), _translating("opening a view of the state machine", path):
+            self.connection = connect(path if uri is None else uri, _VIEW_CACHE_KIB, "" if verify else "unix")
             try:
-                self._connection.execute("BEGIN")
-                self.meta = read_meta(self._connection, path)
+                self.connection.execute("BEGIN")
+                self.meta = read_meta(self.connection, path, verify=verify)
             except BaseException:
-                self._connection.close()
+                self.connection.close()
                 raise
 
     @property
@@ -386,72 +459,105 @@ class Pinned:
         return self.meta.window_to - self.meta.window_from
 
     def copy_to(self, path: Path) -> None:
-        """Copy the pages of this view into an empty file, not durably. May raise Damaged or
-        StorageFailed.
-        """
-        try:
-            with closing(connect(path, _VIEW_CACHE_KIB)) as copy:
-                copy.execute("PRAGMA journal_mode = OFF")
-                copy.execute("PRAGMA synchronous = OFF")
-                self._connection.backup(copy)
-        except sqlite3.Error as error:
-            raise_translated(error, "copying the state machine", self._path)
+        """Copy the pages of this view into an empty file, not durably."""
+        with self._reading("copying the state machine"), closing(connect(path, _VIEW_CACHE_KIB)) as copy:
+            copy.pragma("journal_mode", "OFF")
+            copy.pragma("synchronous", "OFF")
+            if self.meta.format != UNCHECKED_FORMAT:
+                add_checksums(copy)
+            with copy.backup("main", self.connection, "main") as backup:
+                while not (backup.step(_PAGES_PER_STEP) or self._why_closed):
+                    pass
+            self._verify_frames()
 
     def check_structure(self) -> None:
-        """Verify every table, every index and the list of free pages, at the pace that clients allow.
+        """Verify every page, table and index, at the pace that clients allow.
 
-        A scan of the rows does not read all of these, and a later write relies on them.
-
-        Raises:
-            Damaged: The structure is inconsistent.
-            StorageFailed: The disk failed.
+        A scan of the rows does not read all of these, and a later write relies on them. Only that scan
+        compares the keys of the index with their rows, which would take three times as long here.
         """
-        self._connection.set_progress_handler(Pacer().pause, _STEPS_PER_PAUSE)
-        try:
-            [(finding,)] = self._connection.execute("PRAGMA integrity_check(1)").fetchall()
-        except sqlite3.Error as error:
-            raise_translated(error, "checking the state machine", self._path)
-        finally:
-            self._connection.set_progress_handler(None, 0)
-        if finding != "ok":
-            message = f"its structure is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
-            raise Damaged(message, path=str(self._path), hint=REBUILD_HINT)
+        checks = (
+            ("integrity_check(1)",)
+            if self.meta.format == UNCHECKED_FORMAT
+            else ("quick_check(1)", "integrity_check(remembered)")
+        )
+        pacer = Pacer()
+
+        def is_closed() -> bool:
+            pacer.pause()
+            return bool(self._why_closed)
+
+        for check in checks:
+            with self._reading("checking the state machine"):
+                self.connection.set_progress_handler(is_closed, _STEPS_PER_PAUSE)
+                finding = str(self.connection.execute(f"PRAGMA {check}").fetchall()[0][0])
+                self.connection.set_progress_handler(None)
+            if str(apsw.SQLITE_IOERR_DATA) in finding:
+                raise_translated(apsw.exception_for(apsw.SQLITE_IOERR_DATA), "checking the state machine", self._path)
+            if finding != "ok":
+                message = f"its structure is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
+                raise Damaged(message, path=str(self._path), hint=REBUILD_HINT)
 
     def blocks(self) -> Iterator[Block]:
-        """Yield the keys in order. May raise Damaged or StorageFailed."""
+        """Yield the keys in order."""
         count = 0
-        for block in read_blocks(self._connection, self._path):
+        for block in self._steps(read_blocks(self.connection, self._path)):
             self.read_count = count = count + block.row_count
             yield block
+        with self._reading("reading the state machine"):
+            self._verify_frames()
         if count != self.meta.key_count:
             raise Damaged(f"it has {count} of {self.meta.key_count} keys", path=str(self._path), hint=REBUILD_HINT)
 
     def remembered(self) -> Iterator[Remembered]:
-        """Yield the stored results in order. May raise Damaged or StorageFailed."""
+        """Yield the stored results in order."""
         expected = self.meta.window_from
-        cursor = self._connection.cursor()
-        try:
-            cursor.execute(f"{_SELECT_REMEMBERED} ORDER BY number")
-            while rows := cursor.fetchmany(_FETCH_ROWS):
-                for row in rows:
-                    numbered = _checked_remembered(row, self._path)
-                    if numbered.number != expected:
-                        break
-                    expected += 1
-                    yield numbered.known
-        except sqlite3.Error as error:
-            raise_translated(error, "reading the state machine", self._path)
-        except Damaged:
-            cursor.close()  # as in `read_rows`
-            raise
+        with self._reading("reading the state machine"):
+            cursor: Iterator[Any] = self.connection.execute(f"{_SELECT_REMEMBERED} ORDER BY number")
+        for row in chain.from_iterable(self._steps(iter(lambda: list(islice(cursor, BLOCK_ROWS_MAX)), []))):
+            numbered = checked_remembered(row, self._path)
+            if numbered.number != expected:
+                break
+            expected += 1
+            yield numbered.known
         if expected != self.meta.window_to:
             raise Damaged(f"idempotency key {expected} is missing", path=str(self._path), hint=REBUILD_HINT)
 
-    def close(self) -> None:
-        self._connection.close()
+    def close(self, why: str = "it is closed") -> None:
+        """End the transaction, after the present step of a reader. That reader's next step fails with `why`."""
+        self._why_closed = self._why_closed or why
+        with self._lock:
+            self.connection.close(force=True)
+
+    def _steps(self, steps: Iterator[T]) -> Iterator[T]:
+        while True:
+            with self._reading("reading the state machine"):
+                step = next(steps, None)
+            if step is None:
+                return
+            yield step
+
+    @contextmanager
+    def _reading(self, doing: str) -> Iterator[None]:
+        """Let a block use the connection. A view that is closed meanwhile proves nothing about the data."""
+        with self._lock, _translating(doing, self._path):
+            try:
+                if not self._why_closed:
+                    yield
+            finally:
+                if self._why_closed:
+                    raise SnapshotDeferred(f"the view of the key-value store was given up: {self._why_closed}")
 
 
-def read_blocks(connection: sqlite3.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Block]:
+@contextmanager
+def _translating(doing: str, path: Path) -> Iterator[None]:
+    try:
+        yield
+    except (*ERRORS, OSError) as error:
+        raise_translated(error, doing, path)
+
+
+def read_blocks(connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Block]:
     """Yield the verified keys from `start` up to, but not including, `end`, in order.
 
     The connection must be in a transaction. May raise Damaged or StorageFailed.
@@ -460,54 +566,87 @@ def read_blocks(connection: sqlite3.Connection, path: Path, start: bytes = b"", 
         while (block := read_block(connection, start, end)) is not None:
             if not block.row_count:
                 return
-            if block.last_key < start:
-                raise Damaged("its keys are not in order", path=str(path), hint=REBUILD_HINT)
             yield block
             start = block.last_key + b"\0"
         yield from pack_blocks(read_rows(connection, path, start, end))
-    except sqlite3.Error as error:
+    except ERRORS as error:
         raise_translated(error, "reading the state machine", path)
 
 
-def read_rows(connection: sqlite3.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Row]:
-    """Yield the rows of `read_blocks` one by one. May raise Damaged or sqlite3.Error."""
-    cursor = connection.execute(_ROWS_FROM, (start,)) if end is None else connection.execute(_ROWS_BETWEEN, (start, end))
-    for key, value, revision, crc in cursor:
-        try:
-            is_intact = crc == crc32(value, crc32(key, revision & 0xFFFFFFFF))  # `item_crc`
-        except TypeError:
-            is_intact = False
-        if not is_intact:
-            cursor.close()  # the traceback would keep it, and with it the transaction
-            checked_item(key, value, revision, crc, path)
-        yield key, value, revision
+def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Row]:
+    """Yield the rows of `read_blocks` one by one. May raise Damaged or one of `ERRORS`."""
+    cursor = connection.cursor()
+    try:
+        rows: Iterator[Any] = (
+            cursor.execute(_ROWS_FROM, (start,)) if end is None else cursor.execute(_ROWS_BETWEEN, (start, end))
+        )
+        previous = None
+        for key, value, revision, crc in rows:
+            try:
+                is_intact = crc == crc32(value, crc32(key, revision & 0xFFFFFFFF))  # `item_crc`
+            except TypeError:
+                is_intact = False
+            if not is_intact:
+                checked_item(key, value, revision, crc, path)
+            if key < start or key == previous:
+                raise Damaged("its keys are not in order", path=str(path), hint=REBUILD_HINT)
+            start = previous = key
+            yield key, value, revision
+    finally:
+        cursor.close(force=True)  # a traceback would keep it, and with it the transaction
 
 
 # --- statements -----------------------------------------------------------------------------------
 
 
-def connect(path: Path | str, cache_kib: int) -> sqlite3.Connection:
-    """Return a connection to the database at `path`; a string is taken as a URI."""
-    is_uri = isinstance(path, str)
-    connection = with_extension(
-        lambda: sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=_BUSY_S, uri=is_uri)
-    )
-    try:
-        connection.execute("PRAGMA trusted_schema = OFF")  # the file may have come from a peer
-        connection.execute(f"PRAGMA cache_size = -{cache_kib}")
-    except sqlite3.Error:
-        connection.close()
-        raise
-    return connection
+def new_format() -> int:
+    """Return the format that new files get."""
+    return FORMAT if connections.has_checksums() else UNCHECKED_FORMAT
 
 
-def bound(data: bytes) -> Field:
-    """Return a key or value in the form that is bound to a statement.
+def tables_of(version: int) -> list[str]:
+    """Return the statements that create the tables of a format."""
+    return [table.replace(", cluster_id TEXT NOT NULL", "") if version == UNCHECKED_FORMAT else table for table in TABLES]
 
-    For `bytes` the sqlite3 module searches an adapter each time. This takes five times as long as
-    binding a `bytearray`, and holds the interpreter's lock, which the event loop waits for.
-    """
-    return bytearray(data) if len(data) < _COPIED_BYTES else data
+
+def create_tables(connection: apsw.Connection) -> None:
+    """Create the tables of `new_format` in an empty database, in a transaction that stays open."""
+    if new_format() == FORMAT:
+        add_checksums(connection)
+    connection.execute("BEGIN IMMEDIATE")
+    for table in tables_of(new_format()):
+        connection.execute(table)
+
+
+def write_items(connection: apsw.Connection, changes: Mapping[bytes, Item | None]) -> tuple[int, int]:
+    """Put and delete (None), and return by how many keys and bytes the data have grown."""
+    keys = sorted(changes)  # adjacent keys share pages
+    key_count = data_bytes = 0
+    for start in range(0, len(keys), ROWS_PER_STATEMENT):
+        part = keys[start : start + ROWS_PER_STATEMENT]
+        old_count, old_bytes = size_of(connection, part)
+        key_count -= old_count
+        data_bytes -= old_bytes
+        rows: list[Field] = []
+        gone: list[Field] = []
+        for key in part:
+            item = changes[key]
+            if item is None:
+                gone.append(key)
+            else:
+                value, revision = item
+                rows += (key, value, revision, crc32(value, crc32(key, revision & 0xFFFFFFFF)))  # `item_crc`
+                key_count += 1
+                data_bytes += len(key) + len(value)
+        if rows:
+            connection.execute(_upsert(len(rows) // 4), rows)
+        if gone:
+            connection.execute(_delete(len(gone)), gone)
+    return key_count, data_bytes
+
+
+def write_remembered(connection: apsw.Connection, rows: Sequence[Numbered]) -> None:
+    connection.executemany("INSERT INTO remembered VALUES (?, ?, ?, ?, ?)", [_remembered_row(row) for row in rows])
 
 
 @lru_cache(ROWS_PER_STATEMENT)
@@ -532,30 +671,40 @@ def _size(rows: int) -> str:
     return f"SELECT count(*), coalesce(sum(length(key) + length(value)), 0) FROM items WHERE key IN ({places})"  # noqa: S608 (as above)
 
 
-def size_of(connection: sqlite3.Connection, keys: Sequence[Field]) -> tuple[int, int]:
+def size_of(connection: apsw.Connection, keys: Sequence[bytes]) -> tuple[int, int]:
     """Return how many of `keys` exist, and the size of their keys and values."""
-    row: tuple[int, int] = connection.execute(_size(len(keys)), keys).fetchone()
+    row: tuple[int, int] = connection.execute(_size(len(keys)), keys).get
     return row
 
 
-def read_meta(connection: sqlite3.Connection, path: Path) -> Meta:
-    """Return the database's metadata. May raise Damaged, NewerFormat or sqlite3.Error."""
-    row = connection.execute(_SELECT_META).fetchone()
+def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -> Meta:
+    """Return the database's metadata.
+
+    Args:
+        verify: Whether the connection must verify the page checksums of a format that has them.
+
+    Raises:
+        Damaged, NewerFormat, StorageFailed, apsw.Error: The database cannot be used.
+    """
+    row = connection.execute("SELECT * FROM meta WHERE only = 1").get
     if row is None:
         raise Damaged("the applied log id is missing", path=str(path), hint=REBUILD_HINT)
-    *fields, crc = row
-    if not all(isinstance(field, int) for field in fields) or crc != _fields_crc(fields):
+    fields, rest = row[1:9], row[9:]
+    if not all(isinstance(field, int) for field in fields) or rest[:1] != (_fields_crc(fields),):
         raise Damaged("the row with the applied log id is altered", path=str(path), hint=REBUILD_HINT)
-    version, term, node_id, index, *rest = fields
-    if version != FORMAT:
-        raise NewerFormat(f"it has format {version}; this program reads {FORMAT}", path=str(path))
-    return Meta(LogId(Term(term), NodeId(node_id), LogIndex(index)), *rest)
+    version, term, node_id, index, key_count, data_bytes, window_from, window_to = fields
+    if version > FORMAT:
+        raise NewerFormat(f"it has format {version}; this program reads up to {FORMAT}", path=str(path))
+    if version != UNCHECKED_FORMAT and verify:
+        require_checksums(connection, path)
+    applied = LogId(Term(term), NodeId(node_id), LogIndex(index))
+    return Meta(applied, key_count, data_bytes, window_from, window_to, version, str(rest[1]) if rest[1:] else "")
 
 
-def write_meta(connection: sqlite3.Connection, meta: Meta) -> None:
+def write_meta(connection: apsw.Connection, meta: Meta) -> None:
     applied = meta.applied
     fields = [
-        FORMAT,
+        meta.format,
         applied.term,
         applied.node_id,
         applied.index,
@@ -564,10 +713,18 @@ def write_meta(connection: sqlite3.Connection, meta: Meta) -> None:
         meta.window_from,
         meta.window_to,
     ]
-    connection.execute("REPLACE INTO meta VALUES (1, ?, ?, ?, ?, ?, ?, ?, ?, ?)", (*fields, _fields_crc(fields)))
+    row = (1, *fields, _fields_crc(fields), *(() if meta.format == UNCHECKED_FORMAT else (meta.cluster_id,)))
+    connection.execute(f"REPLACE INTO meta VALUES ({', '.join('?' * len(row))})", row)  # noqa: S608 (placeholders only)
 
 
-# --- checksums and errors -------------------------------------------------------------------------
+def require_cluster(meta: Meta, cluster_id: str, path: Path) -> None:
+    """Raise Damaged if the database and the node both know their cluster, and differ."""
+    if cluster_id and meta.cluster_id not in {"", cluster_id}:
+        message = f"it holds the data of cluster {meta.cluster_id[:8]}, and this node belongs to cluster {cluster_id[:8]}"
+        raise Damaged(message, path=str(path), hint=REBUILD_HINT)
+
+
+# --- checksums ------------------------------------------------------------------------------------
 
 
 def item_crc(key: bytes, value: bytes, revision: int) -> int:
@@ -588,7 +745,7 @@ def checked_item(key: bytes, value: bytes, revision: int, crc: int, path: Path) 
     raise Damaged(f"the item under key {key!r} is altered", path=str(path), hint=REBUILD_HINT)
 
 
-def remembered_row(numbered: Numbered) -> tuple[int, bytes, bytes, bytes, int]:
+def _remembered_row(numbered: Numbered) -> tuple[int, bytes, bytes, bytes, int]:
     known = numbered.known
     result = _encode_result(known.result)
     return (
@@ -600,7 +757,8 @@ def remembered_row(numbered: Numbered) -> tuple[int, bytes, bytes, bytes, int]:
     )
 
 
-def _checked_remembered(row: tuple[int, bytes, bytes, bytes, int], path: Path) -> Numbered:
+def checked_remembered(row: tuple[int, bytes, bytes, bytes, int], path: Path) -> Numbered:
+    """Return the result in a row. May raise Damaged."""
     number, key, fingerprint, result, crc = row
     try:
         if crc == item_crc(key + fingerprint, result, number):
@@ -608,16 +766,3 @@ def _checked_remembered(row: tuple[int, bytes, bytes, bytes, int], path: Path) -
     except (TypeError, msgspec.MsgspecError):
         pass
     raise Damaged(f"idempotency key {key!r} is altered", path=str(path), hint=REBUILD_HINT)
-
-
-def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
-    """Translate an error of SQLite or of the system: `StorageFailed` for the disk, `Damaged` for
-    the file.
-    """
-    name: str = getattr(error, "sqlite_errorname", "") or type(error).__name__
-    if name.startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_FORMAT", "SQLITE_ERROR", "SQLITE_CONSTRAINT")):
-        raise Damaged(f"{doing}: SQLite reports: {error}", path=str(path), hint=REBUILD_HINT) from error
-    advice = next(
-        (advice for prefix, advice in _ADVICE.items() if name.startswith(prefix)), "check the disk and the system log"
-    )
-    raise StorageFailed(f"{doing} failed with {name}: {error} ({path}); hint: {advice}", error_name=name) from error

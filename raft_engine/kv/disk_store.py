@@ -15,7 +15,9 @@ committing that layer, and then continues.
 
 The directory contains one file `state-<n>.db` (SQLite adds `-wal` and `-shm`). A snapshot is
 restored into `state-<n + 1>.db`, which replaces the old file when it is durable. So does the file of
-a leader. A point syncs the database right after a commit, in the writing thread.
+a leader, and the conversion of a file of format 1. A point syncs the database right after a commit,
+in the writing thread. An idle store commits an empty layer every second, for the work that follows
+each commit.
 """
 
 from __future__ import annotations
@@ -23,22 +25,24 @@ from __future__ import annotations
 import logging
 import re
 import resource
-import sqlite3
 import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import msgspec
 
-from raft_engine.errors import Damaged, Panicked, RaftError, Stopped
+from raft_engine.errors import Damaged, Panicked, RaftError, SnapshotDeferred, Stopped
 from raft_engine.kv.building import build_database
 from raft_engine.kv.commands import Result
-from raft_engine.kv.database import FORMAT, REBUILD_HINT, Database, Numbered
+from raft_engine.kv.connections import REBUILD_HINT, WHEEL_HINT
+from raft_engine.kv.conversion import CONVERTING_NAME, Converter
+from raft_engine.kv.database import FORMAT, UNCHECKED_FORMAT, Closed, Database, Numbered, new_format
 from raft_engine.kv.disk_view import DiskView, open_view
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database
 from raft_engine.kv.listing import Lister, Span, changes_from
@@ -47,10 +51,13 @@ from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent, ReadCache
 from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.kv.views import Item, Remembered
+from raft_engine.storage.bulk_space import RESERVE_BYTES
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.interface import SendsFile
 from raft_engine.types.entry import Entry
+from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
+from raft_engine.types.metrics import Alarm
 
 T = TypeVar("T")
 
@@ -69,12 +76,17 @@ GROWTH_MAX: Final = 4
 """In a large store nearly every random put changes a page of its own, unless the layer is large
 too. So the time and the sizes above are multiplied by the number of keys in units of
 `KEYS_PER_GROWTH`, up to this factor."""
-CHECKPOINT_BYTES: Final = 16 * 1024 * 1024
-"""The size at which the write-ahead log is moved into the file."""
 HELD_BACK_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Open views prevent that. From this size on they should be released."""
-SHRINK_EVERY_S: Final = 0.25
-"""How often an idle store tries to shrink a larger write-ahead log, which a view prevents."""
+"""Open views keep commits in the write-ahead log. From this size on they should be released, and
+earlier on a disk with little space."""
+HELD_BACK_BYTES_MIN: Final = 4 * 1024 * 1024
+"""So much is allowed on any disk."""
+ALARM_BYTES: Final = 32 * 1024 * 1024
+ALARM_AFTER_S: Final = 10.0
+ALARM_BESIDE_VIEWS_S: Final = 900.0
+"""A write-ahead log of `ALARM_BYTES` is reported if it has been held for this long. The store's own
+views have more time than another process, which the store cannot stop before the disk is full."""
+IDLE_S: Final = 1.0
 COUNTED_ITEMS_MAX: Final = 1000
 """The number of keys includes at most this many waiting changes; counting more would take long."""
 SLOW_READ_S: Final = 0.005
@@ -133,11 +145,23 @@ class DiskStore(KeyValueStore, SendsFile):
     """A database with layers of newer changes."""
 
     is_on_disk = True
-    verifies_absence = False
-    file_format = f"{STATE_MACHINE}/{FORMAT}"
+    file_format = f"{STATE_MACHINE}/{new_format()}"
 
-    def __init__(self, directory: Path, *, files: Files | None = None, write_after_s: float = WRITE_AFTER_S) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        files: Files | None = None,
+        write_after_s: float = WRITE_AFTER_S,
+        cluster_id: Callable[[], str] = str,
+        converts: bool = False,
+    ) -> None:
         """Open the store in the directory, or create an empty one.
+
+        Args:
+            cluster_id: Returns the id of the node's cluster, or "" while it has none. The database of
+                another cluster is refused.
+            converts: Whether a database of format 1 is converted in the background.
 
         May raise Damaged, NewerFormat or StorageFailed.
         """
@@ -145,6 +169,10 @@ class DiskStore(KeyValueStore, SendsFile):
         self._directory = directory
         self._files = files or Files()
         self._write_after_s = write_after_s
+        self._cluster_id = cluster_id
+        self._converter = Converter(self._files, self.known_damage) if converts and new_format() == FORMAT else None
+        self._replacing = threading.Lock()
+        """Held by the thread that puts another file in place."""
         self._views: weakref.WeakSet[DiskView] = weakref.WeakSet()
         self._held: list[weakref.ref[HeldDatabase]] = []
         self._checked: tuple[LogId, str] | None = None
@@ -169,11 +197,15 @@ class DiskStore(KeyValueStore, SendsFile):
         except OSError as error:
             raise storage_failed(error, "opening the state machine", directory) from error
         self._number = number
-        database = Database(self._path(number), self._files)
-        self._now = _Now((_Layer(),), database, Lister(database.path), ReadCache())
+        database = Database(self._path(number), self._files, cluster_id)
+        self._now = _Now((_Layer(),), database, Lister(database), ReadCache())
         self._continue_from(database)
-        self._thread = threading.Thread(target=self._write_layers, name="kv-writer", daemon=True)
-        self._thread.start()
+        self._thread = self._start_writer()
+
+    def _start_writer(self) -> threading.Thread:
+        thread = threading.Thread(target=self._write_layers, name="kv-writer", daemon=True)
+        thread.start()
+        return thread
 
     def _clean_up(self) -> int:
         """Remove the remains of an interrupted restore; return the number of the newest complete
@@ -186,7 +218,8 @@ class DiskStore(KeyValueStore, SendsFile):
         self._files.fsync_dir(self._directory)
         numbers = _numbered_files(self._directory)
         newest = max(numbers.values(), default=1)
-        for path in [self._directory / _BUILDING_NAME, *(path for path, number in numbers.items() if number < newest)]:
+        unfinished = [self._directory / _BUILDING_NAME, self._directory / CONVERTING_NAME]
+        for path in [*unfinished, *(path for path, number in numbers.items() if number < newest)]:
             self._remove(path)
         for path in self._directory.glob(f"sending-*{COPY_SUFFIX}"):
             self._remove(path)
@@ -206,6 +239,7 @@ class DiskStore(KeyValueStore, SendsFile):
         self.last_applied = self._durable = meta.applied
         self._window_from, self._window_to = meta.window_from, meta.window_to
         self._growth = _growth(meta.key_count)
+        self.verifies_absence = meta.format != UNCHECKED_FORMAT
 
     def watch_failure(self, on_failure: Callable[[RaftError], None]) -> None:
         with self._gate:
@@ -251,26 +285,39 @@ class DiskStore(KeyValueStore, SendsFile):
         self._replace_by(building)
 
     def _replace_by(self, path: Path) -> None:
-        """Continue with a complete and durable database."""
-        self._check_sound()
-        number = self._number + 1
+        """Continue with a complete and durable database, even if damage has stopped the writing thread."""
+        with self._replacing:
+            with suppress(Damaged):
+                self._check_sound()
+            replacement = self._put_in_place(path)
+            with self._gate:
+                with suppress(Damaged):
+                    self._flush()  # also opens the waiting views
+                replaced, failure = self._now, self._failure
+                self._failure, self._frozen_bytes = None, 0
+                self._now = _Now((_Layer(),), replacement, Lister(replacement), ReadCache())
+                self._continue_from(replacement)
+                self.known_damage.clear()
+            if failure is not None:
+                self._thread.join()
+                self._thread = self._start_writer()
+            self._discard(replaced)
+
+    def _put_in_place(self, path: Path) -> Database:
+        """Make a complete and durable file the one that a start would open, and open it."""
+        self._number = number = self._number + 1
         try:
             self._files.rename(path, self._path(number))
             self._files.fsync_dir(self._directory)
         except OSError as error:
             raise storage_failed(error, "restoring the state machine", self._directory) from error
-        replacement = Database(self._path(number), self._files)
-        with self._gate:
-            self._flush()  # also opens the waiting views
-            replaced, lister = self._now.database, self._now.lister
-            self._now = _Now((_Layer(),), replacement, Lister(replacement.path), ReadCache())
-            self._number = number
-            self._continue_from(replacement)
-            self.known_damage.clear()
-        lister.close()
-        replaced.close()
+        return Database(self._path(number), self._files, self._cluster_id)
+
+    def _discard(self, replaced: _Now) -> None:
+        replaced.lister.close()
+        replaced.database.close()
         try:
-            self._remove(replaced.path)  # open views keep their file
+            self._remove(replaced.database.path)  # open views keep their file
         except OSError as error:
             raise storage_failed(error, "removing the replaced state machine", self._directory) from error
 
@@ -318,9 +365,15 @@ class DiskStore(KeyValueStore, SendsFile):
     def hold_file(self) -> HeldDatabase:
         """Return the file. Once it is sent, its digest is computed as that of a mark, to be compared
         with the receiver's.
+
+        Raises:
+            Damaged: Damage is known.
+            SnapshotDeferred: The file is not converted yet, so its rows must be sent instead.
         """
         if self.damage:
             raise Damaged(self.damage, path=str(self._directory), hint=REBUILD_HINT)
+        if self._now.database.meta.format != new_format():
+            raise SnapshotDeferred("the database is not converted yet")
         with self._gate:
             is_in_file = self._after_commit(Database.complete_file)
             for_digest = self._add_view(self.last_applied)
@@ -330,7 +383,7 @@ class DiskStore(KeyValueStore, SendsFile):
         return held
 
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
-        self._checked = last_log_id, check_database(path, last_log_id, progress)
+        self._checked = last_log_id, check_database(path, last_log_id, progress, self._cluster_id())
 
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
         self._replace_by(path)
@@ -355,6 +408,29 @@ class DiskStore(KeyValueStore, SendsFile):
         """What any read or write has found to be wrong with the database, if anything."""
         return self.known_damage.reason
 
+    @property
+    def file_bytes(self) -> int:
+        """The size of the database's file, without its write-ahead log."""
+        return self._now.database.file_size()
+
+    def alarms(self, node_id: NodeId) -> tuple[Alarm, ...]:
+        """Return the alarms for a database without page checksums, and for a write-ahead log that cannot shrink."""
+        found, wal = [], self._now.database.wal
+        unchecked = "the database has no page checksums yet, so damage can hide a key"
+        if new_format() != FORMAT:
+            found.append(Alarm("state_unchecked", f"{unchecked}: APSW lacks SQLite's checksum VFS", WHEEL_HINT, node_id))
+        elif self._converter is not None and self._converter.obstacle and not self.verifies_absence:
+            hint = "the conversion is repeated without a command; if it lacks space, free some on the disk of this node"
+            found.append(
+                Alarm("state_unchecked", f"{unchecked}: its conversion waits: {self._converter.obstacle}", hint, node_id)
+            )
+        held_bytes, held_s = wal.held.size, time.monotonic() - wal.held_since
+        if held_bytes > ALARM_BYTES and held_s > (ALARM_BESIDE_VIEWS_S if self.view_count else ALARM_AFTER_S):
+            detail = f"the write-ahead log of the database has grown to {held_bytes >> 20} MiB, as a reader has held it for {held_s:.0f} s"
+            hint = "end the backup or transfer that reads this node, or the process that has its database open, such as raft-engine inspect"
+            found.append(Alarm("wal_held", detail, hint, node_id))
+        return tuple(found)
+
     # --- reading ----------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Item | None:
@@ -370,7 +446,7 @@ class DiskStore(KeyValueStore, SendsFile):
             begun = time.monotonic()
             try:
                 found = now.database.get(key)
-            except sqlite3.ProgrammingError:
+            except Closed:
                 self._check_replaced(now.database)
             except RaftError as error:
                 self.known_damage.record_error(error)
@@ -425,7 +501,7 @@ class DiskStore(KeyValueStore, SendsFile):
                     # otherwise a layer was written that this read saw only in part
                     if written <= applied:
                         return read(span)
-            except sqlite3.ProgrammingError:
+            except Closed:
                 self._check_replaced(now.database)
 
     @property
@@ -449,7 +525,7 @@ class DiskStore(KeyValueStore, SendsFile):
             changes = changes_from([now.layers[0].items.copy(), *(layer.items for layer in now.layers[1:])], b"", b"")
             try:
                 written, key_count, data_bytes = now.lister.counts_after(changes)
-            except sqlite3.ProgrammingError:
+            except Closed:
                 self._check_replaced(now.database)
             except RaftError as error:
                 self.known_damage.record_error(error)
@@ -506,7 +582,35 @@ class DiskStore(KeyValueStore, SendsFile):
     # --- views ------------------------------------------------------------------------------------
 
     def spool_directory(self) -> Path | None:
-        return self._directory if self._now.database.wal_bytes() > HELD_BACK_BYTES_MAX else None
+        return self._directory if self._holds_too_much(self._now.database) else None
+
+    def _holds_too_much(self, database: Database) -> bool:
+        """Return whether the readers of views should continue from a copy."""
+        allowed = max((self._free_bytes() - RESERVE_BYTES) // 4, HELD_BACK_BYTES_MIN)
+        return database.wal.held.size > min(allowed, HELD_BACK_BYTES_MAX)
+
+    def _free_bytes(self) -> int:
+        try:
+            return self._files.free_bytes(self._directory)
+        except OSError as error:
+            raise storage_failed(error, "measuring the free space", self._directory) from error
+
+    def _limit_views(self, database: Database) -> None:
+        """Release views before the write-ahead log, or the checkpoint that follows, fills the disk."""
+        held_bytes = database.wal.held.size
+        if held_bytes > HELD_BACK_BYTES_MIN and (free := self._free_bytes()) < held_bytes + RESERVE_BYTES:
+            why = f"it holds {held_bytes >> 20} MiB in the write-ahead log, and the disk has {free >> 20} MiB free"
+            for view in self._open_views():
+                logger.warning("a backup, digest or transfer is given up: %s", why)
+                view.revoke(why)
+            database.shrink()
+        elif self._held and self._holds_too_much(database):
+            for held in filter(None, [reference() for reference in self._held]):
+                held.let_go()
+
+    def _open_views(self) -> list[DiskView]:
+        with self._gate:
+            return [view for view in self._views if view.is_open]
 
     def _view(self, last_applied: LogId, *, checks_structure: bool = False) -> DiskView:
         view = self._add_view(last_applied, checks_structure=checks_structure)
@@ -565,6 +669,9 @@ class DiskStore(KeyValueStore, SendsFile):
             self._fail(error)
         except Exception as error:  # noqa: BLE001 (raised by the next `apply`)
             self._fail(Panicked(f"writing the state machine: {type(error).__name__}: {error}"))
+        finally:
+            if self._converter is not None:
+                self._converter.cancel()
 
     def _next_layer(self) -> _Layer | None:
         """Return the oldest layer when it is due. None: the store is closed, and everything is
@@ -586,13 +693,11 @@ class DiskStore(KeyValueStore, SendsFile):
                         self._freeze(self.last_applied)
 
     def _wait_idle(self) -> None:
-        """Wait for changes. Meanwhile shrink a write-ahead log that has grown beside a view."""
-        is_large = self._now.database.wal_bytes() > CHECKPOINT_BYTES
+        """Wait for changes, or for the time of an empty layer."""
         self._is_idle = True
-        is_woken = self._changed.wait(SHRINK_EVERY_S if is_large else None)
+        is_woken = self._changed.wait(IDLE_S)
         self._is_idle = False
         if not (is_woken or self._is_closed):
-            self._after_commit(Database.shrink)
             self._freeze(self.last_applied)
 
     def _collect(self) -> None:
@@ -613,16 +718,19 @@ class DiskStore(KeyValueStore, SendsFile):
         database, applied = self._now.database, layer.applied
         assert applied is not None, "only frozen layers are written"
         begun = time.monotonic()
+        database.check_in_place()
         if layer.items or layer.remembered or applied != self._durable:
             database.write(layer.items, list(layer.remembered.values()), applied, layer.window)
+        elif database.wal.size() and not self._open_views():
+            database.shrink()
+        if database.wal.held.size:
+            self._limit_views(database)
         for job, result in layer.jobs:
             result.set_result(job(database))
         for reference in layer.views:
             open_view(reference, database)
-        database.checkpoint(CHECKPOINT_BYTES)
-        if self._held and database.wal_bytes() > HELD_BACK_BYTES_MAX:
-            for held in filter(None, [reference() for reference in self._held]):
-                held.let_go()
+        if self._converter is not None and (converted := self._converter.step(database, layer.items)) is not None:
+            self._continue_converted(converted)
         if layer.size_bytes > LAYER_BYTES // 2:
             self._write_s_per_byte = (time.monotonic() - begun) / layer.size_bytes
         with self._gate:
@@ -632,6 +740,22 @@ class DiskStore(KeyValueStore, SendsFile):
             read = ReadCache() if layer.items else self._now.read
             self._now = msgspec.structs.replace(self._now, layers=self._now.layers[:-1], read=read)
             self._changed.notify_all()
+
+    def _continue_converted(self, path: Path) -> None:
+        """Continue with a file that has the same state, unless a snapshot is being installed."""
+        if not self._replacing.acquire(blocking=False):
+            self._remove(path)
+            return
+        try:
+            database = self._put_in_place(path)
+            with self._gate:
+                replaced = self._now
+                self._now = msgspec.structs.replace(replaced, database=database, lister=Lister(database))
+                self.verifies_absence = True
+            self._discard(replaced)
+        finally:
+            self._replacing.release()
+        logger.info("the database is converted to format %d, which has a checksum on every page", FORMAT)
 
     def _fail(self, error: RaftError) -> None:
         logger.critical("the state machine can no longer be written: %s", error)

@@ -66,6 +66,12 @@ class DiskView:
     def close(self) -> None:
         self._finalizer()
 
+    def revoke(self, why: str) -> None:
+        """Close the view from any thread, if it has been opened. Its reader then fails with `why`."""
+        if self._pinned.done() and self.is_open and self._pinned.exception() is None:
+            self._pinned.result().close(why)
+            self.close()
+
     def open(self, database: Database) -> None:
         """Open a read transaction on the current database, unless the view was released."""
         if self._pinned.set_running_or_notify_cancel():

@@ -2,7 +2,8 @@
 
 After a complete checkpoint the file holds the whole state, and a read transaction that begins then
 keeps it unchanged: later commits stay in the write-ahead log. If an older view prevents that
-checkpoint, or the write-ahead log grows too large meanwhile, a copy of the file is sent.
+checkpoint, or the write-ahead log grows too large meanwhile, a copy of the file is sent. Without
+the space for that copy, the transfer is given up. The receiver verifies every page.
 Source: sqlite.org/wal.html (2.2, concurrency), security.html (untrusted database files).
 """
 
@@ -10,7 +11,6 @@ from __future__ import annotations
 
 import logging
 import os
-import sqlite3
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -19,18 +19,25 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
+import apsw
+
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.common.pacer import paced
 from raft_engine.errors import Damaged, RaftError, StorageError
-from raft_engine.kv.database import TABLES, Database, Pinned, connect, raise_translated
+from raft_engine.kv.database import Database, Pinned, require_cluster, tables_of
 from raft_engine.kv.disk_view import DiskView
 from raft_engine.kv.stream import digest_steps
+from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.gradual_delete import free
 from raft_engine.types.log_id import LogId
 
 COPY_SUFFIX: Final = ".tmp"
-_SCHEMA: Final = "SELECT type, name, tbl_name, coalesce(sql, '') FROM sqlite_master ORDER BY name"
+_SCHEMA: Final = (
+    "SELECT CAST(type || name || tbl_name || coalesce(sql, '') AS BLOB) FROM sqlite_master "
+    "WHERE name NOT GLOB 'sqlite_stat[14]' ORDER BY name"
+)
+"""The statistics of `ANALYZE` change no result."""
 
 logger = logging.getLogger("raft_engine.kv")
 
@@ -74,9 +81,9 @@ class HeldDatabase:
             try:
                 if self._copy is not None:
                     return self._files.pread(self._copy, count, offset)
-                if not self._view.is_open:
-                    raise StorageError("the database is not held any more", path=str(self._database.path))
                 data = self._database.read_file(offset, count)
+                if not self._view.is_open:  # checked afterwards, as another thread may revoke it
+                    raise StorageError("the database is not held any more", path=str(self._database.path))
             except OSError as error:
                 raise StorageError(
                     f"the database cannot be read: {error.strerror}", path=str(self._database.path)
@@ -112,6 +119,7 @@ class HeldDatabase:
         for offset in paced(range(0, self._size, WRITE_BEHIND_BYTES)):
             if not self._view.is_open:
                 return
+            require_space(self._files, self._database.path.parent, 0)
             self._files.pwrite(descriptor, self._database.read_file(offset, WRITE_BEHIND_BYTES), offset)
             self._files.write_behind(descriptor)
 
@@ -120,6 +128,8 @@ class HeldDatabase:
         files = self._files
         path = self._database.path.with_name(f"sending-{files.random_bits(32):08x}{COPY_SUFFIX}")
         try:
+            # the copy, and what a checkpoint may add to the file
+            require_space(files, path.parent, self._database.file_size() + self._database.wal.held.size)
             descriptor = files.open(path, create=True)
             try:
                 fill(path, descriptor)
@@ -142,22 +152,20 @@ class HeldDatabase:
             on_read()
 
 
-def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> str:
-    """Verify the structure and every row of a file that nothing else has open, and return its digest.
+def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], None], cluster_id: str = "") -> str:
+    """Verify every page and row of a file that nothing else has open, and return its digest.
+
+    Args:
+        cluster_id: The cluster that the file must belong to, if that is known.
 
     May raise Damaged, NewerFormat or StorageFailed.
     """
-    uri = f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1"
-    try:
-        with closing(connect(uri, 64)) as connection:
-            if _schema(connection) != _expected_schema():
-                raise Damaged("it has other tables than a key-value store", path=str(path))
-        pinned = Pinned(path, uri)
-    except sqlite3.Error as error:
-        raise_translated(error, "checking a received database", path)
-    with closing(pinned):
+    with closing(Pinned(path, f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1")) as pinned:
+        if _schema(pinned.connection) != _expected_schema(pinned.meta.format):
+            raise Damaged("it has other tables than a key-value store", path=str(path))
         if pinned.last_applied != last_log_id:
             raise Damaged(f"it holds the state after {pinned.last_applied}, not after {last_log_id}", path=str(path))
+        require_cluster(pinned.meta, cluster_id, path)
         pinned.check_structure()
         steps = digest_steps(pinned)
         try:
@@ -168,12 +176,12 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
             return str(end.value)
 
 
-def _schema(connection: sqlite3.Connection) -> list[str]:
+def _schema(connection: apsw.Connection) -> list[str]:
     return ["".join(str(row).replace("\\n", "").split()) for row in connection.execute(_SCHEMA)]
 
 
-def _expected_schema() -> list[str]:
-    with closing(sqlite3.connect(":memory:")) as connection:
-        for table in TABLES:
+def _expected_schema(version: int) -> list[str]:
+    with closing(apsw.Connection(":memory:")) as connection:
+        for table in tables_of(version):
             connection.execute(table)
         return _schema(connection)

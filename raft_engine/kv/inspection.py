@@ -9,7 +9,6 @@ from __future__ import annotations
 import base64
 import os
 import shutil
-import sqlite3
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -19,13 +18,12 @@ from urllib.parse import quote
 
 from raft_engine.errors import StorageError, StorageFailed
 from raft_engine.kv.commands import ABSENT, CHECK, DELETE, PUT, BadCommand, WireOperation, decode_command
-from raft_engine.kv.database import Pinned, raise_translated
+from raft_engine.kv.database import Pinned
 from raft_engine.kv.disk_store import newest_file
+from raft_engine.kv.write_ahead_log import HEADER_BYTES
 from raft_engine.storage.inspect.report import log_id_report
 
 Report = dict[str, Any]
-_WAL_HEADER_BYTES: Final = 32
-"""Source: sqlite.org/fileformat2.html, 4.1."""
 _OPERATIONS: Final = {PUT: "put", DELETE: "delete", CHECK: "check"}
 
 
@@ -81,17 +79,12 @@ def _operation(operation: WireOperation) -> Report:
 
 
 @contextmanager
-def opened_view(path: Path) -> Iterator[Pinned]:
+def opened_view(path: Path, *, verify: bool = True) -> Iterator[Pinned]:
     """Yield a view of a database, without changing any file. May raise StorageError, StorageFailed
-    or OSError.
+    or OSError. `verify` is that of `Pinned`.
     """
-    with _readable(path) as uri:
-        try:
-            view = Pinned(path, uri)
-        except sqlite3.Error as error:
-            raise_translated(error, "reading the state machine", path)
-        with closing(view):
-            yield view
+    with _readable(path) as uri, closing(Pinned(path, uri, verify=verify)) as view:
+        yield view
 
 
 def _verified(view: Pinned, progress: Callable[[int, int], None]) -> Report:
@@ -121,7 +114,7 @@ def _readable(path: Path) -> Iterator[str]:
     such an empty log is skipped.
     """
     wal, index = (path.with_name(f"{path.name}-{name}") for name in ("wal", "shm"))
-    if not wal.exists() or wal.stat().st_size == _WAL_HEADER_BYTES:
+    if not wal.exists() or wal.stat().st_size == HEADER_BYTES:
         yield f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1"
     elif index.exists():
         yield f"file:{quote(os.fsencode(path))}?mode=ro&readonly_shm=1"

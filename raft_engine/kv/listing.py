@@ -8,21 +8,19 @@ Source: sqlite.org/isolation.html.
 from __future__ import annotations
 
 import contextlib
-import sqlite3
-import threading
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
+import apsw
 import msgspec
 
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, PAGE_BYTES, Row
 from raft_engine.kv.commands import KEY_BYTES_MAX
-from raft_engine.kv.database import ROWS_PER_STATEMENT, connect, raise_translated, read_blocks, read_meta, read_rows, size_of
+from raft_engine.kv.database import ROWS_PER_STATEMENT, Database, Reader, read_blocks, read_meta, read_rows, size_of
 from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
-_CACHE_KIB: Final = 1024
 _BEYOND_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 _COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
 _KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
@@ -32,7 +30,7 @@ _JOINED_KEYS: Final = f"SELECT count(*), sum(length(key)), CAST(group_concat(key
 class Span(msgspec.Struct, frozen=True):
     """The keys with a prefix from `start` on, in a read transaction, and the newer changes to them."""
 
-    connection: sqlite3.Connection
+    connection: apsw.Connection
     path: Path
     start: bytes
     prefix: bytes
@@ -76,15 +74,15 @@ class Span(msgspec.Struct, frozen=True):
         return msgspec.Raw(b"".join([b"\xdd", count.to_bytes(4), *parts])), last
 
     def keys(self, limit: int) -> tuple[list[bytes], bytes | None]:
-        """As `rows`, from the index alone, which has no checksums. Deletions may shorten the page.
+        """As `rows`, from the index alone, whose keys have no CRC. Deletions may shorten the page.
 
         SQLite joins the keys, as each row that it returns would wait for the interpreter's lock.
         """
         bounds = (self.start, self.end, limit + 1)
-        count, size, joined = self.connection.execute(_JOINED_KEYS, bounds).fetchone()
+        count, size, joined = self.connection.execute(_JOINED_KEYS, bounds).get
         keys: list[bytes] = joined.split(b"\n") if count and joined else []
         if count and (len(keys) != count or len(joined) != size + count - 1):  # a key is not a line of text
-            keys = [key for (key,) in self.connection.execute(_KEYS, bounds)]
+            keys = [cast("bytes", key) for (key,) in self.connection.execute(_KEYS, bounds)]
         keys.sort()  # SQLite does not promise the order of what it joins
         last = keys[limit - 1] if count > limit else self.end
         changes = {key: item for key, item in self.changes.items() if key <= last}
@@ -95,13 +93,13 @@ class Span(msgspec.Struct, frozen=True):
 
     def count(self) -> int:
         """Return the number of keys."""
-        stored: int = self.connection.execute(_COUNT, (self.start, self.end)).fetchone()[0]
+        stored: int = self.connection.execute(_COUNT, (self.start, self.end)).get
         return stored + _growth(self.connection, self.changes)[0]
 
 
-def _growth(connection: sqlite3.Connection, changes: Mapping[bytes, Item | None]) -> tuple[int, int]:
+def _growth(connection: apsw.Connection, changes: Mapping[bytes, Item | None]) -> tuple[int, int]:
     """Return by how many keys and bytes `changes` enlarge the database, which may contain some of them."""
-    keys = [*map(bytearray, changes)]
+    keys = list(changes)
     old = [
         size_of(connection, keys[start : start + ROWS_PER_STATEMENT]) for start in range(0, len(keys), ROWS_PER_STATEMENT)
     ]
@@ -112,11 +110,9 @@ def _growth(connection: sqlite3.Connection, changes: Mapping[bytes, Item | None]
 class Lister:
     """Reads one database, for one caller at a time."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._connection: sqlite3.Connection | None = None
-        self._is_closed = False
-        self._lock = threading.Lock()
+    def __init__(self, database: Database) -> None:
+        self._path = database.path
+        self._reader = Reader(database)
 
     @contextlib.contextmanager
     def span(self, start: bytes, prefix: bytes, changes: Mapping[bytes, Item | None]) -> Iterator[tuple[LogId, Span]]:
@@ -125,42 +121,23 @@ class Lister:
         Raises:
             Damaged: Stored data is corrupt.
             StorageFailed: The disk failed.
-            sqlite3.ProgrammingError: It is closed.
+            Closed: It is closed.
         """
-        with self._transaction() as connection:
+        with self._reader.transaction() as connection:
             yield read_meta(connection, self._path).applied, Span(connection, self._path, start, prefix, changes)
 
     def counts_after(self, changes: Mapping[bytes, Item | None]) -> tuple[LogId, int, int]:
         """Return the last entry in the database, and number and size of the keys after `changes`.
         Fails as `span`.
         """
-        with self._transaction() as connection:
+        with self._reader.transaction() as connection:
             meta = read_meta(connection, self._path)
             keys, size = _growth(connection, changes)
         return meta.applied, meta.key_count + keys, meta.data_bytes + size
 
-    @contextlib.contextmanager
-    def _transaction(self) -> Iterator[sqlite3.Connection]:
-        with self._lock:
-            if self._is_closed:
-                raise sqlite3.ProgrammingError("it is closed")
-            try:
-                if self._connection is None:
-                    self._connection = connect(self._path, _CACHE_KIB)
-                self._connection.execute("BEGIN")
-                try:
-                    yield self._connection
-                finally:
-                    self._connection.execute("COMMIT")
-            except sqlite3.Error as error:
-                raise_translated(error, "reading the state machine", self._path)
-
     def close(self) -> None:
         """Wait for the current caller, then close. May be called repeatedly."""
-        with self._lock:
-            self._is_closed = True
-            if self._connection is not None:
-                self._connection.close()
+        self._reader.close()
 
 
 def changes_from(layers: Sequence[Mapping[bytes, Item | None]], start: bytes, prefix: bytes) -> dict[bytes, Item | None]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Container
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -175,15 +176,21 @@ class Shipments:
 
     def _hold(self, target: PeerId, takes: str) -> _Shipment | None:
         """Return the present state in a form that the target takes, in a thread."""
-        worker = self._apply_worker
         try:
-            meta, held = worker.hold_file() if takes and takes == worker.points.file_format else worker.hold_snapshot()
+            meta, held = self._hold_file_or_rows(takes)
         except (StorageError, StorageFailed, SnapshotDeferred) as error:
             # the node's own data are not affected, for example by a lack of space for the copy
             logger.warning("there is no snapshot for %s yet: %s", target, error)
             return None
         self._held.add(held)
         return _Shipment(meta, held)
+
+    def _hold_file_or_rows(self, takes: str) -> tuple[SnapshotMeta, HeldSnapshot]:
+        worker = self._apply_worker
+        if takes and takes == worker.points.file_format:
+            with suppress(SnapshotDeferred):  # the file has an earlier format, or there is no space for its copy
+                return worker.hold_file()
+        return worker.hold_snapshot()
 
     def _opened(self, target: PeerId, shipment: _Shipment | None) -> None:
         self._opening.discard(target)

@@ -6,6 +6,7 @@ from contextlib import closing
 
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
+from raft_engine.kv.node_store import open_node_store
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import STATE_MACHINE, STREAM_VERSION
 from raft_engine.runtime.startup_recovery import restore_node
@@ -16,6 +17,7 @@ from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.identity import Copied
 from raft_engine.storage.interface import StateMachine
 from raft_engine.types.log_id import BEFORE_LOG
+from raft_engine.types.metrics import Alarm
 
 
 class KeyValueHost(Host):
@@ -31,16 +33,21 @@ class KeyValueHost(Host):
     def open_state_machine(self) -> StateMachine:
         data_dir = self.node.data_dir
         if self.node.config.state_machine != "memory":
-            store = self.node.store = DiskStore(data_dir.state_machine_path)
+            store = self.node.store = open_node_store(data_dir)
             if data_dir.identity.copied is Copied.RUNNING or read_note(data_dir.state_machine_path).is_copy:
                 _rebuild_copy(store, data_dir)
             return store
         newest = data_dir.snapshots.newest()
         if newest is not None and newest.is_point:  # the store was on disk until now
-            with closing(DiskStore(data_dir.state_machine_path)) as on_disk:
+            with closing(open_node_store(data_dir)) as on_disk:
                 restore_node(data_dir.log, data_dir.snapshots, on_disk, full=True)
         self.node.store = MemoryStore()
         return self.node.store
+
+    def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
+        if isinstance(self.node.store, DiskStore) and self.node.raft is not None:
+            return (*of_node, *self.node.store.alarms(self.node.node_id))
+        return of_node
 
 
 def _rebuild_copy(store: DiskStore, data_dir: DataDir) -> None:

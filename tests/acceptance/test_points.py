@@ -1,13 +1,15 @@
-"""The database as the snapshot, in real nodes: rejoins, damage, other stores and version 0.2.0."""
+"""The database as the snapshot, in real nodes: rejoins, damage, other stores and earlier releases."""
 
 from __future__ import annotations
 
-import sqlite3
-from contextlib import closing
+import pytest
 
 from tests.acceptance.cluster import ROOT, Cluster, Load, Node, missing, wait_until
 from tests.acceptance.contents import assert_equal_contents
 from tests.acceptance.test_upgrade import RELEASED, old_raftctl, source_of
+from tests.kv.database_files import execute
+
+EARLIER = RELEASED | {"0.3.0": "488896d"}
 
 
 def snapshots(node: Node) -> list[str]:
@@ -49,8 +51,7 @@ def test_the_scrub_finds_damage_and_a_rejoin_sends_the_leaders_file(lived_in):
     settings = node.extra
     node.terminate()
     [file] = node.data.glob("sm/*.db")
-    with closing(sqlite3.connect(file)) as database, database:
-        database.execute("UPDATE items SET value = x'00' WHERE key = ?", (b"config/c",))
+    execute(file, "UPDATE items SET value = x'00' WHERE key = ?", b"config/c")
     node.extra += "[storage]\nscrub_interval_s = 1\n"
     lived_in.write_config(node)
     node.start()
@@ -73,6 +74,7 @@ def test_a_node_whose_database_is_older_than_its_point_does_not_start(cluster: C
     node.launch()
     wait_until(lambda: not node.alive, "it refuses to start")
     assert "no snapshot has a copy of its data" in node.last_words()
+    assert not (node.data / "sm").exists()
     node.start("--stopped")
     rejoin(cluster, node)
     assert_equal_contents(list(cluster))
@@ -98,14 +100,15 @@ def test_a_restored_single_voter_builds_a_full_snapshot(lived_in):
     wait_until(lambda: snapshots(node) == ["full"], "it has a second copy")
 
 
-def test_nodes_of_two_versions_rebuild_each_other_under_load(make_cluster, tmp_path):
-    released = source_of(RELEASED["0.2.0"], tmp_path)
+@pytest.mark.parametrize(("version", "kind"), [("0.2.0", "full"), ("0.3.0", "point")])
+def test_nodes_of_two_versions_rebuild_each_other_under_load(make_cluster, tmp_path, version, kind):
+    released = source_of(EARLIER[version], tmp_path)
     cluster = make_cluster()
     new, other, old = cluster
     old.source = released
     cluster.begin()
     purge(cluster)
-    assert [snapshots(node) for node in cluster] == [["point"], ["point"], ["full"]]
+    assert [snapshots(node) for node in cluster] == [["point"], ["point"], [kind]]
     with Load(cluster, "load/") as load:
         load.more(50)
         lead(cluster, new)
@@ -121,18 +124,28 @@ def test_nodes_of_two_versions_rebuild_each_other_under_load(make_cluster, tmp_p
     assert_equal_contents(list(cluster))
 
 
-def test_a_node_goes_back_to_0_2_0_once_it_keeps_full_snapshots(cluster: Cluster, tmp_path):
+@pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
+def test_a_node_goes_back_once_it_keeps_full_snapshots(cluster: Cluster, tmp_path, version):
     purge(cluster)
     node = cluster.followers()[0]
     node.terminate()
-    node.source = released = source_of(RELEASED["0.2.0"], tmp_path)
+    node.source = released = source_of(EARLIER[version], tmp_path)
     node.launch()
-    wait_until(lambda: not node.alive, "it refuses the point")
-    assert "snapshot format 2 is newer" in node.last_words()
+    wait_until(lambda: not node.alive, "it refuses the point or the database")
+    assert ("snapshot format 2 is newer" if version == "0.2.0" else "it has format 2") in node.last_words()
     node.source, node.extra = ROOT, "[storage]\nsnapshots_to_keep = 2\n"
     cluster.write_config(node)
     node.start()
+    node.terminate()
+    (node.data / "sm").rename(node.directory / "sm.away")
     node.source = released
-    restart(cluster, node, "")
-    assert node.status()["version"] == "0.2.0"
+    node.start()
+    assert node.status()["version"] == version
+    cluster.settled()
     assert_equal_contents(list(cluster))
+    node.source = ROOT
+    with Load(cluster, "load/") as load:
+        restart(cluster, node, "")
+        wait_until(lambda: "converted to format 2" in node.log.read_text(), "its database is converted")
+        load.more(50)
+    assert missing(load, node) == []

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-import sqlite3
 import subprocess
 import sys
 import zlib
@@ -21,6 +20,7 @@ import pytest
 from tests.acceptance.cluster import QUICK, ROOT, Cluster, Node, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.mounts import failing_calls, injected, make_larger, make_read_only, small_disk
+from tests.kv.database_files import execute
 
 
 def refused(node: Node, *before: str) -> str:
@@ -255,9 +255,7 @@ def test_a_file_of_a_later_version_is_left_alone_and_reported(make_cluster):
 def test_a_state_machine_that_was_altered_names_the_file_and_the_way_to_make_it_anew(make_cluster):
     node = stopped(make_cluster)
     [file] = node.data.glob("sm/*.db")
-    with sqlite3.connect(file) as database:
-        database.execute("UPDATE meta SET key_count = 99")
-    database.close()
+    execute(file, "UPDATE meta SET key_count = 99")
     message = refused(node)
     assert str(file) in message
     assert "for a single voter, raft-engine inspect shows the steps" in message

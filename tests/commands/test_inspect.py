@@ -221,9 +221,11 @@ def leave_as_a_crash_does(directory):
     """
     remove(directory, "sm")
     store = DiskStore(directory / "sm", write_after_s=0.001)
+    view = store.present_view()  # keeps the commit in the write-ahead log
     store.apply([*ENTRIES])
     store.flush()
     shutil.copytree(directory / "sm", directory / "left")
+    view.close()
     store.close()
     remove(directory, "sm")
     (directory / "left").rename(directory / "sm")

@@ -6,7 +6,6 @@ import errno
 import json
 import os
 import shutil
-import sqlite3
 from contextlib import closing
 from pathlib import Path
 
@@ -15,6 +14,7 @@ import pytest
 from raft_engine.__main__ import main
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.node_store import open_node_store
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import decode_state
 from raft_engine.lifecycle.new_cluster import Site, begin_with_backup
@@ -25,6 +25,8 @@ from raft_engine.storage.files import Files
 from raft_engine.testing.storage_cases.given import log_id
 from raft_engine.types.membership import NodeAddress
 from raftctl.checks.recovery import choose, read_report
+from tests.kv.database_files import execute
+from tests.kv.entries import until
 from tests.storage.golden.make_points import CLUSTER, opened
 
 GOLDEN = Path(__file__).parents[1] / "storage" / "golden" / "points"
@@ -59,8 +61,7 @@ def started(path: Path) -> tuple[int, int, int]:
 
 
 def alter(path: Path) -> None:
-    with closing(sqlite3.connect(path / "sm" / "state-1.db")) as connection, connection:
-        connection.execute("UPDATE items SET value = x'00' WHERE rowid = 2")
+    execute(path / "sm" / "state-1.db", "UPDATE items SET value = x'00' WHERE rowid = 2")
 
 
 @pytest.mark.parametrize(("name", "applied", "last"), ENDS)
@@ -70,6 +71,33 @@ def test_a_node_starts_from_its_point(copy_of, inspected, name, applied, last):
     assert [(each["is_point"], each["is_whole"]) for each in report["snapshots"]] == [(True, True)]
     assert any("installation" in note for note in report["notes"]) == (name == "installing")
     assert started(path) == started(path) == (applied, applied, last)
+
+
+def test_a_database_with_page_checksums_opens_with_its_write_ahead_log(copy_of, inspected):
+    path = copy_of("../checksums")
+    assert inspected(path, 0)["state_machine"]["keys"] == 6
+    with closing(opened(path)) as node, closing(open_node_store(node)) as store:
+        assert (store.verifies_absence, store.get(b"key06")) == (True, (b"6", 6))
+    assert started(path) == (6, 6, 8)
+    with pytest.raises(Damaged, match="data of cluster cccccccc"):
+        DiskStore(path / "sm", cluster_id=lambda: "another")
+
+
+@pytest.mark.parametrize(("name", "applied", "last"), ENDS)
+def test_the_database_of_an_earlier_release_is_converted(copy_of, monkeypatch, name, applied, last):
+    monkeypatch.setattr("raft_engine.kv.disk_store.IDLE_S", 0.01)
+    path = copy_of(name)
+    with closing(opened(path)) as node, closing(open_node_store(node)) as store:
+        restore_node(node.log, node.snapshots, store)
+        until(lambda: store.verifies_absence)
+    assert started(path) == (applied, applied, last)
+
+
+def test_a_start_without_the_database_creates_none(copy_of):
+    shutil.rmtree((path := copy_of("saved")) / "sm")
+    with closing(opened(path)) as node, pytest.raises(Damaged, match="no snapshot has a copy"):
+        open_node_store(node)
+    assert not (path / "sm").exists()
 
 
 @pytest.mark.parametrize(("name", "applied", "last"), ENDS)

@@ -1,19 +1,50 @@
-"""Changes the file of a store's database as a bug would: rows or structure are wrong, and pages are readable."""
+"""Changes the file of a store's database, as a disk would (`flip`) or as a bug would, with valid page checksums."""
 
 from __future__ import annotations
 
-from contextlib import closing
+import struct
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
+from unittest import mock
 
-from raft_engine.kv.database import connect
+import apsw
+
+from raft_engine.kv import connections
+
+PAGE_BYTES = 4096
 
 
 def execute(path: Path, statement: str, *values: object) -> None:
-    with closing(connect(path, 64)) as connection:
+    with closing(apsw.Connection(str(path), vfs=connections.base_vfs())) as connection:
+        connection.set_busy_timeout(60_000)
         connection.execute(statement, values)
 
 
-def alter(path: Path, offset: int, data: bytes) -> None:
+def flip(path: Path, offset: int, mask: int = 1) -> None:
     with path.open("r+b") as file:
         file.seek(offset)
-        file.write(data)
+        (byte,) = file.read(1)
+        file.seek(offset)
+        file.write(bytes([byte ^ mask]))
+
+
+def alter(path: Path, offset: int, data: bytes) -> None:
+    """Overwrite bytes within one page, and correct its checksum if it has one."""
+    content = bytearray(path.read_bytes())
+    content[offset : offset + len(data)] = data
+    if content[20] == 8:
+        begin, first, second = offset - offset % PAGE_BYTES, 0, 0
+        for even, odd in struct.iter_unpack("<II", content[begin : begin + PAGE_BYTES - 8]):
+            first = (first + even + second) % 2**32
+            second = (second + odd + first) % 2**32
+        struct.pack_into("<II", content, begin + PAGE_BYTES - 8, first, second)
+    with path.open("r+b") as file:
+        file.write(content)
+
+
+@contextmanager
+def without_checksums() -> Iterator[None]:
+    """Behave as if APSW lacked the checksum VFS, so that new databases have format 1."""
+    with mock.patch.object(connections, "has_checksums", return_value=False):
+        yield

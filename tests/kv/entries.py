@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+import time
 from pathlib import Path
 
 from raft_engine.kv.commands import Result, encode_delete, encode_operations, encode_put
@@ -75,6 +76,14 @@ def contents(store: KeyValueStore) -> dict[bytes, tuple[bytes, int]]:
         items, after = store.scan(b"", after, 7)
         found.update({key: (value, revision) for key, value, revision in items})
     return found
+
+
+def until(is_done) -> None:
+    """Wait for something that a thread of the store does."""
+    deadline = time.monotonic() + 60
+    while not is_done():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
 
 
 def digest(store: KeyValueStore) -> str:

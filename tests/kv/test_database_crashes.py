@@ -72,11 +72,13 @@ def steps(directory: Path) -> Iterator[Step]:
     beginning.
     """
     store = DiskStore(directory, write_after_s=0.001)
-    upto = 0
+    upto, database = 0, store._now.database
+    # as if a reader prevented each checkpoint that follows a commit
+    checkpoint, database._checkpoint = database._checkpoint, lambda _mode: False
     for name, count in (("commit", 12), ("commit", 12), ("commit", 12), ("checkpoint", 0), ("commit", 6), ("commit", 18)):
         before, begun = image_of(directory), upto
         if name == "checkpoint":
-            store._now.database.checkpoint(0)
+            checkpoint("PASSIVE")
         else:
             upto += count
             store.apply([nth(index) for index in range(begun + 1, upto + 1)])

@@ -9,7 +9,6 @@ import itertools
 import os
 import shutil
 import signal
-import sqlite3
 import subprocess
 import sys
 import threading
@@ -33,6 +32,7 @@ from raft_engine.management.store_reads import fetch
 from raft_engine.storage.files import Files
 from raft_engine.types.entry import Entry
 from raft_engine.types.log_id import BEFORE_LOG
+from tests.kv.database_files import execute
 from tests.kv.entries import LEADER, STORES, TERM, Log, contents, digest, entry, new_store
 
 KEYS = 20
@@ -223,7 +223,9 @@ def check_is_some_earlier_state(store: DiskStore, newest: int) -> int:
 
 
 def test_a_write_ahead_log_cut_anywhere_leaves_an_earlier_state(open_store, tmp_path):
-    source = filled(open_store(), 60)
+    source = open_store()
+    view = source.present_view()  # noqa: F841 (keeps the commits in the write-ahead log)
+    filled(source, 60)
     size = (tmp_path / "sm" / "state-1.db-wal").stat().st_size
     found = set()
     for length in range(0, size + 1, 1024 * 9 + 512):
@@ -236,7 +238,9 @@ def test_a_write_ahead_log_cut_anywhere_leaves_an_earlier_state(open_store, tmp_
 
 
 def test_a_torn_write_in_the_write_ahead_log_leaves_an_earlier_state(open_store, tmp_path):
-    source = filled(open_store(), 60)
+    source = open_store()
+    view = source.present_view()  # noqa: F841 (keeps the commits in the write-ahead log)
+    filled(source, 60)
     size = (tmp_path / "sm" / "state-1.db-wal").stat().st_size
     found = set()
     for offset in range(40_000, size, 7919 * 3):
@@ -371,9 +375,7 @@ def test_a_snapshot_that_waits_for_a_failed_write_fails_too(open_store):
 def test_an_altered_value_is_noticed_when_it_is_read(open_store, tmp_path):
     filled(open_store(), 40).close()
     path = tmp_path / "sm" / "state-1.db"
-    data = path.read_bytes()
-    assert b"value37" in data
-    path.write_bytes(data.replace(b"value37", b"value73"))
+    execute(path, "UPDATE items SET value = ? WHERE key = ?", b"value73", b"key17")
     store = open_store()
     [key] = [b"key17"]
     for read in (lambda: store.get(key), lambda: store.scan(b"", b"", 100), lambda: list(store.snapshot())):
@@ -391,32 +393,25 @@ def test_a_file_that_is_no_database_is_damaged(open_store, tmp_path):
     assert not [each for each in held if each.is_relative_to(tmp_path)], f"left open by {refused.value!r}"
 
 
-def changed(path: Path, statement: str) -> None:
-    connection = sqlite3.connect(path)
-    connection.execute(statement)
-    connection.commit()
-    connection.close()
-
-
 def test_an_altered_applied_index_is_noticed(open_store, tmp_path):
     filled(open_store(), 10).close()
-    changed(tmp_path / "sm" / "state-1.db", "UPDATE meta SET log_index = 11")
+    execute(tmp_path / "sm" / "state-1.db", "UPDATE meta SET log_index = 11")
     with pytest.raises(Damaged, match="with the applied log id is altered"):
         open_store()
 
 
 def test_missing_rows_are_noticed_by_a_snapshot(open_store, tmp_path):
     filled(open_store(), 40).close()
-    changed(tmp_path / "sm" / "state-1.db", "DELETE FROM items WHERE key = x'6c617374'")
+    execute(tmp_path / "sm" / "state-1.db", "DELETE FROM items WHERE key = x'6c617374'")
     with pytest.raises(Damaged, match="it has 17 of 18 keys"):
         list(open_store().snapshot())
 
 
 def test_a_later_format_is_refused(open_store, tmp_path, monkeypatch):
-    monkeypatch.setattr(database, "FORMAT", 2)
+    monkeypatch.setattr(database, "FORMAT", 3)
     open_store().close()
     monkeypatch.undo()
-    with pytest.raises(NewerFormat, match="it has format 2; this program reads 1"):
+    with pytest.raises(NewerFormat, match="it has format 3; this program reads up to 2"):
         open_store()
 
 
@@ -562,13 +557,12 @@ def test_applying_waits_when_too_much_is_not_written_yet(open_store, monkeypatch
     assert store.key_count == 79
 
 
-def test_the_write_ahead_log_is_moved_into_the_file_when_it_has_grown(open_store, tmp_path, monkeypatch):
-    monkeypatch.setattr(disk_store, "CHECKPOINT_BYTES", 100_000)
+def test_the_write_ahead_log_is_moved_into_the_file_after_each_commit(open_store, tmp_path):
     store = open_store()
-    for index in range(1, 200):
+    for index in range(1, 20):
         store.apply([entry(index, encode_put(b"%d" % (index % 5), bytes(5000)))])
         store.flush()
-    assert (tmp_path / "sm" / "state-1.db-wal").stat().st_size < 300_000
+    assert (tmp_path / "sm" / "state-1.db-wal").stat().st_size == 0
 
 
 def test_a_closed_store_still_knows_its_size_and_refuses_the_rest(open_store):

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sqlite3
 import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
 
+import apsw
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 from raft_engine.errors import Damaged
 from raft_engine.kv import extension
 from raft_engine.kv.blocks import BLOCK_BYTES, BLOCK_ROWS_MAX, pack_blocks
-from raft_engine.kv.database import TABLES, connect, insert, item_crc, read_blocks, read_rows
+from raft_engine.kv.connections import connect
+from raft_engine.kv.database import TABLES, insert, item_crc, read_blocks, read_rows
 from tests.c_modules import ROOT, build
 
 PATH = Path(":memory:")
@@ -78,6 +79,15 @@ def test_an_altered_row_is_named(change):
             list(read_blocks(connection, PATH))
 
 
+def test_keys_out_of_order_are_damage():
+    with database(numbered(3)) as connection:
+        connection.deserialize("main", connection.serialize("main").replace(b"00001", b"00003"))
+        connection.execute("UPDATE items SET crc = ? WHERE rowid = 2", (item_crc(b"00003", b"value", 1),))
+        assert extension.read_block(connection, b"", None) is None
+        with pytest.raises(Damaged, match="not in order"):
+            list(read_blocks(connection, PATH))
+
+
 def test_an_error_of_sqlite_is_passed_on():
     with closing(connect(PATH, 1024)) as connection, pytest.raises(Damaged):
         list(read_blocks(connection, PATH))
@@ -91,5 +101,5 @@ def test_a_library_that_cannot_be_loaded_is_not_needed(monkeypatch):
 
 
 def test_connections_of_the_application_do_not_get_it():
-    with database({}), closing(sqlite3.connect(":memory:")) as other:
+    with database({}), closing(apsw.Connection(":memory:")) as other:
         assert extension.read_block(other, b"", None) is None

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import sqlite3
-import time
 from contextlib import closing
 from pathlib import Path
 
@@ -14,12 +12,13 @@ import pytest
 from raft_engine.errors import Damaged, StorageError, StorageFailed
 from raft_engine.kv import disk_store
 from raft_engine.kv.commands import BadCommand, Put
+from raft_engine.kv.database import Pinned
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.file_transfer import check_database
-from raft_engine.kv.inspection import opened_view
 from raft_engine.storage.files import Files
 from raft_engine.types.log_id import LogId
-from tests.kv.entries import Log, digest
+from tests.kv.database_files import execute
+from tests.kv.entries import Log, digest, until
 
 GOLDEN = Path(__file__).parents[1] / "storage" / "golden"
 
@@ -83,16 +82,8 @@ def saved(held, size: int, path: Path) -> Path:
     return path
 
 
-def until(is_done) -> None:
-    deadline = time.monotonic() + 60
-    while not is_done():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
 def alter_a_value(path: Path) -> None:
-    with closing(sqlite3.connect(path)) as connection, connection:
-        connection.execute("UPDATE items SET value = x'00' WHERE key = ?", (b"key0321",))
+    execute(path, "UPDATE items SET value = x'00' WHERE key = ?", b"key0321")
 
 
 def test_a_point_survives_a_power_failure_beside_a_view(stores, tmp_path):
@@ -172,7 +163,7 @@ def test_a_slow_transfer_continues_from_a_copy(stores, tmp_path, monkeypatch):
 
 
 def test_the_write_ahead_log_shrinks_when_the_last_view_closes(stores, tmp_path, monkeypatch):
-    monkeypatch.setattr(disk_store, "CHECKPOINT_BYTES", 10_000)
+    monkeypatch.setattr(disk_store, "IDLE_S", 0.01)
     log, wal = stores("sm"), tmp_path / "sm" / "state-1.db-wal"
     view = older_view(log)
     fill(log, b"a")
@@ -219,8 +210,7 @@ def test_the_name_of_an_installed_file_is_durable_before_the_old_one_goes(stores
     ],
 )
 def test_a_changed_file_is_refused(sent, statement, message):
-    with closing(sqlite3.connect(sent[0])) as connection, connection:
-        connection.execute(statement)
+    execute(sent[0], statement)
     with pytest.raises(Damaged, match=message):
         check_database(sent[0], sent[1], print)
 
@@ -237,7 +227,7 @@ def test_a_file_that_is_cut_short_or_of_another_entry_is_refused(sent):
 
 @pytest.mark.parametrize("path", sorted(GOLDEN.glob("**/state-*.db")), ids=lambda path: path.parts[-3])
 def test_the_database_of_every_release_may_be_sent(path):
-    with opened_view(path) as view:
+    with closing(Pinned(path, f"file:{path}?immutable=1")) as view:
         assert check_database(path, view.last_applied, print)
 
 

@@ -24,6 +24,7 @@ def kind():
 def log(tmp_path):
     store = DiskStore(tmp_path / "sm", write_after_s=0.001)
     log = Log(store)
+    log.view = store.present_view()  # keeps the commits in the write-ahead log
     log.put(b"key", b"valid", None, b"once")
     log.put(b"k2", b"v2")
     store.flush()
@@ -39,6 +40,7 @@ EXPECTED = {"applied": {"term": 3, "node_id": 1, "index": 2}, "keys": 2, "data_b
 
 
 def test_a_closed_store_is_described_without_a_trace(log, tmp_path):
+    log.view.close()
     log.store.close()
     before = contents_of(tmp_path / "sm")
     report, problems = describe_state_machine(tmp_path / "sm")
@@ -79,6 +81,7 @@ def test_a_write_ahead_log_with_nothing_but_its_header_hides_nothing(log, tmp_pa
     """As a process leaves it that is killed between the header and the first record."""
     wal, index = [tmp_path / "sm" / f"state-1.db-{name}" for name in ("wal", "shm")]
     left = {wal: wal.read_bytes()[:32], index: index.read_bytes()}
+    log.view.close()
     log.store.close()
     for path, content in left.items():
         path.write_bytes(content)
@@ -89,11 +92,12 @@ def test_a_write_ahead_log_with_nothing_but_its_header_hides_nothing(log, tmp_pa
 
 
 def test_an_altered_value_is_a_problem(log, tmp_path):
+    log.view.close()
     log.store.close()
     path = tmp_path / "sm" / "state-1.db"
     path.write_bytes(path.read_bytes().replace(b"valid", b"vapid"))
     _, [problem] = describe_state_machine(tmp_path / "sm")
-    assert "the item under key b'key' is altered" in problem["message"]
+    assert "a page is altered" in problem["message"]
     assert str(path) == problem["path"]
 
 

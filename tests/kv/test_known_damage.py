@@ -12,7 +12,7 @@ from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.file_transfer import check_database
 from raft_engine.kv.inspection import describe_state_machine
 from raft_engine.kv.known_damage import KnownDamage
-from tests.kv.database_files import alter, execute
+from tests.kv.database_files import alter, execute, without_checksums
 from tests.kv.entries import Log, digest
 
 
@@ -23,8 +23,8 @@ def kind() -> None:
 
 @pytest.fixture
 def path(tmp_path):
-    """A database with 400 keys and free pages."""
-    with closing(DiskStore(tmp_path / "sm")) as store:
+    """A database of format 1 with 400 keys and free pages."""
+    with without_checksums(), closing(DiskStore(tmp_path / "sm")) as store:
         log = Log(store)
         log.operate(*[Put(b"key%04d" % number, b"v" * 100) for number in range(500)], idempotency_key=b"fill")
         store.flush()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import io
-import sqlite3
 from contextlib import closing
 
 import msgspec
@@ -17,6 +16,7 @@ from raft_engine.kv import disk_store
 from raft_engine.kv.disk_store import DiskStore, newest_file
 from raft_engine.kv.stream import decode_state
 from raft_engine.storage.backup_format import BackupReader
+from tests.kv.database_files import execute
 from tests.kv.entries import Log, contents
 from tests.management.wire import until
 from tests.storage.golden.make_backup import DESCRIPTION
@@ -100,7 +100,6 @@ async def test_it_fails_before_it_fills_the_disk(log, monkeypatch):
 
 def test_an_altered_row_ends_it(log, tmp_path):
     log.store.flush()
-    with closing(sqlite3.connect(newest_file(tmp_path / "sm"), isolation_level=None)) as connection:
-        connection.execute("UPDATE items SET value = x'00' WHERE key = ?", (b"20",))
+    execute(newest_file(tmp_path / "sm"), "UPDATE items SET value = x'00' WHERE key = ?", b"20")
     with begin(log.store) as stream, pytest.raises(Damaged, match="altered"):
         read_on(stream)

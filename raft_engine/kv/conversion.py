@@ -1,0 +1,205 @@
+"""Converts a database of format 1 into a new file with page checksums, while the store goes on.
+
+A thread checks the structure of the old file, and then copies its verified rows in the order of
+their keys. The writing thread passes on each layer that it commits, and the changes to keys that are
+already copied are repeated in the new file. At the end the writing thread adds the last changes and
+compares the counts. Nothing uses the new file before it is durable and renamed, so a crash only
+leaves a file to delete.
+Source: decision 23.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Mapping
+from concurrent.futures import Future
+from contextlib import ExitStack, closing, suppress
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raft_engine.common.durable import WRITE_BEHIND_BYTES
+from raft_engine.common.pacer import Pacer
+from raft_engine.errors import Damaged, RaftError, SnapshotDeferred
+from raft_engine.kv.blocks import BLOCK_ROWS_MAX, LENGTH
+from raft_engine.kv.building import Builder
+from raft_engine.kv.connections import ERRORS, REBUILD_HINT, raise_translated
+from raft_engine.kv.database import UNCHECKED_FORMAT, Database, Reader, read_blocks
+from raft_engine.kv.known_damage import KnownDamage
+from raft_engine.kv.stream import KeyBlock
+from raft_engine.kv.views import Item
+from raft_engine.storage.bulk_space import require_space
+from raft_engine.storage.files import Files
+
+CONVERTING_NAME: Final = "converting.db"
+WAITING_LAYERS_MAX: Final = 16
+"""The conversion is given up if it is this far behind the writes, as each layer takes memory."""
+RETRY_S: Final = 60.0
+_decode_block = msgspec.msgpack.Decoder(KeyBlock).decode
+
+logger = logging.getLogger("raft_engine.kv")
+
+
+class Converter:
+    """Begins, completes and repeats the conversion of a store. The writing thread calls its methods.
+
+    Attributes:
+        obstacle: Why the last attempt was given up or not begun. It is empty while one is running.
+    """
+
+    def __init__(self, files: Files, damage: KnownDamage) -> None:
+        self.obstacle = ""
+        self._files = files
+        self._damage = damage
+        self._attempt: _Attempt | None = None
+        self._not_before = 0.0
+
+    def step(self, database: Database, changes: Mapping[bytes, Item | None]) -> Path | None:
+        """Go on after `changes` were committed. Return a durable file with the same state, once it is complete."""
+        if self._attempt is not None and self._attempt.source is not database:
+            self.cancel()
+        if database.meta.format != UNCHECKED_FORMAT:
+            return None
+        try:
+            if self._damage.reason:
+                self.cancel()
+            elif (attempt := self._attempt) is not None:
+                attempt.follow(changes)
+                if attempt.copied.done():
+                    attempt.finish()
+                    attempt.close()
+                    self._attempt = None
+                    return attempt.path
+            elif time.monotonic() >= self._not_before:
+                require_space(self._files, database.path.parent, database.used_bytes())
+                self._not_before = time.monotonic() + RETRY_S
+                self._attempt, self.obstacle = _Attempt(database, self._files), ""
+        except (RaftError, OSError, *ERRORS) as error:
+            if isinstance(error, Damaged):
+                self._damage.record_error(error)
+            if not self.obstacle:
+                logger.warning("the conversion of the database waits: %s", error)
+            self.obstacle = str(error)
+            self.cancel()
+        return None
+
+    def cancel(self) -> None:
+        """Give up the running attempt, if there is one, and remove its file."""
+        attempt, self._attempt = self._attempt, None
+        if attempt is not None:
+            attempt.close()
+            with suppress(OSError):  # the next start removes it
+                self._files.unlink(attempt.path)
+
+
+class _Attempt:
+    """One attempt to convert `source`. The writing thread calls its methods.
+
+    Attributes:
+        copied: Done when `finish` no longer takes long.
+
+    Raises:
+        OSError, StorageFailed: The new file cannot be written; so do the methods.
+    """
+
+    def __init__(self, source: Database, files: Files) -> None:
+        self.source = source
+        self.path: Path = source.path.with_name(CONVERTING_NAME)
+        self.copied: Future[None] = Future()
+        self._files = files
+        self._waiting: deque[Mapping[bytes, Item | None]] = deque()
+        self._next_key: bytes | None = b""
+        """The keys before this one are copied. None: all of them."""
+        self._is_following = self._is_closed = False
+        with ExitStack() as opened:
+            self._view = opened.enter_context(closing(source.pinned()))
+            self._descriptor = files.open(self.path, create=True)
+            opened.callback(files.close, self._descriptor)
+            self._builder = opened.enter_context(closing(Builder(self.path)))
+            self._opened = opened.pop_all()
+        self._thread = threading.Thread(target=self._run, name="kv-convert", daemon=True)
+        self._thread.start()
+
+    def follow(self, changes: Mapping[bytes, Item | None]) -> None:
+        """Pass on changes that were committed to `source`.
+
+        Raises:
+            SnapshotDeferred: Too many of them are waiting.
+        """
+        if changes and self._is_following:
+            self._waiting.append(changes)
+        if len(self._waiting) > WAITING_LAYERS_MAX:
+            raise SnapshotDeferred("it does not keep up with the writes")
+
+    def finish(self) -> None:
+        """Make the new file a durable copy of `source` as it is now, once `copied` is done.
+
+        Raises:
+            Damaged: The old file is damaged.
+            SnapshotDeferred: The disk has become too full.
+        """
+        self.copied.result()
+        builder, meta = self._builder, self.source.meta
+        try:
+            self._catch_up()
+            if (builder.key_count, builder.data_bytes) != (meta.key_count, meta.data_bytes):
+                found = f"{builder.key_count} of {meta.key_count} keys, with {builder.data_bytes} of {meta.data_bytes} bytes"
+                raise Damaged(f"it has {found}", path=str(self.source.path), hint=REBUILD_HINT)
+            builder.window_from = meta.window_from
+            with closing(self.source.pinned()) as pinned:
+                remembered = pinned.remembered()
+                while rows := list(islice(remembered, BLOCK_ROWS_MAX)):
+                    builder.add_remembered(rows)
+            builder.finish(meta.applied)
+        except ERRORS as error:
+            raise_translated(error, "converting the state machine", self.path)
+        self._files.fsync(self._descriptor)
+
+    def close(self) -> None:
+        """End the thread and close the new file, which the caller renames or removes."""
+        self._is_closed = True
+        self._view.close()
+        self._thread.join()
+        self._opened.close()
+
+    def _run(self) -> None:
+        try:
+            with closing(self._view):
+                self._view.check_structure()
+            self._is_following = True
+            try:
+                self._copy()
+            except ERRORS as error:
+                raise_translated(error, "converting the state machine", self.path)
+        except Exception as error:  # noqa: BLE001 (raised by `finish`)
+            self.copied.set_exception(error)
+        else:
+            self.copied.set_result(None)
+
+    def _copy(self) -> None:
+        pacer, unsynced = Pacer(), 0
+        with closing(Reader(self.source)) as reader:
+            while self._next_key is not None and not self._is_closed:
+                with reader.transaction() as connection:
+                    block = next(read_blocks(connection, self.source.path, self._next_key), None)
+                if block is not None:
+                    self._builder.add_items(_decode_block(block.data[LENGTH.size :]).rows)
+                    unsynced += len(block.data)
+                self._next_key = None if block is None else block.last_key + b"\0"
+                if unsynced >= WRITE_BEHIND_BYTES:
+                    require_space(self._files, self.path.parent, 0)
+                    self._files.write_behind(self._descriptor)
+                    unsynced = 0
+                self._catch_up()
+                pacer.pause()
+
+    def _catch_up(self) -> None:
+        """Repeat the waiting changes to copied keys. Later keys will be read with their changes."""
+        end = self._next_key
+        while self._waiting:
+            self._builder.change({key: item for key, item in self._waiting.popleft().items() if end is None or key < end})

@@ -1,0 +1,27 @@
+"""Opens the key-value store in the data directory of a node that starts."""
+
+from __future__ import annotations
+
+from raft_engine.kv.disk_store import DiskStore, newest_file
+from raft_engine.storage.consistency_check import older_than_point
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, received_path
+from raft_engine.types.log_id import BEFORE_LOG
+
+
+def open_node_store(data_dir: DataDir) -> DiskStore:
+    """Return the node's store, which belongs to its cluster and converts an earlier format.
+
+    Raises:
+        Damaged: The database is damaged, or it is missing and nothing else has its data. No empty one
+            is created then, as it would be in the way of the one that is put back.
+        NewerFormat: A later version wrote it.
+        StorageFailed: The disk failed.
+    """
+    directory, point = data_dir.state_machine_path, data_dir.snapshots.newest()
+    is_needed = (
+        point is not None and point.is_point and not received_path(data_dir.path / SNAPSHOT_DIRECTORY, point).exists()
+    )
+    if point is not None and is_needed and newest_file(directory) is None:
+        raise older_than_point(BEFORE_LOG, point.last_log_id, data_dir.path)
+    return DiskStore(directory, cluster_id=lambda: data_dir.identity.cluster_id, converts=True)

@@ -1,0 +1,141 @@
+"""Verifies the frames that stay in the database's write-ahead log.
+
+The checksum VFS covers only the main file. SQLite checks the frames of the write-ahead log at a
+start, but not when it reads them or moves them into the file, where an altered page would get a
+valid checksum. So every commit is moved at once. If a view prevents that, the frames are held: their
+CRCs are kept in memory, each read of a key verifies the frames that it uses, and all frames are
+verified before the next commit or checkpoint.
+Source: sqlite.org/fileformat2.html, section 4; decision 23.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from array import array
+from pathlib import Path
+from typing import Final, NamedTuple
+from zlib import crc32
+
+import apsw
+
+from raft_engine.errors import Damaged
+from raft_engine.kv.connections import REBUILD_HINT, base_vfs
+from raft_engine.storage.files import Files
+
+HEADER_BYTES: Final = 32
+_FRAME_HEADER_BYTES: Final = 24
+_FRAMES_PER_READ: Final = 256
+
+
+class Held(NamedTuple):
+    """The size and the CRC-32 of the part of the log that is held."""
+
+    size: int = 0
+    crc: int = 0
+
+
+class WriteAheadLog:
+    """The write-ahead log of an open database. Only the writing thread changes it.
+
+    Attributes:
+        held: The part of the log that is not completely in the file. It is empty otherwise.
+        held_since: When that part began, on the monotonic clock.
+        vfs: The name of a VFS that verifies each held frame that it reads. It is slower.
+
+    Raises:
+        OSError: The file cannot be opened or read; so do the methods.
+    """
+
+    def __init__(self, database: Path, page_bytes: int, files: Files) -> None:
+        self.path = database.with_name(f"{database.name}-wal")
+        self.held = Held()
+        self.held_since = 0.0
+        self._files = files
+        self._frame_bytes = _FRAME_HEADER_BYTES + page_bytes
+        self._page_crcs = array("L")
+        self._lock = threading.Lock()
+        self.descriptor = files.open(self.path, create=True)  # SQLite has no locks on this file
+        self.vfs = f"raft-engine-{id(self)}"
+        self._vfs = _VerifyingVfs(self)
+
+    def hold(self, frames: int) -> None:
+        """Record the CRCs of the first `frames` frames, as far as they are not known yet."""
+        size, crc = self.held
+        if not size:
+            self.held_since = time.monotonic()
+            size, crc = HEADER_BYTES, crc32(self._read(HEADER_BYTES, 0))
+        step = self._frame_bytes
+        for first in range(len(self._page_crcs), frames, _FRAMES_PER_READ):
+            data = memoryview(self._read(min(_FRAMES_PER_READ, frames - first) * step, size))
+            self._page_crcs.extend([crc32(data[at + _FRAME_HEADER_BYTES : at + step]) for at in range(0, len(data), step)])
+            size, crc = size + len(data), crc32(data, crc)
+        self.held = Held(size, crc)
+
+    def release(self) -> None:
+        """Record that every frame is in the file."""
+        self.held, self._page_crcs = Held(), array("L")
+
+    def verify(self, held: Held) -> None:
+        """Read a part that was held, and that no checkpoint can have removed since.
+
+        Raises:
+            Damaged: It is altered.
+        """
+        crc, step = 0, _FRAMES_PER_READ * self._frame_bytes
+        for offset in range(0, held.size, step):
+            crc = crc32(self._read(min(step, held.size - offset), offset), crc)
+        if crc != held.crc and self.descriptor >= 0:
+            raise Damaged("a frame of the write-ahead log is altered", path=str(self.path), hint=REBUILD_HINT)
+
+    def is_intact(self, page: bytes, offset: int) -> bool:
+        """Return whether bytes that SQLite has read are as they were written, if they are a held page."""
+        crcs = self._page_crcs
+        frame, within = divmod(offset - HEADER_BYTES, self._frame_bytes)
+        is_page = within == _FRAME_HEADER_BYTES and within + len(page) == self._frame_bytes
+        return not (is_page and 0 <= frame < len(crcs)) or crc32(page) == crcs[frame]
+
+    def has_commit_after(self, frames: int) -> bool:
+        """Return whether a commit follows the first `frames` frames, at which SQLite's recovery has stopped."""
+        first = HEADER_BYTES + frames * self._frame_bytes
+        return any(any(self._read(4, at + 4)) for at in range(first, self.size(), self._frame_bytes))
+
+    def size(self) -> int:
+        with self._lock:
+            return os.fstat(self.descriptor).st_size if self.descriptor >= 0 else 0
+
+    def close(self) -> None:
+        """Close the file, after the connections that use `vfs`. May be called repeatedly."""
+        with self._lock:
+            descriptor, self.descriptor = self.descriptor, -1
+        if descriptor >= 0:
+            self._vfs.unregister()
+            self._files.close(descriptor)
+
+    def _read(self, count: int, offset: int) -> bytes:
+        with self._lock:
+            return self._files.pread(self.descriptor, count, offset) if self.descriptor >= 0 else b""
+
+
+class _VerifyingVfs(apsw.VFS):
+    def __init__(self, log: WriteAheadLog) -> None:
+        super().__init__(log.vfs, base_vfs())
+        self._log = log
+
+    def xOpen(self, name: str | apsw.URIFilename | None, flags: list[int]) -> apsw.VFSFile:  # noqa: N802 (APSW's name)
+        if flags[0] & apsw.SQLITE_OPEN_WAL:
+            return _VerifyingFile(self._log, name, flags)
+        return apsw.VFSFile(base_vfs(), name, flags)
+
+
+class _VerifyingFile(apsw.VFSFile):
+    def __init__(self, log: WriteAheadLog, name: str | apsw.URIFilename | None, flags: list[int]) -> None:
+        super().__init__(base_vfs(), name, flags)
+        self._log = log
+
+    def xRead(self, amount: int, offset: int) -> bytes:  # noqa: N802 (APSW's name)
+        data = super().xRead(amount, offset)
+        if not self._log.is_intact(data, offset):
+            raise apsw.exception_for(apsw.SQLITE_IOERR_DATA)
+        return data

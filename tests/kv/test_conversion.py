@@ -1,0 +1,155 @@
+"""A database of format 1 gets page checksums while the store goes on."""
+
+from __future__ import annotations
+
+import random
+import shutil
+from contextlib import closing
+
+import pytest
+
+from raft_engine.errors import SnapshotDeferred
+from raft_engine.kv import conversion, disk_store
+from raft_engine.kv.commands import Delete, Put
+from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.memory_store import MemoryStore
+from raft_engine.storage.files import Files
+from tests.kv.database_files import alter, execute, without_checksums
+from tests.kv.entries import Log, digest, until
+
+
+@pytest.fixture(autouse=True)
+def kind(monkeypatch) -> None:
+    """Only the disk here."""
+    monkeypatch.setattr(disk_store, "IDLE_S", 0.005)
+    monkeypatch.setattr(disk_store, "REMEMBERED_MAX", 3)
+
+
+@pytest.fixture
+def old(tmp_path):
+    """The directory of a database of format 1 with free pages, and its digest."""
+    with without_checksums(), closing(DiskStore(tmp_path / "sm")) as store:
+        log = Log(store)
+        for part in range(5):
+            log.operate(*[Put(b"%d%03d" % (part, key), bytes(50)) for key in range(1000)], idempotency_key=b"%d" % part)
+        store.flush()
+        log.operate(*[Delete(b"4%03d" % key) for key in range(1000)])
+        return tmp_path / "sm", digest(store)
+
+
+def converting(directory, files=None):
+    return closing(DiskStore(directory, files=files, write_after_s=0.001, converts=True))
+
+
+def names(directory):
+    return sorted(path.name for path in directory.glob("*.db"))
+
+
+def test_writes_between_all_steps_are_in_the_new_file(old, tmp_path, monkeypatch):
+    draw, catch_up, steps = random.Random(1), conversion._Attempt._catch_up, []
+    shutil.copytree(old[0], tmp_path / "twin")
+
+    def write_and_catch_up(attempt):
+        if not attempt.copied.done():
+            keys = {b"%d%03d" % (draw.randrange(6), draw.randrange(1000)) for _ in range(200)}
+            steps.append([Put(key, bytes(draw.randrange(90))) if draw.random() < 0.6 else Delete(key) for key in keys])
+            Log(store).operate(*steps[-1], idempotency_key=b"step%d" % len(steps))
+            store.flush()
+        catch_up(attempt)
+
+    monkeypatch.setattr(conversion._Attempt, "_catch_up", write_and_catch_up)
+    with converting(old[0]) as store, closing(DiskStore(tmp_path / "twin")) as twin:
+        until(lambda: store.verifies_absence)
+        for number, operations in enumerate([*steps, [Put(b"after", b"")]], 1):
+            Log(twin).operate(*operations, idempotency_key=b"step%d" % number)
+        Log(store).operate(Put(b"after", b""), idempotency_key=b"step%d" % (len(steps) + 1))
+        assert len(steps) > 4
+        assert digest(store) == digest(twin)
+        assert not twin.verifies_absence
+    assert names(old[0]) == ["state-2.db"]
+
+
+def test_a_crash_at_any_step_leaves_the_whole_state(old, tmp_path):
+    directory, expected = old
+    images, synced = [], {}
+
+    class Watched(Files):
+        def look(self):
+            """Keep the directory as a power failure may leave it: a new file has only what was synced."""
+            image = {path.name: path.read_bytes() for path in directory.glob("*.db")}
+            images.append(image | {name: synced.get("converting.db", b"x" * 4096) for name in image if name != "state-1.db"})
+
+        def fsync(self, descriptor):
+            self.look()
+            synced["converting.db"] = self.pread(descriptor, self.size(descriptor), 0)
+
+        def rename(self, source, target):
+            self.look()
+            super().rename(source, target)
+            self.look()
+
+        def unlink(self, path):
+            super().unlink(path)
+            self.look()
+
+    with converting(directory, Watched()) as store:
+        until(lambda: store.verifies_absence)
+    formats = []
+    for number, image in enumerate(images):
+        (crashed := tmp_path / f"crashed{number}").mkdir()
+        for name, content in image.items():
+            (crashed / name).write_bytes(content)
+        with closing(DiskStore(crashed)) as store:
+            assert (digest(store), len(names(crashed))) == (expected, 1)
+            formats.append(store.verifies_absence)
+    assert formats == sorted(formats)
+    assert set(formats) == {False, True}
+
+
+def test_it_waits_for_space_and_rows_are_sent_meanwhile(old):
+    class Small(Files):
+        free = 1_000_000
+
+        def free_bytes(self, path):
+            return self.free
+
+    with converting(old[0], files := Small()) as store:
+        until(lambda: store.alarms(1))
+        [alarm] = store.alarms(1)
+        assert (alarm.code, "1.0 MiB are free" in alarm.detail) == ("state_unchecked", True)
+        assert (digest(store), names(old[0])) == (old[1], ["state-1.db"])
+        with pytest.raises(SnapshotDeferred):
+            store.hold_file()
+        files.free = 10**9
+        until(lambda: store.verifies_absence)
+        assert (digest(store), store.alarms(1)) == (old[1], ())
+
+
+@pytest.mark.parametrize(
+    ("damage", "message"), [("value", "is altered"), ("row", "3999 of 4000 keys"), ("free page", "structure")]
+)
+def test_damage_gets_no_checksum(old, damage, message):
+    path = old[0] / "state-1.db"
+    if damage == "free page":
+        alter(path, (int.from_bytes(path.read_bytes()[32:36]) - 1) * 4096 + 8, (2).to_bytes(4))
+    else:
+        execute(path, f"{'DELETE FROM items' if damage == 'row' else 'UPDATE items SET revision = 99'} WHERE rowid = 7")
+    with converting(old[0]) as store:
+        until(lambda: store.damage)
+        assert message in store.damage
+    assert names(old[0]) == ["state-1.db"]
+
+
+def test_an_installed_snapshot_is_not_replaced_by_the_conversion(old, monkeypatch):
+    newer, copy = Log(MemoryStore()), conversion._Attempt._copy
+    for _ in range(20):
+        newer.put(b"newer")
+
+    def copy_and_install(attempt):
+        copy(attempt)
+        store.restore(newer.store.snapshot(), newer.store.last_applied)
+
+    monkeypatch.setattr(conversion._Attempt, "_copy", copy_and_install)
+    with converting(old[0]) as store:
+        until(lambda: store.verifies_absence and names(old[0]) == ["state-2.db"])
+        assert digest(store) == digest(newer.store)

@@ -1,0 +1,244 @@
+"""No altered byte of the database or of its write-ahead log gives a wrong answer."""
+
+from __future__ import annotations
+
+import random
+import shutil
+from contextlib import closing, suppress
+from queue import Queue
+
+import apsw
+import apsw.bestpractice
+import pytest
+
+from raft_engine.errors import Damaged, StorageFailed
+from raft_engine.kv import connections, database, disk_store
+from raft_engine.kv.commands import Delete, Put
+from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.file_transfer import check_database
+from raft_engine.kv.inspection import describe_state_machine
+from tests.kv.database_files import PAGE_BYTES, alter, flip, without_checksums
+from tests.kv.entries import Log, digest
+
+KEYS = [b"key%04d" % number for number in range(300)]
+
+
+@pytest.fixture(autouse=True)
+def kind() -> None:
+    """Only the disk here."""
+
+
+@pytest.fixture
+def log(tmp_path):
+    with closing(DiskStore(tmp_path / "sm", write_after_s=0.001)) as store:
+        yield Log(store)
+
+
+def fill(log, value=b"v"):
+    log.operate(*[Put(key, value * 40) for key in KEYS], idempotency_key=b"fill" + value)
+    log.store.flush()
+
+
+def holding(store):
+    """Return a view that keeps later commits in the write-ahead log."""
+    view = store.present_view()
+    assert view.key_count >= 0
+    return view
+
+
+def wrong_answers(store, expected):
+    """Return the reads that neither fail nor give what is expected."""
+    reads = [(key, store._now.database.get, (key,), expected[key]) for key in KEYS]
+    reads += [
+        ("keys", store.scan_keys, (b"", b"", 1000), (KEYS, None)),
+        ("count", store.count_with_prefix, (b"",), len(KEYS)),
+    ]
+    wrong = []
+    for name, read, arguments, right in reads:
+        with suppress(Damaged):
+            wrong += [name] * (read(*arguments) != right)
+    return wrong
+
+
+def flips_of_the_file(tmp_path):
+    """Yield the wrong answers after each of many flips, and whether the check of a received file finds it."""
+    path = tmp_path / "sm" / "state-1.db"
+    with closing(DiskStore(path.parent)) as store:
+        fill(Log(store))
+        expected = {key: store.get(key) for key in KEYS}
+    whole, draw = path.read_bytes(), random.Random(1)
+    for offset in [16, 18, 20, 28, *draw.sample(range(len(whole)), 60)]:
+        shutil.rmtree(path.parent)
+        path.parent.mkdir()
+        path.write_bytes(whole)
+        flip(path, offset, 1 << draw.randrange(8))
+        wrong, is_found = [], True
+        with suppress(Damaged, StorageFailed):
+            is_found = not check_database(path, store.last_applied, lambda _: None)
+        with suppress(Damaged, StorageFailed), closing(DiskStore(path.parent)) as damaged:
+            wrong = wrong_answers(damaged, expected)
+        yield wrong, is_found
+
+
+def test_every_flipped_bit_of_the_file_is_found_and_none_gives_a_wrong_answer(tmp_path):
+    assert [each for each in flips_of_the_file(tmp_path) if each != ([], True)] == []
+
+
+def test_without_checksums_a_flipped_bit_hides_a_key(tmp_path):
+    with without_checksums():
+        assert any(wrong for wrong, _ in flips_of_the_file(tmp_path))
+
+
+def test_a_header_that_turns_the_verification_off_is_damage(log, tmp_path):
+    fill(log)
+    log.store.close()
+    flip(tmp_path / "sm" / "state-1.db", 20, 8)
+    with pytest.raises(Damaged, match="does not announce the page checksums"):
+        DiskStore(tmp_path / "sm")
+
+
+def test_a_page_in_the_place_of_another_is_found(log, tmp_path):
+    log.operate(*[Put(b"%04d" % number + bytes(400), b"") for number in range(100)])
+    log.store.close()
+    path = tmp_path / "sm" / "state-1.db"
+    data = path.read_bytes()
+    leaves = [at for at in range(0, len(data), PAGE_BYTES) if data[at] == 10 and data[at + 4]]
+    one, other = next((a, b) for a in leaves for b in leaves if a < b and data[a + 3 : a + 5] == data[b + 3 : b + 5])
+    alter(path, other, data[one : one + PAGE_BYTES])
+    with pytest.raises(Damaged, match="not in order"):
+        check_database(path, log.store.last_applied, print)
+
+
+def test_a_page_of_zeros_does_not_hide_a_long_key(log, tmp_path):
+    key, path = b"k" * 1020 + b"tail", tmp_path / "sm" / "state-1.db"
+    log.put(key)
+    log.store.close()
+    data = path.read_bytes()
+    [page] = [at for at in range(0, len(data), PAGE_BYTES) if data[at] == 0 and b"tail" in data[at : at + PAGE_BYTES]]
+    alter(path, page, bytes(PAGE_BYTES))
+    with closing(DiskStore(path.parent)) as store, pytest.raises(Damaged):
+        store.get(key)
+
+
+def test_no_flipped_bit_of_a_held_frame_gives_a_wrong_answer(log, tmp_path):
+    wal, draw, noticed = tmp_path / "sm" / "state-1.db-wal", random.Random(2), 0
+    with closing(holding(log.store)):
+        fill(log)
+        expected = {key: log.store.get(key) for key in KEYS}
+        for offset in draw.sample(range(wal.stat().st_size), 30):
+            flip(wal, offset)
+            for reader in (log.store._now.database._reader, log.store._now.lister._reader):
+                reader.connection().release_memory()
+            count = log.store.known_damage.count
+            assert wrong_answers(log.store, expected) == []
+            noticed += log.store.known_damage.count > count
+            flip(wal, offset)
+    assert noticed
+
+
+@pytest.mark.parametrize("then", ["write", "point", "backup", "close"])
+def test_an_altered_frame_never_reaches_the_file_or_a_backup(log, tmp_path, then):
+    wal = tmp_path / "sm" / "state-1.db-wal"
+    with closing(holding(log.store)):
+        fill(log)
+        log.store.make_durable()
+        flip(wal, 32 + 24 + 2000)
+        if then == "backup":
+            with pytest.raises(Damaged):
+                list(log.store.snapshot())
+    if then in {"write", "point"}:
+        with pytest.raises(Damaged, match="is altered"):
+            fill(log, b"w") if then == "write" else log.store.make_durable()
+    log.store.close()
+    with closing(DiskStore(tmp_path / "sm")) as store:
+        assert (store.applied().index, store.scan_keys(b"", b"", 1)[0]) == (0, [])
+
+
+def test_old_frames_over_a_newer_file_refuse_every_start(log, tmp_path):
+    fill(log)
+    with closing(holding(log.store)):
+        log.put(KEYS[0], b"a" * 40)
+        log.store.flush()
+        first_commit = log.store._now.database.wal.held.size
+        log.put(KEYS[-1], b"b" * 40)
+        log.store.flush()
+        frames = (tmp_path / "sm" / "state-1.db-wal").read_bytes()
+    log.store.close()
+    (wal := tmp_path / "sm" / "state-1.db-wal").write_bytes(frames)
+    flip(wal, first_commit + 100)
+    for _ in range(2):
+        with pytest.raises(Damaged, match="has lost commits"):
+            DiskStore(tmp_path / "sm")
+
+
+def test_a_large_database_is_built_with_checksums_and_shrinks(log, tmp_path):
+    log.operate(*[Put(key, bytes(20_000)) for key in KEYS])
+    with closing(DiskStore(tmp_path / "built", write_after_s=0.001)) as built:
+        built.restore(log.store.snapshot(), log.store.last_applied)
+        assert digest(built) == digest(log.store)
+        assert built.file_bytes > 6_000_000
+        Log(built).operate(*map(Delete, KEYS))
+        assert built.make_durable() < 50_000
+
+
+def test_the_database_of_another_cluster_is_refused(tmp_path):
+    cluster_id = ""
+    with closing(DiskStore(tmp_path / "sm", cluster_id=lambda: cluster_id)) as store:
+        cluster_id = "a" * 32
+        Log(store).put(b"key")
+    DiskStore(tmp_path / "sm", cluster_id=lambda: cluster_id).close()
+    with pytest.raises(Damaged, match="data of cluster aaaaaaaa, and this node belongs to cluster bbbbbbbb"):
+        DiskStore(tmp_path / "sm", cluster_id=lambda: "b" * 32)
+    with pytest.raises(Damaged, match="data of cluster aaaaaaaa"):
+        check_database(tmp_path / "sm" / "state-1.db", store.last_applied, print, "b" * 32)
+
+
+def test_without_the_vfs_a_checked_file_is_refused_and_a_new_one_is_reported(log, tmp_path):
+    fill(log)
+    log.store.close()
+    with without_checksums():
+        with pytest.raises(StorageFailed, match="--only-binary apsw"):
+            DiskStore(tmp_path / "sm")
+        with closing(DiskStore(tmp_path / "new", converts=True)) as store:
+            assert ([alarm.code for alarm in store.alarms(1)], store.verifies_absence) == (["state_unchecked"], False)
+    assert describe_state_machine(tmp_path / "sm")[1] == []
+
+
+def test_the_store_and_an_application_that_uses_apsw_leave_each_other_alone(tmp_path, monkeypatch):
+    monkeypatch.setattr(apsw, "connection_hooks", [apsw.bestpractice.connection_wal, apsw.bestpractice.connection_optimize])
+    with closing(DiskStore(tmp_path / "sm")) as store:
+        fill(Log(store))
+        expected = digest(store)
+        store.restore(store.snapshot(), store.last_applied)
+    DiskStore(tmp_path / "sm").close()
+    assert check_database(tmp_path / "sm" / "state-2.db", store.last_applied, print) == expected
+    assert (store._now.database.meta.format, apsw.vfs_names()[0]) == (database.FORMAT, "unix")
+    assert connections.base_vfs() != "unix"
+
+
+@pytest.mark.parametrize("name", ["state-1.db", "state-1.db-wal"])
+def test_no_point_is_taken_of_a_deleted_file(log, tmp_path, name):
+    fill(log)
+    (tmp_path / "sm" / name).unlink()
+    with pytest.raises(Damaged, match=f"{name} was deleted or replaced"):
+        log.store.make_durable()
+    assert not (tmp_path / "sm" / name).exists()
+
+
+def test_a_snapshot_repairs_a_store_that_can_no_longer_be_written(log, tmp_path):
+    fill(log)
+    chunks, last = list(log.store.snapshot()), log.store.last_applied
+    (tmp_path / "sm" / "state-1.db").unlink()
+    with pytest.raises(Damaged):
+        fill(log, b"w")
+    log.store.restore(chunks, last)
+    fill(log, b"x")
+    assert (log.store.damage, log.store.applied().index, log.store.get(KEYS[0])) == ("", 2, (b"x" * 40, 2))
+
+
+def test_an_idle_store_notices_that_its_file_is_gone(tmp_path, monkeypatch):
+    monkeypatch.setattr(disk_store, "IDLE_S", 0.01)
+    with closing(DiskStore(tmp_path / "sm")) as store:
+        store.watch_failure((failures := Queue()).put)
+        (tmp_path / "sm" / "state-1.db").rename(tmp_path / "moved")
+        assert "was deleted or replaced" in str(failures.get(timeout=60))
