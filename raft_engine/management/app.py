@@ -33,7 +33,6 @@ from raft_engine.management.request_response import (
     JSON_BODY_BYTES_MAX,
     PLAIN_HEADERS,
     ClientGoneError,
-    Fields,
     HeaderList,
     Message,
     Receive,
@@ -54,6 +53,7 @@ from raft_engine.management.request_response import (
     send_stream,
     wants_redirect,
 )
+from raft_engine.management.request_state import NOT_MATCHED, STATE_KEY, RequestState, state_of
 from raft_engine.management.revocation import OpenRequests
 from raft_engine.management.routes.kv import KeyValueRoutes
 from raft_engine.management.routes.openapi import DESCRIPTION
@@ -62,8 +62,6 @@ from raft_engine.types.outcomes import RefusalCode
 
 _WHOLE_SERVER: Final = (b"/", b"*")
 """The path of an OPTIONS request for the whole server, which HAProxy sends by default."""
-NOT_MATCHED: Final = "none"
-"""The route under which unknown paths are counted."""
 
 
 class ManagementApp:
@@ -87,11 +85,11 @@ class ManagementApp:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         assert scope["type"] == "http", scope["type"]
-        scope["counted_as"] = NOT_MATCHED
-        receive = scope["arriving"] = arriving = Arriving(receive, self.context.bodies)
+        state: RequestState = scope.setdefault(STATE_KEY, RequestState())  # our own server has added the connection's TLS
+        receive = state.arriving = arriving = Arriving(receive, self.context.bodies)
         self._open.add(scope, send)
         try:
-            scope["fields"] = fields = read_fields(scope["headers"])
+            state.fields = fields = read_fields(scope["headers"])
             if fields.x_forwarded_for is not None:
                 self._use_forwarded_address(scope, fields.x_forwarded_for)
             admit_origin(self.context.node.security, fields, is_1_0=scope["http_version"] == "1.0")
@@ -107,8 +105,8 @@ class ManagementApp:
         except ClientGoneError:
             return
         except asyncio.CancelledError:
-            if "revoked" in scope:
-                await self._end_revoked(scope, send)
+            if state.revoked is not None:
+                await self._end_revoked(scope, send, state.revoked)
                 return
             if not self.context.stopping:
                 raise
@@ -124,31 +122,32 @@ class ManagementApp:
             arriving.close()
             # breaks a reference cycle with `receive`, which the garbage collector would have to
             # free
-            del scope["arriving"]
+            state.arriving = None
 
     def _use_forwarded_address(self, scope: Scope, forwarded_for: bytes) -> None:
         """Replace the address of a trusted proxy with that of its client."""
         peer, trusted = scope.get("client"), self.context.node.security.trusted_proxies
         if peer and trusted and (client := client_address(peer[0], forwarded_for, trusted)) != peer[0]:
-            scope["proxy"], scope["client"] = peer[0], (client, 0)
+            state_of(scope).proxy, scope["client"] = peer[0], (client, 0)
 
-    async def _end_revoked(self, scope: Scope, send: Send) -> None:
+    async def _end_revoked(self, scope: Scope, send: Send, problem: ProblemError) -> None:
         """End a request that was cancelled as its client has lost access."""
         task = asyncio.current_task()
         if task is not None:
             task.uncancel()
-        if "stream" in scope:
-            await self._end_stream(scope, send, scope["revoked"])
+        if state_of(scope).stream is not None:
+            await self._end_stream(scope, send, problem)
         else:
-            await self._reply_problem(scope, send, scope["revoked"])
+            await self._reply_problem(scope, send, problem)
 
     async def stream(self, scope: Scope, receive: Receive, send: Send, reply: Reply) -> None:
         """Send a reply in pieces, as long as its client has access."""
-        if "answering" in scope:
+        state = state_of(scope)
+        if state.answering is not None:
             await self.reply(scope, send, reply, PLAIN_HEADERS)
             return
         self.count(scope, reply)
-        scope["stream"] = reply.content_type
+        state.stream = reply.content_type
 
         async def send_if_admitted(message: Message) -> None:
             if message.get("body") and (problem := self.context.why_revoked(scope)) is not None:
@@ -164,16 +163,17 @@ class ManagementApp:
         """End events regularly. Any other stream stays incomplete, so that its client notices."""
         self._open.discard(scope)
         self.context.node.audit.refuse(scope, problem)
-        if scope["stream"] == EVENT_STREAM:
+        if state_of(scope).stream == EVENT_STREAM:
             await send({"type": "http.response.body", "body": b""})
 
     async def reply(self, scope: Scope, send: Send, reply: Reply, standing: HeaderList) -> None:
         self._open.discard(scope)
-        change = scope.pop("change", None)
+        state = state_of(scope)
+        change, state.change = state.change, None
         if change is not None:
             await self.context.node.audit.end(change, reply)
-        if "answering" in scope:
-            await scope["answering"]
+        if state.answering is not None:
+            await state.answering
             return
         self.count(scope, reply)
         if not self.context.knows(scope):
@@ -183,7 +183,7 @@ class ManagementApp:
         await send_reply(send, reply, standing)
 
     def count(self, scope: Scope, reply: Reply) -> None:
-        self.context.requests[scope["method"], scope["counted_as"], reply.status] += 1
+        self.context.requests[scope["method"], state_of(scope).route, reply.status] += 1
 
     def count_refused(self, status: int) -> None:
         """Count a reply that was sent without a valid request: too many connections, or not
@@ -215,7 +215,7 @@ class ManagementApp:
         if problem.code in REFUSALS:
             self.context.node.audit.refuse(scope, problem)
         metrics = metrics_of(self.context.node)
-        if problem.code == RefusalCode.NOT_LEADER and scope.get("redirect"):
+        if problem.code == RefusalCode.NOT_LEADER and state_of(scope).wants_redirect:
             leader = leader_body(metrics, problem.leader or metrics.leader, self.context.node.tls)
             if leader is not None and leader.management is not None:
                 _redirect(problem, leader.management, scope)
@@ -239,20 +239,20 @@ class _Row:
         self._decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(endpoint.request or msgspec.Struct)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        endpoint = self.endpoint
-        scope["counted_as"] = endpoint.path
-        fields = scope["fields"]
+        endpoint, state = self.endpoint, state_of(scope)
+        state.route = endpoint.path
+        fields = state.headers
         if scope["method"] == "HEAD":
             fields.range = None  # Range only applies to GET (RFC 9110 14.2)
         app = self._app
         caller = app.context.admit(scope, endpoint.role)
         query = read_query(scope["query_string"], endpoint.parameters)
-        scope["redirect"] = wants_redirect(query)
+        state.wants_redirect = wants_redirect(query)
         wait_s = parse_duration(query["wait"], "wait") if "wait" in query else endpoint.default_wait_s
         call = Call(app.context, app.events, None, query, scope["path_params"], fields, wait_s)
         if not endpoint.has_tag:
             check_untagged(fields, scope["method"])
-        scope["is_read"] = is_read = not endpoint.mutates or endpoint.role is Role.READ
+        state.is_read = is_read = not endpoint.mutates or endpoint.role is Role.READ
         if endpoint.mutates:
             reply = await self._mutate(scope, await read_body(receive, fields, endpoint.body_bytes_max), call, caller)
         else:
@@ -291,7 +291,7 @@ class _Row:
 
     async def _change(self, scope: Scope, call: Call, caller: Caller) -> Reply:
         if self.endpoint.is_logged(call.body):
-            scope["change"] = await call.context.node.audit.begin(scope, caller, call.body)
+            state_of(scope).change = await call.context.node.audit.begin(scope, caller, call.body)
         return await self.endpoint.handle(call)
 
 
@@ -301,10 +301,11 @@ def _leaves_body(scope: Scope) -> bool:
 
     Source: RFC 9110 10.1.1, RFC 9112 9.3.
     """
-    fields: Fields | None = scope.get("fields")
-    if fields is None or scope["arriving"].is_complete or not scope["http_version"].startswith("1"):
+    state = state_of(scope)
+    fields, arriving = state.fields, state.arriving
+    if fields is None or arriving is None or arriving.is_complete or not scope["http_version"].startswith("1"):
         return False
-    if fields.expect is not None and not scope["arriving"].has_begun:
+    if fields.expect is not None and not arriving.has_begun:
         return True
     return len(fields.content_length or b"") >= len(str(JSON_BODY_BYTES_MAX))
 

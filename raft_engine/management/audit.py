@@ -23,7 +23,8 @@ from raft_engine.common.text import printable_json
 from raft_engine.management.access import Security
 from raft_engine.management.authentication import Caller
 from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Fields, Reply, Scope
+from raft_engine.management.request_response import Reply, Scope
+from raft_engine.management.request_state import Change, state_of
 from raft_engine.runtime.io_threads import in_daemon_thread
 from raft_engine.storage.directory.audit_file import FILE_NAME, AuditFile
 from raft_engine.types.ids import NodeId
@@ -52,13 +53,6 @@ class _Outcome(msgspec.Struct):
     effective: Any = None
 
 
-class Change(msgspec.Struct, frozen=True):
-    """A change that has begun. `begun`: on the event loop's clock."""
-
-    id: str
-    begun: float
-
-
 class AuditLog:
     """The audit log of one node. `alarms`: whether lines are missing."""
 
@@ -77,7 +71,8 @@ class AuditLog:
 
     async def begin(self, scope: Scope, caller: Caller, asked: object) -> Change:
         """Write the line before a change. `asked`: the decoded body of the request."""
-        fields: Fields = scope["fields"]
+        state = state_of(scope)
+        fields = state.headers
         change = Change(secrets.token_hex(8), asyncio.get_running_loop().time())
         await self._write(
             id=change.id,
@@ -85,7 +80,7 @@ class AuditLog:
             who=caller.name,
             by=caller.by,
             **{"from": _address_of(scope)},
-            proxy=scope.get("proxy"),
+            proxy=state.proxy,
             method=scope["method"],
             path=scope["path"],
             asked=_shown(asked),

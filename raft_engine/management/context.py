@@ -19,7 +19,8 @@ from raft_engine.management.idempotency import Replays
 from raft_engine.management.kept_backups import KeptBackups
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.readiness import Readiness
-from raft_engine.management.request_response import Fields, HeaderList, Scope, standing_headers
+from raft_engine.management.request_response import HeaderList, Scope, standing_headers
+from raft_engine.management.request_state import state_of
 from raft_engine.management.schema import ExpectBody
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.metrics import RaftMetrics
@@ -83,34 +84,35 @@ class Context:
         if needed is Role.OPEN:
             return NOBODY
         caller = self._identify(scope, needed)
-        scope["role"] = max(needed, scope.get("role", needed))
+        state = state_of(scope)
+        state.role = needed if state.role is None else max(needed, state.role)
         return caller
 
     def why_revoked(self, scope: Scope) -> ProblemError | None:
         """Return why a request that was admitted would be refused now; None: it would not."""
-        if "role" not in scope:
+        state = state_of(scope)
+        if state.role is None:
             return None
-        if "trust" in scope and scope["trust"].has_ended:
+        if state.trust is not None and state.trust.has_ended:
             return ProblemError("unauthorized", "the TLS settings have changed, and do not allow this connection")
         try:
-            check_again(self.node.security, scope["fields"].authorization, scope["role"], scope.get("certificate"))
+            check_again(self.node.security, state.headers.authorization, state.role, state.certificate)
         except ProblemError as problem:
-            scope["is_known"] = problem.code == "forbidden"
+            state.is_known = problem.code == "forbidden"
             return problem.with_traceback(None)
         return None
 
     def _identify(self, scope: Scope, needed: Role) -> Caller:
-        client = scope.get("client")
-        fields: Fields = scope["fields"]
-        scope["is_known"] = False
+        client, state = scope.get("client"), state_of(scope)
+        state.is_known = False
         try:
             caller = self.authentication.admit(
-                self.node.security, fields.authorization, client[0] if client else "", needed, scope.get("certificate")
+                self.node.security, state.headers.authorization, client[0] if client else "", needed, state.certificate
             )
         except ProblemError as problem:
-            scope["is_known"] = problem.code == "forbidden"
+            state.is_known = problem.code == "forbidden"
             raise
-        scope["is_known"] = True
+        state.is_known = True
         return caller
 
     def knows(self, scope: Scope) -> bool:
@@ -119,10 +121,11 @@ class Context:
         """
         if not self.node.security.tokens:
             return True
-        if "is_known" not in scope and "fields" in scope:
+        state = state_of(scope)
+        if state.is_known is None and state.fields is not None:
             with suppress(ProblemError):
                 self._identify(scope, Role.MONITOR)
-        return bool(scope.get("is_known"))
+        return bool(state.is_known)
 
     def check_expectation(self, expect: ExpectBody | None) -> None:
         """Check the caller's expectation, for actions that the engine does not handle.

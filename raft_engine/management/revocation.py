@@ -10,9 +10,12 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+import msgspec
+
 from raft_engine.management.context import Context
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import DEFAULT_WAIT_S, Scope, Send
+from raft_engine.management.request_state import STATE_KEY, state_of
 from raft_engine.types.outcomes import RefusalCode
 
 CHECK_INTERVAL_S: Final = 0.5
@@ -23,7 +26,7 @@ CHANGE_GRACE_S: Final = DEFAULT_WAIT_S
 class OpenRequests:
     """The requests whose reply has not begun, or is a stream.
 
-    It sets `scope["revoked"]` to the problem when it cancels a request, and `scope["answering"]` to
+    It sets `revoked` in the state of a request that it cancels, and `answering` to
     the task that replies in place of a change's handler.
     """
 
@@ -54,18 +57,20 @@ class OpenRequests:
             if problem is None:
                 continue
             self.discard(scope)
+            state = state_of(scope)
             if is_read:
-                scope["revoked"] = problem
+                state.revoked = problem
                 task.cancel()
             else:
                 detail = f"access has ended while the request waited: {problem.detail}; it may still take effect"
                 unknown = ProblemError(RefusalCode.OUTCOME_UNKNOWN.value, detail, hint="read before you retry")
-                without_change = {name: value for name, value in scope.items() if name != "change"}
-                scope["answering"] = loop.create_task(self._refuse(without_change, send, unknown))
+                without_change = {**scope, STATE_KEY: msgspec.structs.replace(state, change=None)}
+                state.answering = loop.create_task(self._refuse(without_change, send, unknown))
 
 
 def _changes_nothing(scope: Scope) -> bool:
     """Return whether the request is a read, only sends its stream, or still waits for its body."""
-    arriving = scope["arriving"]
-    is_read = scope["method"] in {"GET", "HEAD"} or scope.get("is_read", False)
-    return is_read or "stream" in scope or (arriving.has_begun and not arriving.is_complete)
+    state = state_of(scope)
+    arriving = state.arriving
+    is_read = scope["method"] in {"GET", "HEAD"} or state.is_read
+    return is_read or state.stream is not None or (arriving is not None and arriving.has_begun and not arriving.is_complete)

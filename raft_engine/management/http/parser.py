@@ -24,6 +24,7 @@ from raft_engine.management.http.lingering_close import LingeringTransport
 from raft_engine.management.http.response_cycle import Cycle
 from raft_engine.management.problems import PROBLEM_JSON, PROBLEMS, ProblemError, malformed, problem_headers
 from raft_engine.management.request_response import HeaderList
+from raft_engine.management.request_state import STATE_KEY, RequestState
 
 HEADER_BYTES_MAX: Final = 32 * 1024
 """Twice what nginx and Apache accept for a request line and a field; a key of 1,024 bytes fits
@@ -189,8 +190,7 @@ class ParsingConnection(HttpToolsProtocol):
         self._read_target()
         if self.parser.get_http_version() == "1.0" and any(name == b"transfer-encoding" for name, _ in self.headers):
             self._stop(malformed("HTTP/1.0 has no Transfer-Encoding"))  # RFC 9112 6.1
-        self.scope["certificate"] = self.certificate  # type: ignore[typeddict-unknown-key]
-        self.scope["trust"] = self.trust  # type: ignore[typeddict-unknown-key]
+        self.scope[STATE_KEY] = RequestState(self.certificate, self.trust)  # type: ignore[typeddict-unknown-key]
         super().on_headers_complete()
         self._is_in_headers = False
         self._unfinished_bytes = 0

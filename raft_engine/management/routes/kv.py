@@ -54,6 +54,7 @@ from raft_engine.management.request_response import (
     unescape,
     wants_redirect,
 )
+from raft_engine.management.request_state import state_of
 from raft_engine.management.routes.kv_operations import operations_of
 from raft_engine.management.routes.kv_replies import (
     PACKED,
@@ -108,7 +109,8 @@ class KeyValueRoutes:
         """
         method: str = scope["method"]
         path = ITEM if len(scope["raw_path"]) > len(_COLLECTION_PATH) else COLLECTION
-        scope["counted_as"] = path
+        state = state_of(scope)
+        state.route = path
         role = ROLE_OF.get(("GET" if method == "HEAD" else method, path))
         if role is None:
             raise ProblemError(
@@ -124,8 +126,8 @@ class KeyValueRoutes:
             raise ProblemError("not_supported", detail, hint="use the service's own interface")
         if fields.x_raft_command is not None and role >= Role.WRITE:
             with suppress(ProblemError):  # an application's token must not be able to flood the audit log
-                check_again(self._context.node.security, fields.authorization, Role.OPERATE, scope.get("certificate"))
-                scope["change"] = await self._context.node.audit.begin(scope, caller, None)
+                check_again(self._context.node.security, fields.authorization, Role.OPERATE, state.certificate)
+                state.change = await self._context.node.audit.begin(scope, caller, None)
         if method == "PUT":
             return await self._put(scope, receive, fields)
         if method == "DELETE":
@@ -187,7 +189,7 @@ class KeyValueRoutes:
 
     def _encoded(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
         """Return the entry's data for a body. May raise ProblemError."""
-        request = decode_json(body, scope["fields"], self._operations)
+        request = decode_json(body, state_of(scope).headers, self._operations)
         try:
             operations, changes_operators = operations_of(request)
             if changes_operators:
@@ -345,7 +347,7 @@ def _write_options(scope: Scope) -> _WriteOptions:
     if not query_string:
         return _WriteOptions()
     query = read_query(query_string, WRITE_QUERY)
-    scope["redirect"] = wants_redirect(query)
+    state_of(scope).wants_redirect = wants_redirect(query)
     timeout_s = parse_duration(query["timeout"], "timeout") if "timeout" in query else DEFAULT_WAIT_S
     return _WriteOptions(timeout_s, read_expectation(query))
 

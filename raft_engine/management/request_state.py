@@ -1,0 +1,78 @@
+"""What the endpoint learns about a request while it handles the request.
+
+The router, the check of access, the audit log and the watch for revoked clients all receive the
+request's ASGI scope. They share one `RequestState`, which the scope carries under a single key.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import msgspec
+
+from raft_engine.common.certificates import Certificate
+from raft_engine.management.access import Role
+from raft_engine.management.admission import Arriving
+from raft_engine.management.authentication import Trust
+from raft_engine.management.problems import ProblemError
+from raft_engine.management.request_response import Fields, Scope
+
+STATE_KEY: Final = "raft_engine.request"
+NOT_MATCHED: Final = "none"
+"""The route under which unknown paths are counted."""
+
+
+class Change(msgspec.Struct, frozen=True):
+    """A change whose beginning is in the audit log. `begun` is a time on the event loop's clock."""
+
+    id: str
+    begun: float
+
+
+class RequestState(msgspec.Struct):
+    """The state of one request.
+
+    Attributes:
+        certificate: The client's certificate, if the connection has one.
+        trust: The TLS settings under which the connection was accepted; None in a mounted endpoint.
+        arriving: The request's body, while the request is being handled.
+        fields: The headers; None if they could not be read.
+        proxy: The address of the trusted proxy that the request came through.
+        route: The route under which the metrics count the request.
+        role: The highest role for which the request was admitted; None before it was admitted.
+        is_known: Whether the client sent a valid credential; None before that was checked.
+        is_read: Whether the route changes nothing, whatever its method is.
+        wants_redirect: Whether a follower redirects the request to the leader.
+        change: The line of the audit log that still needs its result.
+        stream: The content type of the reply, once the reply has begun as a stream.
+        revoked: Why a read was cancelled: its client has lost access.
+        answering: The task that answers in place of the handler of a change whose client has lost access.
+    """
+
+    certificate: Certificate | None = None
+    trust: Trust | None = None
+    arriving: Arriving | None = None
+    fields: Fields | None = None
+    proxy: str | None = None
+    route: str = NOT_MATCHED
+    role: Role | None = None
+    is_known: bool | None = None
+    is_read: bool = False
+    wants_redirect: bool = False
+    change: Change | None = None
+    stream: bytes | None = None
+    revoked: ProblemError | None = None
+    answering: asyncio.Task[None] | None = None
+
+    @property
+    def headers(self) -> Fields:
+        """The headers of a request that has reached a route."""
+        assert self.fields is not None, "a request with unreadable headers reaches no route"
+        return self.fields
+
+
+def state_of(scope: Scope) -> RequestState:
+    """Return the state of a request that `ManagementApp` has begun to handle."""
+    state: RequestState = scope[STATE_KEY]
+    return state
