@@ -33,7 +33,9 @@ FOLLOWED = {
     "runbooks.md": [OWN, RESUMING],
     "security.md": ["Renew a certificate", "Tokens and roles"],
 }
-"""The first one is followed in test_documented_setup.py."""
+FOLLOWED["operating.md"] += ["Correct a mistyped host", "Move a machine"]
+FOLLOWED["security.md"] += ["Give a colleague access", "Revoke a client's certificate", "Rotate a credential"]
+"""The first one and these five are followed in test_documented_setup.py."""
 _numbers = itertools.count()
 
 
@@ -275,7 +277,7 @@ def test_certificates_and_their_authority(site: Site):
         page.next({"orders-1/node-1": "certs/node-1"})
     until_all(before)
     page = site.text("security.md", "Replace the authority")
-    for step in ("cert ca --renew", "cluster new", "--drop-earlier"):
+    for step in ("cert ca --renew", "cert renew", "--drop-earlier"):
         before = seen()
         page.inline(step)
         until_all(before)

@@ -5,20 +5,25 @@ from __future__ import annotations
 import json
 import random
 import re
+import ssl
 import subprocess
 import sys
+import threading
 import time
 
+import httpx
 import pytest
 
 from raftctl.client.listening import accepts_connections
-from tests.acceptance.cluster import DEADLINE_S
-from tests.acceptance.pages import Reader, sections
+from tests.acceptance.cluster import DEADLINE_S, wait_until
+from tests.acceptance.pages import Reader, commands, sections
 
 SCP = """#!/bin/sh
-# scp [-r] FROM HOST:[TO], with a directory as each machine
+# scp [-r] FROM... HOST:[TO], with a directory as each machine
 [ "$1" = -r ] && shift
-mkdir -p "machines/${2%%:*}" && cp -r "$1" "machines/${2%%:*}/${2#*:}"
+for to; do :; done
+mkdir -p "machines/${to%%:*}"
+while [ $# -gt 1 ]; do cp -r "$1" "machines/${to%%:*}/${to#*:}" || exit; shift; done
 """
 
 
@@ -41,14 +46,28 @@ class Machines(Reader):
             if node == 2:  # as under systemd
                 (state := self._cluster.directory / "var-lib-raft").mkdir()
                 (self.folder(node) / "data").symlink_to(state)
-            words = [sys.executable, "-m", "raft_engine", *re.sub(r"\d", str(node), start).split()[1:]]
-            with (self.folder(node) / "log").open("w") as log:
-                environment = self._cluster.environment()
-                self.processes.append(subprocess.Popen(words, cwd=self.folder(node).parent, env=environment, stderr=log))
-        end = time.monotonic() + DEADLINE_S
-        while not all(accepts_connections(f"{self.network}{node}:9101", 1) for node in nodes):
-            assert time.monotonic() < end
-            time.sleep(0.1)
+            self.start(re.sub(r"\d", str(node), start), self.folder(node))
+        self.until_listening(*nodes)
+
+    def start(self, command, folder):
+        words = [sys.executable, "-m", "raft_engine", *command.split()[1:]]
+        with (folder / "log").open("w") as log:
+            self.processes.append(subprocess.Popen(words, cwd=folder.parent, env=self._cluster.environment(), stderr=log))
+
+    def until_listening(self, *hosts):
+        wait_until(lambda: all(accepts_connections(f"{self.network}{host}:9101", 1) for host in hosts), "the nodes listen")
+
+    def turn_to(self, page, heading):
+        assert self.left == []
+        self.left = commands(sections(page)[heading])
+
+    def copy_to_all(self):
+        copy = self.left.pop(0)
+        for node in (1, 2, 3):
+            self.type(copy.replace("10.0.0.1:orders-1", f"10.0.0.{node}:orders-{node}"))
+
+    def until_all_have_the_tokens(self):
+        wait_until(lambda: "Every node has the tokens" in self.type("raftctl doctor", code=None).stdout, "doctor says so")
 
     def findings(self, options=""):
         found = json.loads(self.type(f"raftctl doctor -o json {options}", code=None).stdout)["data"]["findings"]
@@ -107,3 +126,80 @@ def test_a_secure_cluster_is_formed_and_grown(page):
     )
     assert "no admin is left" in (page.folder(2) / "log").read_text()
     assert "node 2 of cluster" in page.type(f"raft-engine inspect --config {page.folder(2)}/node.toml", code=None).stdout
+
+
+def test_an_ordinary_week(page):
+    here = page._cluster.directory
+    _new, *steps = commands(sections("operating.md")["A cluster on three machines"])
+    page.left = [*commands(sections("operating.md")["Correct a mistyped host"]), *steps]
+    page.next()
+    assert page.next().stdout.endswith("raftctl init\n")
+    page.copy_and_start(1, 2, 3)
+    page.next()
+
+    def give_access(laptop):
+        page.turn_to("security.md", "Give a colleague access")
+        page.next()
+        page.copy_to_all()
+        page.next()
+        page.until_all_have_the_tokens()
+        while page.left:
+            page.next(on(laptop))
+
+    def on(laptop):
+        return {"raftctl ": f"RAFTCTL_CONFIG={laptop}/config.toml raftctl "}
+
+    give_access("lost")
+    page.turn_to("security.md", "Revoke a client's certificate")
+    page.next()
+    page.copy_to_all()
+    page.until_all_have_the_tokens()
+    page.next()
+    give_access("new")
+    page.type("raftctl status", on("lost"), code=12)
+
+    old = page.type("raftctl token create write shop -o json").data["id"]
+    page.left = ["scp certs/tokens 10.0.0.1:orders-1/"]
+    page.copy_to_all()
+    page.until_all_have_the_tokens()
+    token, statuses, is_done = [(here / "shop.token").read_text().strip()], set(), threading.Event()
+
+    def read():
+        with httpx.Client(
+            verify=ssl.create_default_context(cafile=here / "certs/ca.crt"), trust_env=False, timeout=60
+        ) as client:
+            while not is_done.wait(0.02):
+                for node in (1, 2, 3):
+                    url, headers = f"https://{page.network}{node}:9101/v1/status", {"authorization": f"Bearer {token[0]}"}
+                    statuses.add(client.get(url, headers=headers).status_code)
+
+    (reading := threading.Thread(target=read, daemon=True)).start()
+    try:
+        page.turn_to("security.md", "Rotate a credential")
+        assert f"raftctl token revoke {old}" in page.next().stderr
+        page.copy_to_all()
+        page.until_all_have_the_tokens()
+        page.next()
+        token[0] = (here / "shop-2.token").read_text().strip()
+        page.next({"5f3a9c1e": old})
+        page.copy_to_all()
+        page.until_all_have_the_tokens()
+    finally:
+        is_done.set()
+        reading.join()
+    assert statuses == {200}
+    page.type("raftctl status --token-file shop.token", code=12)
+
+    page.type("raftctl drain 10.0.0.3")
+    page.processes[2].terminate()
+    page.processes[2].wait()
+    moved = page.folder(3).parent.rename(here / f"machines/{page.network}9") / "orders-3"
+    page.turn_to("operating.md", "Move a machine")
+    page.next()
+    page.next()
+    page.start(page.left.pop(0), moved)
+    page.until_listening(9)
+    page.next()
+    page.type("raftctl health --wait")
+    assert page.findings() == {}
+    assert f"member set-address {page.network}9" in page.type("raftctl history").stdout
