@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.actions.requests import Request
 from raftctl.advice import Advice, Hint
 from raftctl.checks.findings import Finding
 from raftctl.cluster.models import ActionReply, Expect, NodeStatus
@@ -92,7 +93,7 @@ class Action(Plan, frozen=True, kw_only=True):
     `--timeout` does not end the wait. `catches_up`: the node whose progress is shown meanwhile.
     """
 
-    requested: dict[str, object]
+    requested: Request
     send: Callable[[], ActionReply]
     seen: Callable[[Observation], str | None]
     voters: Collection[int] | None = None
@@ -102,6 +103,11 @@ class Action(Plan, frozen=True, kw_only=True):
     @property
     def data(self) -> dict[str, object]:
         return {**super().data, "requested": self.requested}
+
+    def reply(self, node: int, detail: str, *, changed: bool = False) -> ActionReply:
+        """Return a result for which there is no reply of a node."""
+        requested = msgspec.to_builtins(self.requested)
+        return ActionReply(action=self.name, node=node, requested=requested, changed=changed, detail=detail)
 
 
 class LeftOut(msgspec.Struct, frozen=True):

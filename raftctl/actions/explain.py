@@ -6,11 +6,11 @@ Source: docs/observing.md.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Sequence
 
 import msgspec
 
+from raftctl.actions import requests
 from raftctl.actions.action import Action
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding
@@ -35,18 +35,28 @@ class Meaning(msgspec.Struct, frozen=True, kw_only=True):
 
 def explain_action(observed: Observation, action: Action) -> Explanation:
     """Explain one request."""
-    meaning = _MEANINGS[action.name](observed, action)
-    return explanation_of(
-        observed,
-        meaning,
-        action.name,
-        action.what,
-        action.node,
-        action.requested,
-        action.tier,
-        action.steps,
-        action.findings,
-    )
+    meaning, plan = _meaning(observed, action), (action.name, action.what, action.node)
+    return explanation_of(observed, meaning, *plan, action.requested, action.tier, action.steps, action.findings)
+
+
+def _meaning(observed: Observation, action: Action) -> Meaning:
+    match action.requested:
+        case requests.Elect(pre_vote):
+            return _elect(observed, action.node or 0, pre_vote=pre_vote)
+        case requests.Heartbeat():
+            return Meaning(effect=["no entry is written and no term changes; a deposed leader learns that it was deposed"])
+        case requests.Snapshot():
+            return _snapshot(observed, action.node or 0)
+        case requests.PurgeLog(upto):
+            return _purge_log(observed, action.node or 0, upto)
+        case requests.TransferLeader(to):
+            return _transfer_leader(observed, to)
+        case requests.AllowNextRevert(to, allow):
+            return _allow_next_revert(observed, to, allow=allow)
+        case requests.AddLearner(node) | requests.AddEtcdLearner(node):
+            return _add_learner(observed, node)
+        case _:
+            return Meaning() if action.voters is None else _change_members(observed, action)
 
 
 def explain_actions(session: Session, actions: Sequence[Action]) -> None:
@@ -74,7 +84,7 @@ def explanation_of(
     name: str,
     what: str,
     node: int | None,
-    requested: Mapping[str, object],
+    requested: object,
     tier: str,
     steps: Sequence[Hint],
     findings: Sequence[Finding],
@@ -105,10 +115,8 @@ def explanation_of(
 # -- the triggers ----------------------------------------------------------------------------------
 
 
-def _elect(observed: Observation, action: Action) -> Meaning:
-    node = action.node or 0
+def _elect(observed: Observation, node: int, *, pre_vote: bool) -> Meaning:
     leader = observed.leader
-    pre_vote = bool(action.requested.get("pre_vote"))
     disturbs = leader is not None and leader.node_id != node
     won = "nothing changes unless a quorum would vote for the node" if pre_vote else "the term rises even if the node loses"
     pause = "writes pause for about one election" if disturbs else ""
@@ -121,12 +129,7 @@ def _elect(observed: Observation, action: Action) -> Meaning:
     )
 
 
-def _heartbeat(_observed: Observation, _action: Action) -> Meaning:
-    return Meaning(effect=["no entry is written and no term changes; a deposed leader learns that it was deposed"])
-
-
-def _snapshot(observed: Observation, action: Action) -> Meaning:
-    node = action.node or 0
+def _snapshot(observed: Observation, node: int) -> Meaning:
     status = observed.status(node)
     size = _state_bytes(status)
     free = status.free_bytes if status is not None else None
@@ -139,11 +142,9 @@ def _snapshot(observed: Observation, action: Action) -> Meaning:
     )
 
 
-def _purge_log(observed: Observation, action: Action) -> Meaning:
-    node = action.node or 0
+def _purge_log(observed: Observation, node: int, asked: int) -> Meaning:
     status = observed.status(node)
-    asked = action.requested.get("upto")
-    upto = min(asked if isinstance(asked, int) else 0, index_of(status.snapshot if status is not None else None))
+    upto = min(asked, index_of(status.snapshot if status is not None else None))
     behind = _behind(status, upto)
     to_send = [full_transfer(observed, one, "it still needs deleted entries, so it gets a snapshot") for one in behind]
     effect = ["no applied data is lost; nodes that still need these entries will receive a snapshot"]
@@ -160,8 +161,7 @@ def _purge_log(observed: Observation, action: Action) -> Meaning:
     )
 
 
-def _transfer_leader(observed: Observation, action: Action) -> Meaning:
-    to = _to(action)
+def _transfer_leader(observed: Observation, to: int) -> Meaning:
     leader = observed.leader
     serves = (
         f"if node {to} does not take over within one election timeout, node {leader.node_id} remains leader"
@@ -177,9 +177,8 @@ def _transfer_leader(observed: Observation, action: Action) -> Meaning:
     )
 
 
-def _allow_next_revert(observed: Observation, action: Action) -> Meaning:
-    to = _to(action)
-    if not action.requested.get("allow"):
+def _allow_next_revert(observed: Observation, to: int, *, allow: bool) -> Meaning:
+    if not allow:
         return Meaning(effect=["nothing else changes"], undo=Command("allow-next-revert", to=to))
     committed, others = quorum.holders(observed, without=[to])
     needed = quorum.holders_needed(observed)
@@ -202,13 +201,11 @@ def _allow_next_revert(observed: Observation, action: Action) -> Meaning:
 # -- members ---------------------------------------------------------------------------------------
 
 
-def _add_learner(observed: Observation, action: Action) -> Meaning:
-    node = action.requested.get("id")
-    number = node if isinstance(node, int) else 0
+def _add_learner(observed: Observation, node: int | str) -> Meaning:
     return Meaning(
         effect=["a learner is not part of any quorum; its failure has no effect"],
-        data_to_send=[full_transfer(observed, number, "it starts empty")],
-        undo=Command("member remove", number),
+        data_to_send=[full_transfer(observed, node, "it starts empty")],
+        undo=Command("member remove", node),
     )
 
 
@@ -231,23 +228,9 @@ def _change_members(observed: Observation, action: Action) -> Meaning:
     joined, left = sorted(set(voters) - before), sorted(before - set(voters))
     back: Hint = Command("member demote", joined[0]) if joined else ""
     if left:
-        again = "add it again as a learner, then" if action.name == "remove_member" else ""
+        again = "add it again as a learner, then" if isinstance(action.requested, requests.RemoveMember) else ""
         back = Advice(again, Command("member promote", left[0]))
     return Meaning(cases=cases, voters=voters, undo=back)
-
-
-_MEANINGS: Final[Mapping[str, Callable[[Observation, Action], Meaning]]] = {
-    "elect": _elect,
-    "heartbeat": _heartbeat,
-    "snapshot": _snapshot,
-    "purge_log": _purge_log,
-    "transfer_leader": _transfer_leader,
-    "allow_next_revert": _allow_next_revert,
-    "add_learner": _add_learner,
-    "change_voters": _change_members,
-    "set_address": _change_members,
-    "remove_member": _change_members,
-}
 
 
 # -- shared ----------------------------------------------------------------------------------------
@@ -266,16 +249,11 @@ def cases_without(observed: Observation, node: int, when: str) -> list[Case]:
     return cases
 
 
-def _to(action: Action) -> int:
-    to = action.requested.get("to")
-    return to if isinstance(to, int) else 0
-
-
 def _state_bytes(status: NodeStatus | None) -> int | None:
     return status.data_bytes if status is not None else None
 
 
-def full_transfer(observed: Observation, node: int, why: str) -> DataToSend:
+def full_transfer(observed: Observation, node: int | str, why: str) -> DataToSend:
     """The whole state machine, and the entries after its snapshot."""
     leader = observed.leader
     if leader is not None and leader.etcd is not None:  # it sends its whole database

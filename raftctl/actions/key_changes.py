@@ -146,7 +146,10 @@ class KeyWriter:
             progress = f"{self.written + self.deleted:,} of {counted(changes.count, 'key')} are known to be {participle}"
             if isinstance(error, CtlError):
                 error.message += f"; {progress}"
-                error.hint = "repeat the command when the cluster takes writes: it does the rest"
+                if error.is_transient:
+                    error.add_hint("repeat the command when the cluster takes writes: it does the rest")
+                elif self.written + self.deleted:
+                    error.add_hint("once the cause is removed, repeat the command: it does the rest")
                 error.measured |= {"written": self.written, "deleted": self.deleted}
             else:
                 session.output.note(progress)
@@ -155,7 +158,7 @@ class KeyWriter:
 
     def _write(self, batch: Sequence[Change]) -> None:
         """Write a batch. If a key in it was changed meanwhile, split the batch until only that key
-        is skipped.
+        is skipped. Split it too if it is larger than a proxy allows.
         """
         request_id = secrets.token_hex(16)
         change, client = batch[0], self._session.client
@@ -167,7 +170,8 @@ class KeyWriter:
         try:
             until_decided(self._session, partial(send, request_id=request_id))
         except CtlError as error:
-            if error.code != "precondition_failed":
+            is_too_large = error.code == "too_large" and len(batch) > 1
+            if error.code != "precondition_failed" and not is_too_large:
                 raise
             if len(batch) == 1:
                 self.raced.add(change.key)

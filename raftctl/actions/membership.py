@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from msgspec.structs import replace
 
 from raft_engine.common.limits import LAG_MAX
+from raftctl.actions import requests
 from raftctl.actions.action import Action, wait_s
 from raftctl.actions.triggers import leader_of
 from raftctl.advice import HOST, Advice, Command, Hint
@@ -21,6 +22,7 @@ from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.states import Flow, Role
 from raftctl.deadline import TRANSIENT_S, poll
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
@@ -53,7 +55,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         observed,
         name="add_learner",
         what=f"adding node {node} to cluster {observed.cluster} as a learner",
-        requested={"id": node, "raft": address.raft, "management": address.management},
+        requested=requests.AddLearner(node, address.raft, address.management),
         voters=membership.voters,
         rules=[rule],
         send=lambda expect: session.client.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
@@ -66,7 +68,9 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         ],
     )
     return replace(
-        action, catches_up=node, works=lambda after: (own := after.replication(node)) is not None and own.state == "snapshot"
+        action,
+        catches_up=node,
+        works=lambda after: (own := after.replication(node)) is not None and own.state == Flow.SNAPSHOT,
     )
 
 
@@ -101,7 +105,7 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
     leader_of(session, observed)
     check_member(observed, node)
     rules = []
-    is_follower = observed.role(node) == "voter" and not observed.leads(node)
+    is_follower = observed.role(node) == Role.VOTER and not observed.leads(node)
     if is_follower and observed.listens_elsewhere(node, address.raft):  # the leader loses it at once
         rules = [
             finding(
@@ -118,7 +122,7 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
         observed,
         name="set_address",
         what=f"changing the addresses of node {node} of cluster {observed.cluster}",
-        requested={"id": node, "raft": address.raft, "management": address.management},
+        requested=requests.SetAddress(node, address.raft, address.management),
         voters=observed.membership.voters,
         rules=rules,
         send=lambda expect: session.client.set_address(node, address, expect=expect, wait_s=wait_s(session)),
@@ -150,14 +154,14 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
             f"at most {LAG_MAX} entries behind, and receiving entries",
         ),
     ]
-    return _of_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, role="voter")
+    return _of_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, role=Role.VOTER)
 
 
 def demote(session: Session, observed: Observation, node: int) -> Action:
     """Turn a voter into a learner: it still receives all data, but no longer votes."""
     leader_of(session, observed)
     check_member(observed, node)
-    return _of_voters(session, observed, [node], {*observed.membership.voters} - {node}, [], role="learner")
+    return _of_voters(session, observed, [node], {*observed.membership.voters} - {node}, [], role=Role.LEARNER)
 
 
 def remove(session: Session, observed: Observation, node: int) -> Action:
@@ -170,7 +174,7 @@ def remove(session: Session, observed: Observation, node: int) -> Action:
         observed,
         name="remove_member",
         what=f"removing node {node} from cluster {observed.cluster}",
-        requested={"id": node},
+        requested=requests.RemoveMember(node),
         voters={*membership.voters} - {node},
         rules=[],
         send=lambda expect: session.client.remove_member(node, expect=expect, wait_s=wait_s(session)),
@@ -190,16 +194,16 @@ def _of_voters(
     voters: Collection[int],
     rules: list[Finding],
     *,
-    role: str,
+    role: Role,
 ) -> Action:
-    retain = role == "learner"
+    retain = role is Role.LEARNER
     roles = by_count(len(nodes), f"a {role}", f"{role}s")
     return _change(
         session,
         observed,
         name="change_voters",
         what=f"{'demoting' if retain else 'promoting'} {node_list(nodes)} of cluster {observed.cluster} to {roles}",
-        requested={"voters": sorted(voters), "retain": retain},
+        requested=requests.ChangeVoters(sorted(voters), retain),
         voters=voters,
         rules=rules,
         send=lambda expect: session.client.set_voters(sorted(voters), retain=retain, expect=expect, wait_s=wait_s(session)),
@@ -217,7 +221,7 @@ def _change(
     *,
     name: str,
     what: str,
-    requested: dict[str, object],
+    requested: requests.Request,
     voters: Collection[int],
     rules: list[Finding],
     send: Callable[[Expect | None], ActionReply],

@@ -88,7 +88,9 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
         _do(session, actions, results)
     finally:
         if results:
-            _show_results(session, actions, results, [_not_done(actions[0], one) for one in left_out])
+            _show_results(
+                session, actions, results, [actions[0].reply(one.node, f"not done: {one.why}") for one in left_out]
+            )
     if left_out:
         session.exit_code = ExitCode.DEGRADED
 
@@ -111,11 +113,6 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
         finally:
             if results:
                 _show_results(session, [whole], results, [])
-
-
-def _not_done(action: Action, one: LeftOut) -> ActionReply:
-    """Return the row of a node that was left out."""
-    return ActionReply(action=action.name, node=one.node, requested=action.requested, detail=f"not done: {one.why}")
 
 
 def _ask(session: Session, plans: Sequence[Plan]) -> None:
@@ -195,10 +192,7 @@ def _sent(session: Session, action: Action) -> _Sent:
         if not error.outcome_unknown:
             raise
         session.output.note(f"{error.message}; checking whether it took effect")
-        reply = ActionReply(
-            action=action.name, node=action.node or 0, requested=action.requested, changed=True, detail=error.message
-        )
-        return _Sent(action, reply, "sent")
+        return _Sent(action, action.reply(action.node or 0, error.message, changed=True), "sent")
 
 
 def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar | None) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftctl.actions import requests
 from raftctl.actions.action import Action, LeftOut, expectation, wait_s
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import (
@@ -18,6 +19,7 @@ from raftctl.checks.trigger_rules import (
 )
 from raftctl.cluster.models import ActionReply, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
@@ -64,7 +66,7 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
         name="elect",
         what=f"an election by node {node} of cluster {observed.cluster}{'' if pre_vote else ' without pre-vote'}",
         node=node,
-        requested={"pre_vote": pre_vote},
+        requested=requests.Elect(pre_vote),
         tier=Tier.MILD if leads else tier,
         cluster=observed.cluster,
         send=send,
@@ -92,7 +94,7 @@ def heartbeat(session: Session, observed: Observation) -> Action:
         name="heartbeat",
         what=f"a heartbeat in cluster {observed.cluster}",
         node=leader.node_id if leader is not None else None,
-        requested={},
+        requested=requests.Heartbeat(),
         tier=Tier.MILD,
         cluster=observed.cluster,
         send=lambda: session.client.heartbeat(wait_s=wait_s(session)),
@@ -120,7 +122,7 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         name="snapshot",
         what=f"a snapshot of node {node} of cluster {observed.cluster}",
         node=node,
-        requested={},
+        requested=requests.Snapshot(),
         tier=Tier.MILD,
         cluster=observed.cluster,
         send=lambda: session.client.snapshot(node, wait_s=wait_s(session)),
@@ -155,7 +157,7 @@ def purge_log(
         name="purge_log",
         what=f"purging the log of node {node} of cluster {observed.cluster} up to {min(goal, upto) or upto}",
         node=node,
-        requested={"upto": upto, "strict": strict},
+        requested=requests.PurgeLog(upto, strict),
         tier=Tier.MILD if upto <= purged else Tier.MODERATE,
         cluster=observed.cluster,
         send=lambda: session.client.purge_log(node, upto, strict=strict, expect=expectation(status), wait_s=wait_s(session)),
@@ -186,7 +188,7 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
         name="transfer_leader",
         what=f"a transfer of leadership of cluster {observed.cluster} to node {to}",
         node=leader.node_id if leader is not None else None,
-        requested={"to": to},
+        requested=requests.TransferLeader(to),
         tier=Tier.MODERATE,
         cluster=observed.cluster,
         send=lambda: session.client.transfer_leader(to, expect=expectation(leader), wait_s=wait_s(session)),
@@ -214,7 +216,7 @@ def _leads_already(observed: Observation, leader: NodeStatus) -> Action:
         name="transfer_leader",
         what=f"a transfer of leadership of cluster {observed.cluster} to node {node}",
         node=node,
-        requested={"to": node},
+        requested=requests.TransferLeader(node),
         tier=Tier.MILD,
         cluster=observed.cluster,
         send=lambda: reply,
@@ -245,7 +247,7 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
         name="allow_next_revert",
         what=f"{'allowing' if allow else 'no longer allowing'} node {to} of cluster {observed.cluster} to rejoin with less data",
         node=leader.node_id if leader is not None else None,
-        requested={"to": to, "allow": allow, "ttl_ms": round(ttl_s * 1000)},
+        requested=requests.AllowNextRevert(to, allow, round(ttl_s * 1000)),
         tier=Tier.SEVERE if allow else Tier.MILD,
         cluster=observed.cluster,
         send=lambda: session.client.allow_next_revert(
@@ -274,7 +276,7 @@ def left_out(observed: Observation, later: str) -> list[LeftOut]:
     """
     out = []
     for report in observed.nodes:
-        if report.node_id is None or observed.role(report.node_id) == "-":
+        if report.node_id is None or observed.role(report.node_id) == Role.NONE:
             continue
         if report.status is not None and not report.status.stopped:
             continue

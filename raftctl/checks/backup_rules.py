@@ -49,7 +49,7 @@ def why_not(observed: Observation, status: NodeStatus) -> str:
     """Return why a node cannot make a backup, empty: it can."""
     if status.fatal is not None or status.stopped:
         return "has no running engine"
-    if status.bootstrap_state != "started" or index_of(status.applied) == 0:
+    if not status.is_started or index_of(status.applied) == 0:
         return "has no data yet"
     if status.recovering is not None:
         return "is recovering"

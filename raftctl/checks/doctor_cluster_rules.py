@@ -23,6 +23,7 @@ from raftctl.checks.recovery_advice import (
 )
 from raftctl.cluster import quorum
 from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
+from raftctl.cluster.states import Role
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import by_count, human_ms, listed, node_list
 
@@ -187,8 +188,8 @@ def _misplaced(facts: DoctorInput, *codes: str) -> Iterator[Diagnosis]:
 
 def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
-        known = facts.now.membership.configs and facts.now.role(status.node_id) == "-"
-        if known and status.bootstrap_state == "started" and not status.stopped:
+        known = facts.now.membership.configs and facts.now.role(status.node_id) == Role.NONE
+        if known and status.is_started and not status.stopped:
             evidence = "runs, but is not a member of the cluster"
             fix = Advice("stop its process", "to add it, start it with an empty data directory, then", to_add(status))
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=fix)

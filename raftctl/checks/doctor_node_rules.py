@@ -28,6 +28,7 @@ from raftctl.checks.recovery_advice import (
 from raftctl.cluster.models import Address, NodeStatus, TlsFailure, index_of
 from raftctl.cluster.node_hints import advice_of_node
 from raftctl.cluster.observation import Absence, NodeReport
+from raftctl.cluster.states import Flow, Role
 from raftctl.config.endpoint_url import ENDPOINT_HINT
 from raftctl.errors import IS_IT_THERE
 from raftctl.text import human_bytes, human_ms
@@ -87,7 +88,7 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> Advice:
     start = f"start its process, restart it if it hangs, or unblock {node.management}"
     if facts.is_local:
         return Advice(start, "to start it", Command("dev up"), search)
-    if facts.now.role(node.node_id) == "voter" and facts.now.quorum.reached:
+    if facts.now.role(node.node_id) == Role.VOTER and facts.now.quorum.reached:
         return Advice(start, "if its machine is gone for good", Command("replace-node", node.node_id, with_=URL), search)
     return Advice(start, search)
 
@@ -116,7 +117,7 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
                 evidence += f", and it advertises {status.advertised.raft} instead of {known}"
                 fix = _move_back(facts, facts.now.membership.nodes[status.node_id], status).under("first")
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
-        elif status.bootstrap_state != "started" and (facts.now.membership.configs or not facts.now.has_other_cluster):
+        elif not status.is_started and (facts.now.membership.configs or not facts.now.has_other_cluster):
             fix = to_add(status) if facts.now.membership.configs else to_begin(facts)
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=f"is {status.bootstrap_state}", fix=fix)
 
@@ -199,11 +200,11 @@ def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, target in (leader.replication or {}).items() if leader is not None else ():
         if facts.now.is_misplaced(node):
             continue
-        if target.state == "snapshot":
+        if target.state == Flow.SNAPSHOT:
             done = f"{human_bytes(target.snapshot_sent_bytes)} of {human_bytes(target.snapshot_size_bytes)}"
             evidence = f"is receiving a snapshot, {done}"
             yield Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=Command("watch", node=node))
-        elif target.state == "reverted" and not _is_new_incarnation(facts, node):
+        elif target.state == Flow.REVERTED and not _is_new_incarnation(facts, node):
             evidence = "lost entries that it had acknowledged"
             yield Diagnosis(severity=Severity.BAD, node=node, evidence=evidence, fix=for_older_copy(facts.now, node))
         elif target.lag > LAG_MAX and not _is_new_incarnation(facts, node):
@@ -221,7 +222,7 @@ def _needs_snapshot(facts: DoctorInput) -> Iterator[Diagnosis]:
     leader = facts.now.leader
     for node, target in (leader.replication or {}).items() if leader is not None else ():
         purged = index_of(leader.purged if leader is not None else None)
-        if target.matching is not None and target.matching.index < purged and target.state != "snapshot":
+        if target.matching is not None and target.matching.index < purged and target.state != Flow.SNAPSHOT:
             evidence = f"has entries up to {index_of(target.matching)}, but the log of the leader starts at {purged + 1}"
             fix = "none: it gets a snapshot as soon as it answers"
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
@@ -337,7 +338,7 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
         for alarm in status.alarms:
             if alarm.code in _OF_CERTIFICATES and status.tls is not None:
                 continue
-            if alarm.code == "removed" and facts.now.role(status.node_id) == "-":
+            if alarm.code == "removed" and facts.now.role(status.node_id) == Role.NONE:
                 continue
             if alarm.code in _OF_INCARNATION and (
                 _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or 0)

@@ -14,6 +14,7 @@ from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.limits import LAG_MAX, QUORUM_SILENT_MS_MAX
 from raftctl.checks.etcd.revision import went_back
 from raftctl.cluster.observation import Absence, NodeReport, Observation
+from raftctl.cluster.states import Flow
 from raftctl.errors import ExitCode
 from raftctl.text import by_count, human_ms, listed, node_list
 
@@ -155,9 +156,11 @@ def _replication(observed: Observation) -> Check:
     ill: list[str] = []
     lags: list[int] = []
     for node_id, target in (leader.replication or {}).items():
-        if target.state == "unreachable" or (observed.status(node_id) is None and not observed.answers_only_leader(node_id)):
+        if target.state == Flow.UNREACHABLE or (
+            observed.status(node_id) is None and not observed.answers_only_leader(node_id)
+        ):
             ill.append(f"node {node_id} unreachable")
-        elif target.state != "replicate":
+        elif target.state != Flow.REPLICATE:
             ill.append(f"node {node_id} {target.condition}")
         elif target.lag > LAG_MAX:
             ill.append(f"node {node_id} {target.behind}")
@@ -171,9 +174,7 @@ def _recovery(observed: Observation) -> Check:
     leader = observed.leader
     found = [f"node {status.node_id} is recovering" for status in observed.of_members if status.recovering is not None]
     found += [
-        f"node {status.node_id} is {status.bootstrap_state}"
-        for status in observed.of_members
-        if status.bootstrap_state != "started"
+        f"node {status.node_id} is {status.bootstrap_state}" for status in observed.of_members if not status.is_started
     ]
     armed = (leader.replication or {}).items() if leader is not None else ()
     found += [f"node {node_id} may rejoin with less data" for node_id, target in armed if target.revert_armed]

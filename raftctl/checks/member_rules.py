@@ -12,6 +12,7 @@ from raftctl.checks.recovery_advice import to_restore_quorum
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Absence, Observation
+from raftctl.cluster.states import Flow
 from raftctl.cluster.wording import voter_sets
 from raftctl.text import by_count, human_bytes, human_ms, listed
 
@@ -78,7 +79,9 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str
     if replication is None:
         return "has no leader that reports on it", False
     contact = replication.last_ack_ms_ago
-    well = replication.lag <= LAG_MAX and contact is not None and contact <= contact_ms and replication.state == "replicate"
+    well = (
+        replication.lag <= LAG_MAX and contact is not None and contact <= contact_ms and replication.state == Flow.REPLICATE
+    )
     heard = "no contact yet" if contact is None else f"last contact {human_ms(contact)} ago"
     return f"is {replication.condition}, {heard}", well
 
@@ -93,13 +96,13 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
             continue  # a blank node outside the cluster does not matter
         if status.recovering is not None:
             found.append(f"node {status.node_id} is recovering")
-        if status.bootstrap_state != "started":
+        if not status.is_started:
             found.append(f"node {status.node_id} is {status.bootstrap_state}")
     leader = observed.leader
     for node_id, replication in (leader.replication or {}).items() if leader is not None else ():
         if node_id != target and replication.revert_armed:
             found.append(f"node {node_id} may revert")
-        if node_id not in {target, *lost} and replication.state == "reverted":
+        if node_id not in {target, *lost} and replication.state == Flow.REVERTED:
             found.append(f"node {node_id} has reverted")
     threshold = "no other member blank, recovering, reverted or allowed to revert"
     return finding("no-other-recovering", not found, ", ".join(found) or "none", threshold)

@@ -16,6 +16,7 @@ from raftctl.checks.diagnosis import DoctorInput
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.cluster.observation import Absence, NodeReport, Observation
+from raftctl.cluster.states import Flow
 from raftctl.text import node_list
 
 _RECOVER: Final = Advice("if a majority is destroyed", Command("recover plan"))
@@ -44,7 +45,7 @@ def is_older_copy(observed: Observation, status: NodeStatus) -> bool:
     if observed.is_new_incarnation(status):
         return False
     target = observed.replication(status.node_id)
-    is_fenced = target is not None and target.state == "reverted" and status.recovering is None
+    is_fenced = target is not None and target.state == Flow.REVERTED and status.recovering is None
     return is_fenced or status.is_older_copy
 
 

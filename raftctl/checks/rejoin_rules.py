@@ -30,6 +30,7 @@ from raftctl.checks.recovery_advice import (
 )
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import Absence, Observation
+from raftctl.cluster.states import Flow
 from raftctl.text import listed, node_list
 
 
@@ -72,7 +73,7 @@ def _identity(observed: Observation, target: int) -> Finding:
     if is_older_copy(observed, status):
         text = f"{measured}; it lost entries that it acknowledged, and perhaps votes"
         return finding("identity", False, text, threshold, hint=for_older_copy(observed, target))
-    fresh = status.bootstrap_state != "started" or (bool(incarnations) and status.incarnation not in incarnations)
+    fresh = not status.is_started or (bool(incarnations) and status.incarnation not in incarnations)
     hint = ""
     if fresh and incarnations:
         hint = f"its data directory is new: {for_new_incarnation(observed, target)}"
@@ -80,7 +81,7 @@ def _identity(observed: Observation, target: int) -> Finding:
         observed.view.cluster,
         observed.view.cluster_id,
     )
-    started = status.bootstrap_state == "started"
+    started = status.is_started
     return finding(
         "identity", same_cluster and started and status.incarnation in incarnations, measured, threshold, hint=hint
     )
@@ -152,7 +153,7 @@ def _may_count(observed: Observation, node: int) -> bool:
         return absence is None or (absence is Absence.RECOVERING and observed.leader is not None)
     replication = observed.replication(node)
     is_followed = any(status.leader == node for status in observed.statuses)
-    return is_followed or (replication is not None and replication.state == "replicate")
+    return is_followed or (replication is not None and replication.state == Flow.REPLICATE)
 
 
 def voters_have_quorum(observed: Observation, voters: Collection[int]) -> Finding:

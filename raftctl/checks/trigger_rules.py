@@ -12,6 +12,7 @@ from raftctl.checks.member_rules import no_other_recovering
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Absence, Observation
+from raftctl.cluster.states import Flow
 from raftctl.errors import CtlError
 from raftctl.text import are, listed
 
@@ -43,7 +44,7 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
 
     def rank(node: int) -> tuple[bool, bool, bool, int, int]:
         status, replication = observed.status(node), observed.replication(node)
-        lags = replication is not None and (replication.state != "replicate" or replication.lag > LAG_MAX)
+        lags = replication is not None and (replication.state != Flow.REPLICATE or replication.lag > LAG_MAX)
         is_drained = status is not None and not status.runtime_config.enable_elect
         return lags, status is not None and status.is_damaged, is_drained, observed.lag(node) or 0, node
 
@@ -66,7 +67,7 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
     replication = observed.replication(to)
     if replication is not None and reached.verdict is Verdict.OK:
         measured = f"node {to} is {replication.condition}"
-        flows = replication.state == "replicate" and replication.lag <= LAG_MAX
+        flows = replication.state == Flow.REPLICATE and replication.lag <= LAG_MAX
         findings.append(
             finding("target-caught-up", flows, measured, f"at most {LAG_MAX} entries behind, and receiving entries")
         )
@@ -81,7 +82,7 @@ def _target_reachable(observed: Observation, to: int) -> Finding:
     be overridden.
     """
     replication = observed.replication(to)
-    cut_off = replication is not None and replication.state == "unreachable"
+    cut_off = replication is not None and replication.state == Flow.UNREACHABLE
     why_not = _why_not_up(observed, to)
     up = observed.up_without(to)
     return finding(

@@ -1,8 +1,17 @@
 """Which cluster the requests of a command are meant for, so that none reaches another one.
 
-The context may name its cluster; else the one that it has reached before counts, and before that
-the one that all endpoints belong to. Every request but a status poll carries the id, and nodes
-refuse what is meant for another cluster. Nodes of 0.1.0 do not, so their status is compared.
+Addresses outlive clusters: a machine is reused, a context has one wrong endpoint, or a restore starts a
+new cluster on the old nodes. The name of the cluster cannot decide, because staging and a restored
+copy may have the same one. A fixed id cannot either, because a recovery gives the operator's own
+cluster a new id, and every context would stop working at the worst time.
+
+So the id comes from the first of these: the `cluster-id` of the context, the cluster that the context
+has reached before, the cluster of most endpoints. A remembered id gives way only to a successor: a
+cluster of the same name that says that it continues the old one, or that has the same nodes at the
+same addresses. If the endpoints are divided and nothing decides, no change is sent.
+
+Every request but a status poll carries the id, and nodes refuse what is meant for another cluster.
+Nodes of 0.1.0 do not, so their status is compared first.
 Source: docs/configuration.md (cluster-id).
 """
 

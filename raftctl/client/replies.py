@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from http import HTTPStatus
 from typing import Any, Final, TypeVar, cast
 
 import msgspec
@@ -158,6 +159,9 @@ def code_of(reply: Reply) -> str:
 
 def failure(reply: Reply, where: str) -> CtlError:
     problem = problem_of(reply)
+    if (problem is None or not problem.code) and reply.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+        hint = "raise the proxy's limit for request bodies; in nginx that is client_max_body_size"
+        return CtlError("too_large", f"a proxy in front of {where} refuses a request of this size", hint=hint, status=413)
     if problem is None or not problem.code:
         return CtlError(
             "not_an_endpoint",

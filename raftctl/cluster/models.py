@@ -15,6 +15,7 @@ from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.run_record import RunSummary
 from raftctl.advice import Advice
 from raftctl.cluster.node_hints import advice_of_node
+from raftctl.cluster.states import Flow, State
 from raftctl.cluster.wording import in_words, replication_state
 
 
@@ -102,12 +103,12 @@ class Replication(msgspec.Struct, frozen=True, kw_only=True):
         """How far the node lags behind the leader, as the text that follows `is`."""
         if self.is_measured:
             return f"{self.lag} {'entry' if self.lag == 1 else 'entries'} behind"
-        return "waiting for a snapshot" if self.state == "snapshot" else "at an unknown position"
+        return "waiting for a snapshot" if self.state == Flow.SNAPSHOT else "at an unknown position"
 
     @property
     def condition(self) -> str:
         """Its lag while entries flow, else why they do not, as the text that follows `is`."""
-        return self.behind if self.state == "replicate" else replication_state(self.state)
+        return self.behind if self.state == Flow.REPLICATE else replication_state(self.state)
 
 
 class Restoring(msgspec.Struct, frozen=True, kw_only=True):
@@ -252,11 +253,16 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
 
     @property
     def leads(self) -> bool:
-        return self.state == "leader"
+        return self.state == State.LEADER
+
+    @property
+    def is_started(self) -> bool:
+        """Whether the node belongs to a cluster: it is neither blank nor only prepared for one."""
+        return self.bootstrap_state == "started"
 
     @property
     def stopped(self) -> bool:
-        return self.state == "shutdown"
+        return self.state == State.SHUTDOWN
 
     @property
     def is_older_copy(self) -> bool:

@@ -25,6 +25,7 @@ import msgspec
 from raftctl.advice import NO_ADVICE, Advice
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus, Replication, index_of
+from raftctl.cluster.states import Flow, Role, State
 from raftctl.config.endpoint_url import host_and_port
 
 ALL_NODES: Final[Container[int]] = range(1 << 64)
@@ -188,7 +189,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """The node that is followed in the latest term, if it does not answer. A follower forgets its
         leader after an election timeout, so it has just failed, or only its endpoint is out of reach.
         """
-        followed = {status.leader for status in self.statuses if status.state == "follower" and status.term == self.term}
+        followed = {status.leader for status in self.statuses if status.state == State.FOLLOWER and status.term == self.term}
         return next((node_id for node_id in followed if node_id is not None and self.status(node_id) is None), None)
 
     @property
@@ -245,7 +246,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         "Just" is half the longest election timeout: several heartbeats, and less than a failure takes to show.
         """
         leader, target = self.leader, self.replication(node_id)
-        if leader is None or target is None or target.state != "replicate" or self.absence(node_id) is not Absence.SILENT:
+        if leader is None or target is None or target.state != Flow.REPLICATE or self.absence(node_id) is not Absence.SILENT:
             return False
         is_recent = (
             target.last_ack_ms_ago is not None and target.last_ack_ms_ago <= (leader.election_timeout_max_ms or 0) / 2
@@ -290,9 +291,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if self.leads(node_id):
             return None
         target = self.replication(node_id)
-        if status.takes_no_part or (target is not None and target.state == "reverted"):
+        if status.takes_no_part or (target is not None and target.state == Flow.REVERTED):
             return Absence.FENCED
-        if target is not None and target.state == "unreachable":
+        if target is not None and target.state == Flow.UNREACHABLE:
             return Absence.UNREACHED
         return Absence.RECOVERING if status.recovering is not None else None
 
@@ -328,12 +329,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         incarnations = self.membership.incarnations.get(status.node_id, ())
         return bool(incarnations) and status.incarnation not in incarnations
 
-    def role(self, node_id: int | None) -> str:
-        """`voter`, `learner`, or a dash for a node that is not in the configuration."""
-        membership = self.membership
-        if node_id in membership.voters:
-            return "voter"
-        return "learner" if node_id in membership.learners else "-"
+    def role(self, node_id: int | None) -> Role:
+        if node_id in self.membership.voters:
+            return Role.VOTER
+        return Role.LEARNER if node_id in self.membership.learners else Role.NONE
 
     def state(self, node: NodeReport) -> str:
         """The state in one word. A wiped voter reports itself as a learner until its log has caught
@@ -344,9 +343,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             return "superseded"
         if status is None:
             return "unknown" if node.is_unknown else "misplaced" if node.is_misplaced else "unreachable"
-        if status.state == "learner" and (status.bootstrap_state != "started" or self.is_new_incarnation(status)):
+        if status.state == State.LEARNER and (not status.is_started or self.is_new_incarnation(status)):
             return "blank"
-        is_wiped = status.recovering is not None and not status.stopped and self.role(node.node_id) == "voter"
+        is_wiped = status.recovering is not None and not status.stopped and self.role(node.node_id) == Role.VOTER
         return "recovering" if is_wiped else status.state
 
     @property
@@ -376,7 +375,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if self.leads(node_id):
             return True
         replication = self.replication(node_id)
-        return replication is not None and replication.state == "replicate" and replication.lag <= lag_max
+        return replication is not None and replication.state == Flow.REPLICATE and replication.lag <= lag_max
 
     def progress(self, node_id: int) -> tuple[int, ...]:
         """Values that grow while a node catches up. It is stuck when none of them does."""
@@ -397,7 +396,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             return 0
         replication = self.replication(node_id)
         is_away = self.absence(node_id) in {Absence.SILENT, Absence.DOWN}
-        return None if replication is None or replication.state == "unreachable" or is_away else replication.lag
+        return None if replication is None or replication.state == Flow.UNREACHABLE or is_away else replication.lag
 
 
 def _are_apart(one: str, other: str) -> bool:

@@ -7,6 +7,7 @@ from typing import Annotated
 import msgspec
 import typer
 
+from raftctl.actions import requests
 from raftctl.actions.action import Action, wait_s
 from raftctl.actions.new_cluster import init_rule
 from raftctl.actions.perform import by_default, perform
@@ -64,7 +65,7 @@ def init(
         if abort
         else f"init of cluster {cluster} with {node_list(sorted(members))}",
         node=observed.statuses[0].node_id,
-        requested={"abort": True} if abort else {"members": sorted(members)},
+        requested=requests.Init(abort=True) if abort else requests.Init(sorted(members)),
         tier=Tier.MILD,
         cluster=cluster,
         send=send,
@@ -78,7 +79,7 @@ def init(
 def _formed(observed: Observation, members: dict[int, Address]) -> ActionReply | None:
     """Return the result if the cluster already has exactly these members, None if it does not."""
     membership = observed.membership
-    started = all(status.bootstrap_state == "started" for status in observed.statuses)
+    started = all(status.is_started for status in observed.statuses)
     if not started or len(membership.configs) != 1 or dict(membership.nodes) != members:
         return None
     text = f"cluster {observed.cluster} is already formed by {node_list(sorted(members))}"
@@ -193,7 +194,7 @@ def runtime_config_set(
         name="runtime_config",
         what=f"switching {', '.join(flags)} of node {chosen} of cluster {observed.cluster}",
         node=chosen,
-        requested=dict(flags),
+        requested=requests.SetRuntimeConfig(**flags),
         tier=Tier.MILD if all(flags.values()) else Tier.MODERATE,
         cluster=observed.cluster,
         send=lambda: session.client.set_runtime_config(chosen, flags, wait_s=wait_s(session)),

@@ -7,6 +7,7 @@ from typing import Final
 from raft_engine.common.progress import ProgressBar
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.states import Flow
 
 _SENT: Final = 0.45
 _INSTALLED: Final = 0.9
@@ -19,9 +20,9 @@ def show_catch_up(bar: ProgressBar, observed: Observation, target: int, until: i
     restoring = status.restoring if status is not None else None
     if restoring is not None and restoring.size_bytes:
         bar.update(restoring.restored_bytes, restoring.size_bytes, "bytes installed", until=_INSTALLED)
-    elif replication is not None and replication.state == "snapshot" and replication.snapshot_size_bytes:
+    elif replication is not None and replication.state == Flow.SNAPSHOT and replication.snapshot_size_bytes:
         bar.update(replication.snapshot_sent_bytes, replication.snapshot_size_bytes, "bytes sent", until=_SENT)
-    elif replication is not None and replication.state == "replicate":
+    elif replication is not None and replication.state == Flow.REPLICATE:
         applied = index_of(status.applied) if status is not None else 0
         end = index_of(observed.leader.last_log) if observed.leader is not None else until
         bar.update(min(index_of(replication.matching), applied), max(end, until), "entries applied")

@@ -12,6 +12,7 @@ from raftctl.checks.health import Check, Health
 from raftctl.checks.runs import is_planned, run_line
 from raftctl.cluster.models import LogId, NodeStatus, Replication
 from raftctl.cluster.observation import NodeReport, Observation, Quorum
+from raftctl.cluster.states import Flow
 from raftctl.cluster.wording import replication_state
 from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -87,7 +88,7 @@ def _lag(observed: Observation, node: NodeReport) -> str:
     target = observed.replication(node.node_id) if node.node_id is not None else None
     if target is None or target.is_measured:
         return "-" if lag is None else str(lag)
-    return "all" if target.state == "snapshot" else "-"
+    return "all" if target.state == Flow.SNAPSHOT else "-"
 
 
 def _state(observed: Observation, node: NodeReport) -> Cell:
@@ -107,13 +108,13 @@ def note_of(observed: Observation, node: NodeReport) -> tuple[str, Tone]:
     if status.fatal is not None:
         return f"failed: {status.fatal}", Tone.BAD
     notes: list[str] = []
-    if status.bootstrap_state != "started":
+    if not status.is_started:
         notes.append(f"{status.bootstrap_state}: not in a cluster yet")
     if status.recovering is not None:
         notes.append(f"recovering up to {status.recovering.until}")
     if status.stopped:
         notes.append("its engine is stopped")
-    elif target is not None and target.state != "replicate":
+    elif target is not None and target.state != Flow.REPLICATE:
         notes.append(_sending(target.state, target.snapshot_sent_bytes, target.snapshot_size_bytes))
     if permission:
         notes.append(permission)
@@ -134,7 +135,7 @@ def _permission(observed: Observation, target: Replication | None) -> str:
 
 
 def _sending(state: str, sent: int, size: int) -> str:
-    return f"{sent * 100 // size} % of a snapshot sent" if state == "snapshot" and size else replication_state(state)
+    return f"{sent * 100 // size} % of a snapshot sent" if state == Flow.SNAPSHOT and size else replication_state(state)
 
 
 def _index(log_id: LogId | None) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -23,9 +23,9 @@ class Case(msgspec.Struct, frozen=True):
 
 
 class DataToSend(msgspec.Struct, frozen=True):
-    """Data that has to be sent to a node, at least. None: unknown."""
+    """Data that has to be sent to a node, at least. None: unknown. A new member of etcd has only a name."""
 
-    to: int
+    to: int | str
     entries: int | None
     bytes_min: int | None
     why: str
@@ -45,7 +45,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     what: str
     cluster: str
     node: int | None
-    requested: Mapping[str, object]
+    requested: object
     tier: str
     effect: Sequence[Hint]
     quorum: Sequence[Case]

@@ -6,6 +6,8 @@ import itertools
 
 import pytest
 
+from raftctl.actions.etcd import members
+from raftctl.actions.explain import explain_action
 from raftctl.checks.advice import workable
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
@@ -198,3 +200,10 @@ def test_a_leader_that_is_out_of_reach_is_no_lost_quorum():
 )
 def test_advice_says_which_rule_of_etcd_would_refuse_it(advice, obstacle):
     assert str(workable(observe(Replies({"m1": 90, "m2": 90}), "m1"), advice)) == advice + obstacle
+
+
+def test_a_new_member_is_explained_by_its_name():
+    client = client_of(Replies({"m1": 90, "m2": 90, "m3": 90}))
+    observed = client.observe()
+    explanation = explain_action(observed, members.add(client, observed, "b=http://b:2380"))
+    assert (str(explanation.undo), explanation.data_to_send[0].to) == ("raftctl member remove b", "b")

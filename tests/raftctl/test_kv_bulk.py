@@ -6,6 +6,7 @@ import io
 import json
 from types import SimpleNamespace
 
+import httpx
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -193,3 +194,26 @@ def test_every_command_reads_a_typed_key_as_utf_8(keys, raftctl, monkeypatch):
     raftctl("kv put café/1 x")
     assert "café/1" in raftctl("kv export café/").out
     assert 1 == raftctl(f"kv delete --prefix café/ {CONFIRMED} -o json").data["deleted"]
+
+
+@pytest.fixture
+def four_keys(tmp_path):
+    file = tmp_path / "keys.jsonl"
+    file.write_text("\n".join(json.dumps({"key": key, "value": "new"}) for key in "abcd"))
+    return file
+
+
+def test_a_refused_import_keeps_the_hint_of_its_cause(cluster, raftctl, four_keys):
+    cluster.answers("/v1/kv", problem(403, "forbidden", hint="use a token of role write"))
+    assert raftctl(f"kv import {four_keys} --yes -o json", code=12).error["hint"] == "use a token of role write"
+
+
+def test_a_batch_that_a_proxy_finds_too_large_is_halved(cluster, raftctl, four_keys):
+    cluster.answers("/v1/kv", *[httpx.Response(413, text="<h1>nginx</h1>")] * 2)
+    raftctl(f"kv import {four_keys} --yes")
+    assert sorted(cluster.keys) == [b"a", b"b", b"c", b"d"]
+
+
+def test_one_key_that_a_proxy_finds_too_large_names_its_limit(cluster, raftctl, four_keys):
+    cluster.answers("/v1/kv", *[httpx.Response(413, text="<h1>nginx</h1>")] * 3)
+    assert "client_max_body_size" in raftctl(f"kv import {four_keys} --yes -o json", code=2).error["hint"]

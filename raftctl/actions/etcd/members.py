@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from raftctl.actions import requests
 from raftctl.actions.action import Action
 from raftctl.actions.triggers import leader_of, transfer_leader
 from raftctl.advice import Advice, Command, N
@@ -38,7 +39,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
         name="add_learner",
         what=f"adding {name} to cluster {observed.cluster} as a learner",
         node=observed.leader.node_id if observed.leader is not None else None,
-        requested={"name": name, "peer_url": url},
+        requested=requests.AddEtcdLearner(name, url),
         tier=Tier.MODERATE,
         cluster=observed.cluster,
         send=lambda: client.add_member(name, url),

@@ -18,6 +18,7 @@ from raftctl.actions.backup_target import refuse_pipe
 from raftctl.actions.triggers import reachable_status
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.states import State
 from raftctl.config.paths import path_of
 from raftctl.errors import CtlError, usage
 from raftctl.session import no_answer_error
@@ -44,7 +45,7 @@ def snapshot_path(file: str) -> Path:
 
 def source_of(observed: Observation, node: int | None) -> NodeStatus:
     """Return the member that makes a snapshot: `node`, or the follower that is least behind."""
-    followers = [status for status in observed.of_members if not status.leads and status.state != "learner"]
+    followers = [status for status in observed.of_members if not status.leads and status.state != State.LEARNER]
     best = min(followers or observed.statuses, key=lambda one: -index_of(one.applied), default=None)
     if best is None:
         raise no_answer_error(observed)

@@ -7,6 +7,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
+from raftctl.actions import requests
 from raftctl.actions.action import Action
 from raftctl.actions.digest_comparison import WAIT_S_MAX
 from raftctl.advice import Advice, Command, Placeholder, see
@@ -34,7 +35,7 @@ def compact(client: EtcdClient, observed: Observation, upto: int) -> Action:
         name="compact",
         what=f"deleting the history of cluster {observed.cluster} before revision {upto}",
         node=leader.node_id if leader is not None else None,
-        requested={"upto": upto},
+        requested=requests.Compact(upto),
         tier=Tier.MODERATE,
         cluster=observed.cluster,
         send=lambda: client.compact(upto),
@@ -93,7 +94,7 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
             name="defragment",
             what=f"defragmenting node {status.node_id} of cluster {observed.cluster}",
             node=status.node_id,
-            requested={},
+            requested=requests.Request(),
             tier=Tier.MODERATE,
             cluster=observed.cluster,
             send=lambda: client.defragment(status.node_id),
@@ -122,7 +123,7 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
         name="clear_alarms",
         what=f"clearing the alarms of cluster {observed.cluster}",
         node=observed.leader.node_id if observed.leader is not None else None,
-        requested={"alarms": [{"node": node, "alarm": code} for node, code in alarms]},
+        requested=requests.ClearAlarms([{"node": node, "alarm": code} for node, code in alarms]),
         tier=Tier.MODERATE if alarms else Tier.MILD,
         cluster=observed.cluster,
         send=lambda: client.clear_alarms(alarms),

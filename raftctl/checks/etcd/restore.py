@@ -8,6 +8,7 @@ from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.states import State
 from raftctl.text import listed, node_list
 
 
@@ -15,7 +16,7 @@ def best_copy(observed: Observation) -> NodeStatus | None:
     """Return the voter that has applied most; what is applied is committed. A learner sends no
     snapshot.
     """
-    voters = [status for status in observed.of_members if status.state != "learner"]
+    voters = [status for status in observed.of_members if status.state != State.LEARNER]
     return max(voters, key=lambda status: index_of(status.applied), default=None)
 
 

@@ -1,0 +1,34 @@
+"""The roles and states of nodes, with the words that nodes send and JSON shows.
+
+Replies keep them as strings, because a newer node may report a state that is not listed here.
+"""
+
+from __future__ import annotations
+
+import enum
+
+
+class Role(enum.StrEnum):
+    """What the membership says that a node is."""
+
+    VOTER = "voter"
+    LEARNER = "learner"
+    NONE = "-"
+
+
+class State(enum.StrEnum):
+    """What the engine of a node does."""
+
+    LEADER = "leader"
+    FOLLOWER = "follower"
+    LEARNER = "learner"
+    SHUTDOWN = "shutdown"
+
+
+class Flow(enum.StrEnum):
+    """How the leader replicates to a node."""
+
+    REPLICATE = "replicate"
+    SNAPSHOT = "snapshot"
+    UNREACHABLE = "unreachable"
+    REVERTED = "reverted"
