@@ -7,7 +7,7 @@ import re
 from raftctl.advice import see
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.errors import CtlError, usage
+from raftctl.errors import usage
 from raftctl.text import node_list, printable
 
 
@@ -26,7 +26,7 @@ def node_at(typed: str, observed: Observation) -> int:
     """Return the id of the node at a host. The host may have a port, or be the first part of a name.
 
     Raises:
-        CtlError: `not_found_here`, no node is there; `usage`, several are.
+        CtlError: `usage`, no node is there, or several are.
     """
     wanted = typed.lower().rpartition("://")[2].rstrip("/")
     found = set()
@@ -38,7 +38,7 @@ def node_at(typed: str, observed: Observation) -> int:
             if node.node_id and wanted in {host, whole, f"{whole}:{port}", re.sub(r"\..*[a-z].*", "", host)}:
                 found.add(node.node_id)
     if not found:
-        raise CtlError("not_found_here", f"no node has the id or host {printable(typed)}", hint=see("member list"))
+        raise usage(f"no node has the id or host {printable(typed)}", see("member list"))
     if len(found) > 1:
         raise usage(f"{node_list(sorted(found))} are at {printable(typed)}", "name one by its id, or as HOST:PORT")
     return found.pop()

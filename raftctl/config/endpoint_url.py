@@ -12,7 +12,7 @@ from raftctl.errors import CtlError, usage
 MANAGEMENT_PORT: Final = 9101
 """Of a machine that is named without a port."""
 ENDPOINT_HINT: Final = (
-    "an endpoint is a node's management URL, as http://127.0.0.1:9101 or a host, which means port 9101; "
+    "an endpoint is a node's management URL, as http://127.0.0.1:9101, or a host, which means port 9101; "
     "a context is named with -c NAME"
 )
 

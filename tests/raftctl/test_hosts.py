@@ -53,7 +53,7 @@ def test_a_bare_host_reaches_its_node(cluster, raftctl):
 
 
 @pytest.mark.parametrize(
-    ("typed", "code"), [("db3", 0), ("DB3.example.com", 0), ("127.0.0.1:9203", 0), ("127.0.0.1", 2), ("db4", 13)]
+    ("typed", "code"), [("db3", 0), ("DB3.example.com", 0), ("127.0.0.1:9203", 0), ("127.0.0.1", 2), ("db4", 2)]
 )
 def test_a_node_is_named_by_its_host(cluster, raftctl, typed, code):
     cluster.moved[3] = {"raft": "127.0.0.1:9203", "management": "http://db3.example.com:9103"}

@@ -361,7 +361,7 @@ def test_a_node_that_is_silent_is_4(cluster, raftctl):
 
 
 @pytest.mark.parametrize(
-    "line", ["purge-log --yes", "purge-log --upto 0", "transfer-leader --to x", "elect --node -1", "nonsense"]
+    "line", ["purge-log --yes", "purge-log --upto 0", "transfer-leader --to 1.5", "elect --node -1", "nonsense"]
 )
 def test_a_wrong_command_line_is_2_and_nothing_is_sent(cluster, raftctl, line):
     raftctl(line, code=2)
