@@ -3,28 +3,31 @@
 A thread encodes a little ahead of the reader, and the bytes just behind the reader are kept, so
 that an interrupted download can continue. Nothing is written to disk, unless the reader is so slow
 that the open view lets the database's write-ahead log grow too far: the rest of the backup then
-goes into a temporary file, and the view is released.
+goes into a temporary file, and the view is released. Without the space for that file, the store
+revokes the view before the disk is full, which ends the backup.
 """
 
 from __future__ import annotations
 
 import os
 import secrets
-import shutil
 import tempfile
 import threading
 from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import IO, Final
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES, write_behind
-from raft_engine.errors import RaftError, StorageError
+from raft_engine.errors import Fatal, RaftError, SnapshotDeferred, StorageError
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import encode_state
 from raft_engine.kv.views import View
 from raft_engine.storage.backup_format import BackupChecksum, BackupDescription, encode_header
+from raft_engine.storage.bulk_space import require_space
+from raft_engine.storage.files import Files
 from raft_engine.storage.snapshot_format import encode_snapshot, new_snapshot_id
 from raft_engine.types.snapshot import SnapshotMeta
 
@@ -33,8 +36,6 @@ PART_BYTES: Final = 4 * 1024 * 1024
 AHEAD_BYTES: Final = 3 * PART_BYTES
 BEHIND_BYTES: Final = 4 * PART_BYTES
 """What is kept in memory after and before the beginning of the latest read."""
-FREE_BYTES_MIN: Final = 256 * 1024 * 1024
-"""A temporary file must leave this much space for the log."""
 _LOOK_EVERY_S: Final = 0.25
 _ROW_BYTES: Final = 10
 _REMEMBERED_BYTES: Final = 64
@@ -68,6 +69,7 @@ class BackupStream:
         self._spool: IO[bytes] | None = None
         """Has the bytes from `_spooled_from` on."""
         self._spooled_from = 0
+        self._directory = Path()
         self._failure: RaftError | None = None
         self._thread = threading.Thread(target=self._run, args=(view,), name="kv-backup", daemon=True)
         self._thread.start()
@@ -132,7 +134,7 @@ class BackupStream:
                 self.size_bytes, self.sha256 = checksum.size_bytes, checksum.sha256
         except Exception as error:  # noqa: BLE001 (raised by the next read)
             with self._changed:
-                self._failure = error if isinstance(error, RaftError) else StorageError(str(error), path=_NAME)
+                self._failure = error if isinstance(error, (StorageError, Fatal)) else StorageError(str(error), path=_NAME)
                 self._changed.notify_all()
         finally:
             view.close()
@@ -146,14 +148,12 @@ class BackupStream:
         with self._changed:
             while self._spool is None and self._made_bytes >= self._read_from + AHEAD_BYTES and not self.is_closed:
                 if (directory := self._store.spool_directory()) is not None:
-                    self._spool, self._spooled_from = self._new_spool(directory), self._made_bytes
-                else:
-                    self._changed.wait(_LOOK_EVERY_S)
-
-    def _new_spool(self, directory: Path) -> IO[bytes]:
-        if shutil.disk_usage(directory).free < self.size_bytes - self._made_bytes + FREE_BYTES_MIN:
-            raise StorageError("it is downloaded too slowly, and the disk has no space to keep the rest", path=_NAME)
-        return tempfile.TemporaryFile(dir=directory)
+                    with suppress(SnapshotDeferred):
+                        require_space(Files(), directory, self.size_bytes - self._made_bytes)
+                        self._spool = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 (closed by `close`)
+                        self._directory, self._spooled_from = directory, self._made_bytes
+                        return
+                self._changed.wait(_LOOK_EVERY_S)
 
     def _add(self, piece: bytes) -> None:
         if self._spool is not None:
@@ -161,6 +161,7 @@ class BackupStream:
             self._spool.flush()
             if self._made_bytes % WRITE_BEHIND_BYTES + len(piece) >= WRITE_BEHIND_BYTES:
                 write_behind(self._spool.fileno())
+                require_space(Files(), self._directory, 0, self._made_bytes - self._spooled_from)
         with self._changed:
             if self._spool is None:
                 self._pieces.append((self._made_bytes, piece))

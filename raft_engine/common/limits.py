@@ -10,3 +10,5 @@ QUORUM_SILENT_MS_MAX: Final = 2000.0
 """A leader that has not heard from a quorum for this long may have been deposed. The limit is far above any common election
 timeout.
 """
+BULK_RESERVE_BYTES: Final = 32 * 1024 * 1024
+"""The disk space that a transfer, a backup or a digest leaves to the log: two of its segments."""

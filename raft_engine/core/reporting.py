@@ -34,6 +34,7 @@ def metrics(state: RaftState, now: Millis) -> RaftMetrics:
         committed=state.log.get(state.committed) or BEFORE_LOG,
         applied=state.applied,
         snapshot=state.snapshot.last_log_id,
+        snapshot_is_point=state.snapshot.is_point,
         purged=state.purged,
         membership=state.effective,
         committed_membership=state.committed_membership(),

@@ -192,7 +192,7 @@ class _Attempt:
                     unsynced += len(block.data)
                 self._next_key = None if block is None else block.last_key + b"\0"
                 if unsynced >= WRITE_BEHIND_BYTES:
-                    require_space(self._files, self.path.parent, 0)
+                    require_space(self._files, self.path.parent, 0, self._builder.data_bytes)
                     self._files.write_behind(self._descriptor)
                     unsynced = 0
                 self._catch_up()

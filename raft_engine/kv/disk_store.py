@@ -37,6 +37,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raft_engine.errors import Damaged, Panicked, RaftError, SnapshotDeferred, Stopped
 from raft_engine.kv.building import build_database
 from raft_engine.kv.commands import Result
@@ -51,7 +52,6 @@ from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent, ReadCache
 from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.kv.views import Item, Remembered
-from raft_engine.storage.bulk_space import RESERVE_BYTES
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.interface import SendsFile
 from raft_engine.types.entry import Entry
@@ -378,7 +378,9 @@ class DiskStore(KeyValueStore, SendsFile):
             is_in_file = self._after_commit(Database.complete_file)
             for_digest = self._add_view(self.last_applied)
             view = self._view(self.last_applied)
-            held = HeldDatabase(self._now.database, view, is_in_file, self._files, partial(self._digests.mark, for_digest))
+            held = HeldDatabase(
+                self._now.database, view, is_in_file, self._files, partial(self._digests.mark, for_digest), self.digest_view
+            )
             self._held = [*(reference for reference in self._held if reference() is not None), weakref.ref(held)]
         return held
 
@@ -410,7 +412,6 @@ class DiskStore(KeyValueStore, SendsFile):
 
     @property
     def file_bytes(self) -> int:
-        """The size of the database's file, without its write-ahead log."""
         return self._now.database.file_size()
 
     def alarms(self, node_id: NodeId) -> tuple[Alarm, ...]:
@@ -586,7 +587,7 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def _holds_too_much(self, database: Database) -> bool:
         """Return whether the readers of views should continue from a copy."""
-        allowed = max((self._free_bytes() - RESERVE_BYTES) // 4, HELD_BACK_BYTES_MIN)
+        allowed = max((self._free_bytes() - BULK_RESERVE_BYTES) // 4, HELD_BACK_BYTES_MIN)
         return database.wal.held.size > min(allowed, HELD_BACK_BYTES_MAX)
 
     def _free_bytes(self) -> int:
@@ -598,7 +599,7 @@ class DiskStore(KeyValueStore, SendsFile):
     def _limit_views(self, database: Database) -> None:
         """Release views before the write-ahead log, or the checkpoint that follows, fills the disk."""
         held_bytes = database.wal.held.size
-        if held_bytes > HELD_BACK_BYTES_MIN and (free := self._free_bytes()) < held_bytes + RESERVE_BYTES:
+        if held_bytes > HELD_BACK_BYTES_MIN and (free := self._free_bytes()) < held_bytes + BULK_RESERVE_BYTES:
             why = f"it holds {held_bytes >> 20} MiB in the write-ahead log, and the disk has {free >> 20} MiB free"
             for view in self._open_views():
                 logger.warning("a backup, digest or transfer is given up: %s", why)

@@ -3,7 +3,8 @@
 After a complete checkpoint the file holds the whole state, and a read transaction that begins then
 keeps it unchanged: later commits stay in the write-ahead log. If an older view prevents that
 checkpoint, or the write-ahead log grows too large meanwhile, a copy of the file is sent. Without
-the space for that copy, the transfer is given up. The receiver verifies every page.
+the space for that copy, the transfer goes on until the store revokes its view. The receiver verifies
+every page.
 Source: sqlite.org/wal.html (2.2, concurrency), security.html (untrusted database files).
 """
 
@@ -23,7 +24,7 @@ import apsw
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.common.pacer import paced
-from raft_engine.errors import Damaged, RaftError, StorageError
+from raft_engine.errors import Damaged, RaftError, SnapshotDeferred, StorageError
 from raft_engine.kv.database import Database, Pinned, require_cluster, tables_of
 from raft_engine.kv.disk_view import DiskView
 from raft_engine.kv.stream import digest_steps
@@ -48,16 +49,24 @@ class HeldDatabase:
     Args:
         is_in_file: Whether the checkpoint before `view` was complete, once that is known.
         on_read: Called once, when the transfer no longer needs the view.
+        check: Begins a check of the whole database.
     """
 
     def __init__(
-        self, database: Database, view: DiskView, is_in_file: Future[bool], files: Files, on_read: Callable[[], None]
+        self,
+        database: Database,
+        view: DiskView,
+        is_in_file: Future[bool],
+        files: Files,
+        on_read: Callable[[], None],
+        check: Callable[[], object],
     ) -> None:
         self._database = database
         self._view = view
         self._is_in_file = is_in_file
         self._files = files
         self._on_read: Callable[[], None] | None = on_read
+        self._check = check
         self._lock = threading.Lock()
         self._size = 0
         self._copy: int | None = None
@@ -92,6 +101,12 @@ class HeldDatabase:
                 self._report_read()
             return data
 
+    def close_rejected(self) -> None:
+        """Close the file, which the receiver has found damaged, and let the store look for that damage."""
+        self.close()
+        with suppress(RaftError):  # the store is closed or has failed
+            self._check()
+
     def let_go(self) -> None:
         """Begin to copy the file, and release the view afterwards. Called by the writing thread."""
         with self._lock:
@@ -110,6 +125,8 @@ class HeldDatabase:
     def _copy_aside(self) -> None:
         try:
             self._use_copy(self._copy_bytes)
+        except SnapshotDeferred as error:
+            logger.warning("a slow transfer of the database goes on without a copy: %s", error)
         except RaftError as error:
             if self._view.is_open:
                 logger.warning("a slow transfer of the database is abandoned: %s", error)
@@ -119,7 +136,7 @@ class HeldDatabase:
         for offset in paced(range(0, self._size, WRITE_BEHIND_BYTES)):
             if not self._view.is_open:
                 return
-            require_space(self._files, self._database.path.parent, 0)
+            require_space(self._files, self._database.path.parent, self._size - offset, offset)
             self._files.pwrite(descriptor, self._database.read_file(offset, WRITE_BEHIND_BYTES), offset)
             self._files.write_behind(descriptor)
 

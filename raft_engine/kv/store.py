@@ -183,6 +183,11 @@ class KeyValueStore(ABC):
         """The size of all keys and values."""
 
     @property
+    def file_bytes(self) -> int:
+        """The size of the database's file, without its write-ahead log. It is 0 if there is none."""
+        return 0
+
+    @property
     @abstractmethod
     def remembered_count(self) -> int:
         """The number of known idempotency keys."""

@@ -144,11 +144,12 @@ class TlsBody(msgspec.Struct, frozen=True):
 
 class KeyValueCounts(msgspec.Struct, frozen=True):
     """The content of the store: number of keys, and total size of keys and values. Under a heavy
-    load they are some seconds old.
+    load they are some seconds old. `file_bytes`: the size of the database's file; absent without one.
     """
 
     keys: int
     bytes: int
+    file_bytes: int | UnsetType = UNSET
 
 
 class RuntimeConfigBody(msgspec.Struct, frozen=True):
@@ -406,7 +407,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     the last entry that was kept of each replaced cluster, by cluster id. `run`: the runbook that
     is at work or has stopped, as far as this node has applied the log. `out_of_service`: why the
     node serves no reads or writes although it votes; null if it serves. `scrub`: null before the first one. `excluded`: the code of the
-    alarm that excludes this node from every quorum; null if there is no such alarm.
+    alarm that excludes this node from every quorum; null if there is no such alarm. `snapshot_is_point`: whether the
+    newest snapshot has no copy of the data.
     """
 
     cluster: str
@@ -445,6 +447,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     run: RunBody | None = None
     out_of_service: str | None = None
     scrub: ScrubBody | None = None
+    snapshot_is_point: bool = False
     excluded: str | None = None
     continues: dict[str, LogIdBody | None] | UnsetType = UNSET
     replication: dict[int, ReplicationBody] | UnsetType = UNSET

@@ -25,6 +25,7 @@ class Counts(NamedTuple):
     keys: int
     data_bytes: int
     lock: Holder | None = None
+    file_bytes: int = 0
 
 
 async def ask(store: KeyValueStore, read: Callable[[], T]) -> T:
@@ -33,7 +34,7 @@ async def ask(store: KeyValueStore, read: Callable[[], T]) -> T:
 
 
 async def count_keys(store: KeyValueStore) -> Counts:
-    return await ask(store, lambda: Counts(store.key_count, store.data_bytes, _lock(store)))
+    return await ask(store, lambda: Counts(store.key_count, store.data_bytes, _lock(store), store.file_bytes))
 
 
 def _lock(store: KeyValueStore) -> Holder | None:

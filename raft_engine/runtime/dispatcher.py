@@ -10,8 +10,6 @@ import logging
 from collections.abc import Callable
 from typing import assert_never
 
-import msgspec
-
 from raft_engine.config import Config
 from raft_engine.core.commands import (
     AppendEntries,
@@ -241,7 +239,7 @@ class Dispatcher:
             # the target applies up to this index before it serves reads or takes over
             self._announce_commit(target)
         elif type(message) is SnapshotChunkResponse:
-            message = msgspec.structs.replace(message, takes=self._apply_worker.points.file_format)
+            message = self._apply_worker.points.complete(message)
         self._transport.send(target, message)
         self._counters.messages[type(message)] += 1
 

@@ -15,12 +15,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial
 
+import msgspec
+
 from raft_engine.storage.consistency_check import older_than_point
 from raft_engine.storage.interface import DurableStateMachine, SendsFile, SnapshotStorage, StateMachine
-from raft_engine.storage.snapshot_files import SnapshotFiles
+from raft_engine.storage.snapshot_files import Rejection, SnapshotFiles
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership
-from raft_engine.types.messages import SnapshotChunk
+from raft_engine.types.messages import SnapshotChunk, SnapshotChunkResponse
+from raft_engine.types.metrics import Alarm
 from raft_engine.types.snapshot import SnapshotMeta
 
 
@@ -65,6 +68,37 @@ class Points:
         assert isinstance(self._snapshots, SnapshotFiles)
         check_file = partial(machine.check_file, progress=progress)
         return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done, check_file=check_file)
+
+    def complete(self, response: SnapshotChunkResponse) -> SnapshotChunkResponse:
+        """Add to the answer to a chunk what this node takes, and why it has rejected that snapshot. Does not block.
+
+        After a damaged file it takes only a full snapshot, whose rows the leader verifies as it reads them.
+        """
+        rejection = self._rejection
+        if rejection is None:
+            return msgspec.structs.replace(response, takes=self.file_format)
+        is_answer = response.next_offset == 0 and response.snapshot_id == rejection.meta.snapshot_id
+        takes = "" if rejection.damaged_count else self.file_format
+        return msgspec.structs.replace(response, takes=takes, rejected=rejection.reason if is_answer else "")
+
+    def alarms(self, applied: LogId) -> tuple[Alarm, ...]:
+        """Return the alarm for a snapshot that this node still needs, and cannot take. Does not block."""
+        rejection = self._rejection
+        if rejection is None or rejection.meta.last_log_id.index <= applied.index:
+            return ()
+        if rejection.lacks_space:
+            hint = "free space on the disk of this node; the leader then sends the snapshot again"
+        elif rejection.damaged_count > 1:
+            hint = (
+                "let another node send it: raftctl transfer-leader; if that one is rejected too, check the disk of this node"
+            )
+        else:
+            return ()
+        return (Alarm("snapshot_rejected", f"this node cannot take the leader's snapshot: {rejection.reason}", hint),)
+
+    @property
+    def _rejection(self) -> Rejection | None:
+        return self._snapshots.rejection if isinstance(self._snapshots, SnapshotFiles) else None
 
     def restore(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> None:
         """Replace the state by that of the newest snapshot. Only a full one has `chunks` to read.

@@ -506,6 +506,8 @@ class EngineLoop:
         if failure and self.damage is None:
             hint = "the log is kept and grows; correct the state machine or its state, then raftctl trigger snapshot"
             metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, Alarm("snapshot_failed", failure, hint)))
+        if rejected := self.apply_worker.points.alarms(metrics.applied):
+            metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, *rejected))
         restoring = self.apply_worker.restoring
         return metrics if restoring is None else msgspec.structs.replace(metrics, restoring=restoring)
 

@@ -8,7 +8,8 @@
       or of a full snapshot built for it
 
 An earlier version answers the empty chunk without a format, and so gets a full snapshot. The core
-sends the empty chunk again after each timeout, until there is a shipment.
+sends the empty chunk again after each timeout, until there is a shipment. A target that has rejected a
+file does the same. After a second rejection it gets only empty chunks for a while.
 """
 
 from __future__ import annotations
@@ -24,10 +25,12 @@ from raft_engine.config import Config
 from raft_engine.core.commands import SendSnapshotChunk
 from raft_engine.core.events import Event, SnapshotOpened, SnapshotSendFailed
 from raft_engine.errors import SnapshotDeferred, StorageError, StorageFailed
+from raft_engine.kv.file_transfer import HeldDatabase
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.snapshot_pacing import Pace
 from raft_engine.storage.interface import HeldSnapshot, SnapshotStorage
+from raft_engine.storage.snapshot_files import DAMAGED
 from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
 from raft_engine.types.ids import Millis, PeerId
@@ -37,6 +40,8 @@ from raft_engine.types.snapshot import SnapshotMeta
 UNUSED_TIMEOUTS: Final = 15
 """A shipment is released after this many `install_snapshot_timeout_ms` without a chunk. Until then
 a target that connects again resumes its transfer."""
+PAUSE_MS: Final = (2000.0, 60_000.0)
+"""The pause after the second failed attempt in a row, and the limit up to which it doubles."""
 
 logger = logging.getLogger("raft_engine.engine")
 
@@ -82,12 +87,15 @@ class Shipments:
         self._opening: set[PeerId] = set()
         self._asked: dict[PeerId, int] = {}
         """The session in which a target was asked what it takes."""
+        self._pauses: dict[PeerId, tuple[Millis, Millis]] = {}
+        """For a target whose last attempt has failed: the end of its pause, and the length of the next one."""
         self._held: set[HeldSnapshot] = set()
         """Also those on their way from or to a thread."""
 
     def keep_only(self, peers: Container[PeerId]) -> None:
         """Forget the targets that are not among `peers`."""
         self._paces = {peer: pace for peer, pace in self._paces.items() if peer in peers}
+        self._pauses = {peer: pause for peer, pause in self._pauses.items() if peer in peers}
 
     def send(self, command: SendSnapshotChunk) -> None:
         target, meta = command.target, command.meta
@@ -100,6 +108,8 @@ class Shipments:
             shipment.sent_upto = max(shipment.sent_upto, command.offset)
             shipment.command, shipment.used_at = command, self._clock()
             self._send_ahead(shipment, pace, *pace.next_window())
+        elif self._is_paused(target):
+            self._send(command, pace, command.offset, b"")  # the target still hears from its leader
         elif meta.is_point:
             self._asked[target] = command.session
             self._send(command, pace, 0, b"")
@@ -153,14 +163,32 @@ class Shipments:
         """Open a shipment for a target that was asked, or release one that is of no more use."""
         shipment = self._open.get(target)
         if response.installed:
+            self._pauses.pop(target, None)
             self._release(target)
         elif self._asked.get(target) == response.session and target not in self._opening:
             del self._asked[target]
             self._release(target)
             self._opening.add(target)
             self._threads.run(partial(self._hold, target, response.takes), partial(self._opened, target))
-        elif shipment is not None and response.snapshot_id == shipment.meta.snapshot_id and response.next_offset == 0:
-            self._release(target)  # it was found damaged, or the target was restarted, perhaps as another version
+        elif shipment is None:
+            if response.rejected and target not in self._opening and not self._is_paused(target):
+                self._note_rejection(target, response.rejected)
+        elif response.snapshot_id == shipment.meta.snapshot_id and response.next_offset == 0:
+            if response.rejected:
+                self._note_rejection(target, response.rejected)
+            # without a reason, the target was restarted, perhaps as another version
+            self._release(target, is_damaged=response.rejected.startswith(DAMAGED))
+
+    def _note_rejection(self, target: PeerId, reason: str) -> None:
+        logger.warning("%s has rejected the snapshot: %s", target, reason)
+        self._pause(target)
+
+    def _pause(self, target: PeerId) -> None:
+        _, pause_ms = self._pauses.get(target, (0.0, 0.0))
+        self._pauses[target] = self._clock() + pause_ms, min(max(2 * pause_ms, PAUSE_MS[0]), PAUSE_MS[1])
+
+    def _is_paused(self, target: PeerId) -> bool:
+        return target in self._pauses and self._clock() < self._pauses[target][0]
 
     def expire(self) -> None:
         """Release the shipments that the core no longer sends."""
@@ -194,13 +222,16 @@ class Shipments:
 
     def _opened(self, target: PeerId, shipment: _Shipment | None) -> None:
         self._opening.discard(target)
-        if shipment is not None:
+        if shipment is None:
+            self._pause(target)
+        else:
             shipment.used_at = self._clock()
             self._open[target] = shipment
             self._post(SnapshotOpened(target, shipment.meta))
 
-    def _release(self, target: PeerId) -> None:
+    def _release(self, target: PeerId, *, is_damaged: bool = False) -> None:
         shipment = self._open.pop(target, None)
         if shipment is not None:
             held = shipment.held
-            self._threads.run(held.close, lambda _: self._held.discard(held))
+            close = held.close_rejected if is_damaged and isinstance(held, HeldDatabase) else held.close
+            self._threads.run(close, lambda _: self._held.discard(held))

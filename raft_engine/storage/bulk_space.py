@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
 
+from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raft_engine.errors import SnapshotDeferred
 from raft_engine.storage.files import Files
 
-RESERVE_BYTES: Final = 32 * 1024 * 1024
-"""The size of two segments of the log."""
 
+def require_space(files: Files, directory: Path, size_bytes: int, written_bytes: int = 0) -> None:
+    """Check that bulk work may write `size_bytes` more, after the `written_bytes` that it has on the disk.
 
-def require_space(files: Files, directory: Path, size_bytes: int) -> None:
-    """Check that bulk work may write `size_bytes` more.
+    It must leave as much as it takes in all, but no more than the reserve.
 
     Raises:
-        SnapshotDeferred: Less than the reserve would be left.
+        SnapshotDeferred: Less would be left.
         OSError: The directory is gone.
     """
-    free, needed = files.free_bytes(directory), size_bytes + RESERVE_BYTES
+    free, needed = files.free_bytes(directory), size_bytes + min(size_bytes + written_bytes, BULK_RESERVE_BYTES)
     if free < needed:
         raise SnapshotDeferred(f"it needs {needed / 2**20:.1f} MiB of free disk space, and {free / 2**20:.1f} MiB are free")

@@ -20,12 +20,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial, wraps
 from pathlib import Path
-from typing import Concatenate, Final, ParamSpec, TypeVar
+from typing import Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
 import msgspec
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
-from raft_engine.errors import StorageError
+from raft_engine.errors import SnapshotDeferred, StorageError
+from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
 from raft_engine.storage.snapshot_format import (
@@ -48,6 +49,8 @@ RECEIVED_SUFFIX: Final = ".state"
 OPEN_SNAPSHOTS_MAX: Final = 4
 """The number of snapshots kept open for sending: the newest, and a few replaced ones with transfers
 in progress."""
+DAMAGED: Final = "it is damaged"
+"""How the reason begins for which a snapshot was rejected after its check."""
 _WRITE_BYTES: Final = 256 * 1024
 _ID_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 """An id becomes a file name. It comes from a peer, so it must not lead to another directory."""
@@ -58,6 +61,20 @@ _logger = logging.getLogger("raft_engine.storage")
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 CheckFile = Callable[[Path, LogId], None]
+
+
+class Rejection(NamedTuple):
+    """The latest snapshot that a node has not taken from a leader.
+
+    Attributes:
+        damaged_count: How many were damaged since the node last installed one.
+        lacks_space: Whether this one was too large for the disk, and not damaged.
+    """
+
+    meta: SnapshotMeta
+    reason: str
+    damaged_count: int
+    lacks_space: bool
 
 
 class _Receiving:
@@ -141,6 +158,7 @@ class SnapshotFiles:
         # snapshots being read through `open`, with their descriptors
         self._readers: set[tuple[str, int]] = set()
         self._receiving: _Receiving | None = None
+        self.rejection: Rejection | None = None
         try:
             self._start()
         except OSError as error:
@@ -176,13 +194,19 @@ class SnapshotFiles:
     def build_held(
         self, last_log_id: LogId, membership: StoredMembership, chunks: Iterable[bytes]
     ) -> tuple[SnapshotMeta, HeldFile]:
-        """Write a full snapshot into a file without a name, which exists until it is closed."""
+        """Write a full snapshot into a file without a name, which exists until it is closed.
+
+        Raises:
+            SnapshotDeferred: It would fill the disk.
+        """
         meta = SnapshotMeta(last_log_id, membership, new_snapshot_id(last_log_id, self._files.random_bits(32)))
         path = self.directory / f"{meta.snapshot_id}.tmp"
         descriptor = self._files.open(path, create=True)
         try:
             self._files.unlink(path)
-            meta = msgspec.structs.replace(meta, size_bytes=self._write_all(descriptor, encode_snapshot(meta, chunks)))
+            meta = msgspec.structs.replace(
+                meta, size_bytes=self._write_all(descriptor, encode_snapshot(meta, chunks), is_optional=True)
+            )
         except BaseException:
             self._files.close(descriptor)
             raise
@@ -263,16 +287,21 @@ class SnapshotFiles:
         with self._receiving_lock:
             if meta == self.newest():
                 return meta.size_bytes, True
-            receiving = self._receive_into(meta)
-            if offset <= receiving.have < offset + len(data) <= meta.size_bytes:
-                missing = data[receiving.have - offset :]
-                self._files.pwrite(receiving.descriptor, missing, receiving.have)
-                receiving.have += len(missing)
-                if receiving.have - receiving.synced >= WRITE_BEHIND_BYTES:
-                    self._files.write_behind(receiving.descriptor)
-                    receiving.synced = receiving.have
-            if done and receiving.have == meta.size_bytes and not receiving.is_verified:
-                self._verify(receiving, check_file)
+            try:
+                receiving = self._receive_into(meta)
+                if data and offset == receiving.have == 0:
+                    require_space(self._files, self.directory, meta.size_bytes)
+                self._append(receiving, offset, data)
+                if done and receiving.have == meta.size_bytes and not receiving.is_verified:
+                    self._verify(receiving, check_file)
+            except SnapshotDeferred as error:
+                self._reject(meta, str(error), lacks_space=True)
+                return 0, False
+            except OSError:
+                with suppress(OSError):
+                    self._forget_receiving()
+                self._discard(self.directory / _RECEIVING_NAME)
+                raise
             return receiving.have, receiving.is_verified
 
     @_writing
@@ -285,6 +314,7 @@ class SnapshotFiles:
                 raise StorageError(f"snapshot {meta.snapshot_id} was not received completely", path=str(self.directory))
             self._files.fsync(receiving.descriptor)
             self._forget_receiving()
+            self.rejection = None
             if meta.is_point:
                 self._files.rename(self.directory / _RECEIVING_NAME, received_path(self.directory, meta))
                 self._files.fsync_dir(self.directory)  # the point must not exist without its file
@@ -306,8 +336,12 @@ class SnapshotFiles:
 
     # --- building and publishing ------------------------------------------------------------------
 
-    def _write_all(self, descriptor: int, pieces: Iterable[bytes]) -> int:
-        """Write pieces one after the other in few large writes, and return their total size."""
+    def _write_all(self, descriptor: int, pieces: Iterable[bytes], *, is_optional: bool = False) -> int:
+        """Write pieces one after the other in few large writes, and return their total size.
+
+        Raises:
+            SnapshotDeferred: The file is optional, and the disk is becoming full.
+        """
         size = synced = 0
         waiting: list[bytes] = []
         waiting_bytes = 0
@@ -315,6 +349,8 @@ class SnapshotFiles:
             waiting.append(piece)
             waiting_bytes += len(piece)
             if waiting_bytes >= _WRITE_BYTES:
+                if is_optional:
+                    require_space(self._files, self.directory, waiting_bytes, size)
                 self._files.pwrite(descriptor, b"".join(waiting), size)
                 size += waiting_bytes
                 waiting, waiting_bytes = [], 0
@@ -374,6 +410,21 @@ class SnapshotFiles:
             self._files.cut(descriptor, 0)
         return self._receiving
 
+    def _append(self, receiving: _Receiving, offset: int, data: bytes) -> None:
+        """Write what a chunk adds to the bytes that are in the file."""
+        if offset <= receiving.have < offset + len(data) <= receiving.meta.size_bytes:
+            missing = data[receiving.have - offset :]
+            self._files.pwrite(receiving.descriptor, missing, receiving.have)
+            receiving.have += len(missing)
+            if receiving.have - receiving.synced >= WRITE_BEHIND_BYTES:
+                self._files.write_behind(receiving.descriptor)
+                receiving.synced = receiving.have
+
+    def _reject(self, meta: SnapshotMeta, reason: str, *, lacks_space: bool) -> None:
+        _logger.warning("the snapshot %s is rejected, it is fetched again: %s", meta.snapshot_id, reason)
+        earlier = 0 if self.rejection is None else self.rejection.damaged_count
+        self.rejection = Rejection(meta, reason, earlier + (not lacks_space), lacks_space)
+
     def _verify(self, receiving: _Receiving, check_file: CheckFile | None) -> None:
         """Verify the received snapshot. If it is damaged, the transfer starts over."""
         path = self.directory / _RECEIVING_NAME
@@ -383,9 +434,7 @@ class SnapshotFiles:
             else:
                 check_snapshot(self._reader(receiving.descriptor), receiving.meta, str(path))
         except StorageError as error:
-            _logger.warning(
-                "the received snapshot %s is damaged, it is fetched again: %s", receiving.meta.snapshot_id, error
-            )
+            self._reject(receiving.meta, f"{DAMAGED}: {error.message}", lacks_space=False)
             receiving.have = receiving.synced = 0
             self._files.cut(receiving.descriptor, 0)
         else:
@@ -393,8 +442,8 @@ class SnapshotFiles:
 
     def _forget_receiving(self) -> None:
         if self._receiving is not None:
-            self._files.close(self._receiving.descriptor)
-            self._receiving = None
+            descriptor, self._receiving = self._receiving.descriptor, None
+            self._files.close(descriptor)
 
     # --- reading ----------------------------------------------------------------------------------
 

@@ -115,6 +115,7 @@ class SnapshotChunkResponse(msgspec.Struct, frozen=True):
         next_offset: How many bytes of this snapshot the receiver has stored.
         installed: Whether the snapshot has replaced its state machine.
         takes: The format of the files that its state machine takes in place of a full snapshot.
+        rejected: Why it has discarded this snapshot, if so.
     """
 
     vote: Vote
@@ -125,6 +126,7 @@ class SnapshotChunkResponse(msgspec.Struct, frozen=True):
     installed: bool
     last_log_id: LogId
     takes: str = ""
+    rejected: str = ""
 
 
 class TransferRequest(msgspec.Struct, frozen=True):

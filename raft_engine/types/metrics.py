@@ -128,6 +128,7 @@ class RaftMetrics(msgspec.Struct, frozen=True):
         fatal: The error that stopped the engine, or None.
         out_of_service: Why the node serves no reads or writes although it runs, or "". Its state
             machine is damaged, or is not verified yet.
+        snapshot_is_point: Whether the newest snapshot is a point, which has no copy of the data.
     """
 
     me: PeerId
@@ -152,3 +153,4 @@ class RaftMetrics(msgspec.Struct, frozen=True):
     runtime_flags: RuntimeFlags = RuntimeFlags()
     fatal: str | None = None
     out_of_service: str = ""
+    snapshot_is_point: bool = False

@@ -299,13 +299,14 @@ def _campaigning(facts: DoctorInput) -> list[int]:
 
 
 def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """A snapshot needs space in addition to the one it replaces."""
+    """A snapshot needs space in addition to the one it replaces, unless it is a point."""
     for status in facts.now.statuses:
         if status.free_bytes is None:
             continue
-        needed = (status.data_bytes or 0) + SPACE_RESERVE_BYTES
+        needed = (0 if status.snapshot_is_point else status.data_bytes or 0) + SPACE_RESERVE_BYTES
         if status.free_bytes < needed:
-            evidence = f"has {human_bytes(status.free_bytes)} of free disk space; a snapshot needs {human_bytes(needed)}"
+            user = "its log" if status.snapshot_is_point else "a snapshot"
+            evidence = f"has {human_bytes(status.free_bytes)} of free disk space; {user} needs {human_bytes(needed)}"
             severity = Severity.BAD if status.free_bytes < SPACE_RESERVE_BYTES else Severity.WARN
             yield Diagnosis(severity=severity, node=status.node_id, evidence=evidence, fix=_free_space_hint(status))
 

@@ -4,17 +4,22 @@ other run.
 
 from __future__ import annotations
 
-from raft_engine.common.limits import LAG_MAX
+from typing import Final
+
+from raft_engine.common.limits import BULK_RESERVE_BYTES, LAG_MAX
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.limits import CONTACT_MS_MIN, SPACE_RESERVE_BYTES
 from raftctl.checks.recovery_advice import to_restore_quorum
 from raftctl.cluster.majority import majority
-from raftctl.cluster.models import index_of
+from raftctl.cluster.models import KeyValueCounts, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
 from raftctl.cluster.wording import voter_sets
 from raftctl.text import by_count, human_bytes, human_ms, listed
+
+_ROW_BYTES: Final = 10
+"""What a key takes in a snapshot beside its name and value."""
 
 
 def one_leader(observed: Observation) -> Finding:
@@ -127,10 +132,21 @@ def snapshot_or_log(observed: Observation, target: int) -> Finding:
 
 
 def enough_space(observed: Observation, target: int) -> Finding:
-    status = observed.status(target)
+    """The target stores the leader's database. A full snapshot comes before it, unless the leader sends its file."""
+    status, leader, needed = observed.status(target), observed.leader, SPACE_RESERVE_BYTES
+    if leader is not None:
+        counts = leader.kv or KeyValueCounts()
+        sends_file = (
+            leader.snapshot_is_point and counts.file_bytes and status is not None and status.version == leader.version
+        )
+        snapshot_bytes = 0 if sends_file else counts.bytes + _ROW_BYTES * counts.keys
+        needed += counts.file_bytes + snapshot_bytes
+        to_send = BULK_RESERVE_BYTES + (snapshot_bytes if leader.snapshot_is_point else 0)  # it builds what it lacks
+        if leader.node_id != target and leader.free_bytes is not None and leader.free_bytes < to_send:
+            measured = f"{human_bytes(leader.free_bytes)} free on node {leader.node_id}, which sends the data"
+            hint = Advice(f"free space on node {leader.node_id}, or let another node lead", Command("transfer-leader"))
+            return finding("space", False, measured, f"at least {human_bytes(to_send)}", hint=hint, overridable=True)
     free = status.free_bytes if status is not None else None
-    size = (observed.leader.data_bytes or 0) if observed.leader is not None else 0
-    needed = size + SPACE_RESERVE_BYTES
     measured = f"{human_bytes(free)} free" if free is not None else "not known"
     return finding(
         "space", free is not None and free >= needed, measured, f"at least {human_bytes(needed)}", overridable=True

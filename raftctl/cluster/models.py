@@ -153,6 +153,7 @@ class EngineRun(msgspec.Struct, frozen=True):
 class KeyValueCounts(msgspec.Struct, frozen=True):
     keys: int = 0
     bytes: int = 0
+    file_bytes: int = 0
 
 
 class Certificate(msgspec.Struct, frozen=True):
@@ -239,6 +240,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     fatal_code: str | None = None
     free_bytes: int | None = None
     kv: KeyValueCounts | None = None
+    snapshot_is_point: bool = False
     tls: Tls | None = None
     election_timeout_max_ms: float | None = None
     replication: dict[int, Replication] | None = None

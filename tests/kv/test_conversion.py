@@ -108,7 +108,7 @@ def test_a_crash_at_any_step_leaves_the_whole_state(old, tmp_path):
 
 def test_it_waits_for_space_and_rows_are_sent_meanwhile(old):
     class Small(Files):
-        free = 1_000_000
+        free = 100_000
 
         def free_bytes(self, path):
             return self.free
@@ -116,7 +116,7 @@ def test_it_waits_for_space_and_rows_are_sent_meanwhile(old):
     with converting(old[0], files := Small()) as store:
         until(lambda: store.alarms(1))
         [alarm] = store.alarms(1)
-        assert (alarm.code, "1.0 MiB are free" in alarm.detail) == ("state_unchecked", True)
+        assert (alarm.code, "0.1 MiB are free" in alarm.detail) == ("state_unchecked", True)
         assert (digest(store), names(old[0])) == (old[1], ["state-1.db"])
         with pytest.raises(SnapshotDeferred):
             store.hold_file()

@@ -162,6 +162,37 @@ def test_a_slow_transfer_continues_from_a_copy(stores, tmp_path, monkeypatch):
     held.close()
 
 
+@pytest.mark.parametrize(("free_mib", "is_sent"), [(33, True), (1, False)])
+def test_a_transfer_leaves_the_space_that_the_log_needs(stores, tmp_path, monkeypatch, free_mib, is_sent):
+    monkeypatch.setattr(disk_store, "HELD_BACK_BYTES_MIN", 10_000)
+    log = stores("sm")
+    fill(log, b"a")
+    with closing(log.store.hold_file()) as held:
+        size = held.size()
+        monkeypatch.setattr(Files, "free_bytes", lambda *_: free_mib * 2**20)
+        fill(log, b"b" * 8)
+        until(lambda: log.store.view_count == 0 and log.store._now.database.wal.size() == 0)
+        if is_sent:
+            assert len(held.read(0, size)) == size
+        else:
+            with pytest.raises(StorageError, match="not held"):
+                held.read(0, size)
+
+
+def test_another_reader_that_holds_the_write_ahead_log_is_an_alarm(stores, tmp_path, monkeypatch):
+    for name, value in (("ALARM_BYTES", 10_000), ("ALARM_AFTER_S", 0), ("IDLE_S", 0.01)):
+        monkeypatch.setattr(disk_store, name, value)
+    log = stores("sm")
+    with closing(log.store.present_view()):
+        fill(log, b"a")
+        assert log.store.alarms(1) == ()
+        other = Pinned(tmp_path / "sm" / "state-1.db")
+    fill(log, b"b")
+    assert [alarm.code for alarm in log.store.alarms(1)] == ["wal_held"]
+    other.close()
+    until(lambda: log.store.alarms(1) == ())
+
+
 def test_the_write_ahead_log_shrinks_when_the_last_view_closes(stores, tmp_path, monkeypatch):
     monkeypatch.setattr(disk_store, "IDLE_S", 0.01)
     log, wal = stores("sm"), tmp_path / "sm" / "state-1.db-wal"

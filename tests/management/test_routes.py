@@ -204,6 +204,7 @@ async def test_status_of_a_leader_has_every_field_of_the_contract(node, client):
         "excluded": None,
         "free_bytes": 10**9,
         "kv": {"keys": 0, "bytes": 0},
+        "snapshot_is_point": False,
         "tls": None,
         "replication": {
             "2": {

@@ -663,6 +663,24 @@ def test_a_rebuilt_node_that_is_elected_is_compared_with_another_voter(cluster, 
     assert (proof["leader"], proof["compared_with"]) == (3, 1)
 
 
+@pytest.mark.parametrize(
+    ("leader", "target", "needed"),
+    [
+        ({}, {"free_bytes": 0}, "364.0 MiB"),
+        ({"snapshot_is_point": False}, {"free_bytes": 0}, "464.0 MiB"),
+        ({}, {"free_bytes": 0, "version": "0.2.0"}, "464.0 MiB"),
+        ({"free_bytes": 2**20}, {}, "32.0 MiB"),
+        ({"free_bytes": 2**26}, {"version": "0.2.0"}, "132.0 MiB"),
+    ],
+)
+def test_space_check_counts_what_each_end_writes(cluster, raftctl, leader, target, needed):
+    kv = {"keys": 1, "bytes": 100 * 2**20, "file_bytes": 300 * 2**20}
+    cluster.nodes[1] |= {"kv": kv, "snapshot_is_point": True} | leader
+    cluster.nodes[3] |= target
+    error = raftctl("rejoin-node 3 --dry-run -o json", code=5).error
+    assert error["measured"]["space"]["threshold"] == f"at least {needed}"
+
+
 def test_space_check_counts_the_store(cluster, raftctl):
     cluster.nodes[1]["kv"] = {"keys": 1, "bytes": 10**12}
     error = raftctl("rejoin-node 3 --dry-run -o json", code=5).error

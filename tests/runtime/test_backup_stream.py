@@ -16,6 +16,7 @@ from raft_engine.kv import disk_store
 from raft_engine.kv.disk_store import DiskStore, newest_file
 from raft_engine.kv.stream import decode_state
 from raft_engine.storage.backup_format import BackupReader
+from raft_engine.storage.files import Files
 from tests.kv.database_files import execute
 from tests.kv.entries import Log, contents
 from tests.management.wire import until
@@ -90,12 +91,16 @@ async def test_a_slow_reader_gets_the_rest_from_a_file_and_the_view_is_released(
 
 
 async def test_it_fails_before_it_fills_the_disk(log, monkeypatch):
-    monkeypatch.setattr(disk_store, "HELD_BACK_BYTES_MAX", -1)
-    monkeypatch.setattr(backup_stream, "FREE_BYTES_MIN", 2**62)
+    monkeypatch.setattr(disk_store, "HELD_BACK_BYTES_MIN", 10_000)
+    monkeypatch.setattr(Files, "free_bytes", lambda *_: 1_000_000)
     with begin(log.store) as stream:
-        await until(lambda: log.store.view_count == 0)
-        with pytest.raises(StorageError, match="no space"):
-            read_on(stream)
+        first = stream.read(0, 1)
+        log.put(b"more", bytes(100_000))
+        log.store.flush()
+        assert (log.store.view_count, log.store._now.database.wal.size()) == (0, 0)
+        with pytest.raises(StorageError, match=r"given up.*the disk has 0 MiB free"):
+            read_on(stream, first)
+    assert not log.store.damage
 
 
 def test_an_altered_row_ends_it(log, tmp_path):

@@ -7,7 +7,7 @@ import logging
 import msgspec
 import pytest
 
-from raft_engine.errors import Damaged, StorageError
+from raft_engine.errors import Damaged, SnapshotDeferred, StorageError, StorageFailed
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.runtime.durable_points import Points
 from raft_engine.runtime.startup_recovery import restore_node
@@ -91,7 +91,7 @@ def test_points_need_both_the_base_class_and_the_bundled_snapshot_store():
 
 def test_a_single_voter_keeps_a_full_snapshot():
     points = node_after().points
-    assert [False, True] == [points.is_enough_for(stored(1, 1, *voters)) for voters in ([1], [1, 2])]
+    assert [False, True] == [points.is_enough_for(stored(1, 1, *voters)) for voters in ([1], [1, 2, 3])]
 
 
 def test_a_damaged_file_replaces_nothing():
@@ -111,3 +111,20 @@ def test_a_snapshot_built_for_one_reader_leaves_no_file(tmp_path):
     assert list(snapshots.directory.iterdir()) == []
     assert MemorySnapshots().receive(meta, 0, held.read(0, meta.size_bytes), done=True) == (meta.size_bytes, True)
     held.close()
+
+
+def test_a_snapshot_for_one_reader_is_given_up_before_the_disk_is_full():
+    files = SimFiles(SimDisk(capacity_bytes=3_000_000))
+    files.mkdir(DATA)
+    with pytest.raises(SnapshotDeferred, match="of free disk space"):
+        SnapshotFiles(DATA, files=files).build_held(log_id(1, 9), stored(1, 1, 1), [bytes(100_000)] * 25)
+
+
+def test_a_failed_write_removes_the_partial_file():
+    leader, node = node_after(write(5), snapshot()), node_after()
+    meta, data = leader.snapshots.newest(), encode_file(leader.store)
+    node.snapshots.receive(meta, 0, data[:10], done=False)
+    node.files.disk.capacity_bytes = node.files.disk.used_bytes()
+    with pytest.raises(StorageFailed, match="ENOSPC"):
+        node.snapshots.receive(meta, 10, data[10:], done=True)
+    assert node.files.names(node.snapshots.directory) == []

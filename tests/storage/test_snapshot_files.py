@@ -198,8 +198,8 @@ def test_an_id_that_leads_elsewhere_is_refused(snapshots, name, tmp_path):
 
 def test_an_announced_size_takes_no_space(snapshots, tmp_path):
     meta = SnapshotMeta(log_id(1, 5), stored(1, 1, 1), "T1-N1.5-00000000", 1 << 60)
-    assert snapshots.receive(meta, 0, b"x" * 100, done=False) == (100, False)
-    assert (tmp_path / "snapshots" / "receiving.tmp").stat().st_size == 100
+    assert snapshots.receive(meta, 0, b"x" * 100, done=False) == (0, False)
+    assert (snapshots.rejection.lacks_space, (tmp_path / "snapshots" / "receiving.tmp").stat().st_size) == (True, 0)
 
 
 def test_a_chunk_of_any_size_is_written_in_parts_that_readers_accept(snapshots):
