@@ -14,8 +14,8 @@ from raftctl.advice import FILE, NODE, Advice, Command, Hint, N, Placeholder
 
 
 class Listed(enum.Enum):
-    """How a command appears in the help of its group. All commands work, complete, and are in the
-    reference. `raftctl --help` has at most 36 lines.
+    """How a command appears in the help of its group. All commands work, and are in the
+    reference. The Tab key offers those that help lists. `raftctl --help` has at most 36 lines.
     """
 
     WITH_SUMMARY = enum.auto()
@@ -228,7 +228,7 @@ _OPERATE: Final = {
         instead=Advice(Command("member remove", NODE), "then", Command("member add", Placeholder("NAME=PEER-URL"))),
     ),
     "member remove": Entry(
-        "member.remove", example="4 --dry-run", explains=True, needs=Needs.LEADER | Needs.SETTLED,
+        "member.remove", example="4 5 --dry-run", explains=True, needs=Needs.LEADER | Needs.SETTLED,
         etcd=Works(
             "Remove a member.\n\nIts data cannot be used again. To rebuild it instead: raftctl rejoin-node NODE",
             "cp4 --dry-run", options={"node": _NODE},

@@ -47,6 +47,10 @@ than once.
 """
 _WITHOUT_ACCESS: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.AUTH, ExitCode.CONFIG})
 CREDENTIALS_HINT: Final = "see --token-file, and --cert with --key"
+_UNKNOWN_CREDENTIAL: Final = Advice(
+    CREDENTIALS_HINT,
+    "a new credential works once the nodes have the tokens file; in place of a revoked one, ask for another",
+)
 _ANOTHER: Final = Advice("correct the endpoints", "if that is the right cluster now", Command("context use", NAME))
 
 
@@ -381,7 +385,11 @@ def no_answer_error(observed: Observation) -> CtlError:
     if refused is None and set(codes) == {"other_cluster"}:
         refused = "other_cluster"
     if refused is not None:
-        hints: dict[str, Hint] = {"unauthorized": CREDENTIALS_HINT, "forbidden": CREDENTIALS_HINT, "other_cluster": _ANOTHER}
+        hints: dict[str, Hint] = {
+            "unauthorized": _UNKNOWN_CREDENTIAL,
+            "forbidden": CREDENTIALS_HINT,
+            "other_cluster": _ANOTHER,
+        }
         own = next((node.error.hint for node in silent if node.error and node.error.code == refused), "")
         hint = own if observed.is_etcd else hints.get(refused, own)
         return CtlError(refused, "; ".join(dict.fromkeys(detail for _code, detail in errors)), hint=hint)

@@ -187,6 +187,29 @@ def remove(session: Session, observed: Observation, node: int) -> Action:
     )
 
 
+def remove_all(session: Session, observed: Observation, nodes: Sequence[int]) -> Action:
+    """Return the plan of several removals, judged by the voters that are left at the end. It is not sent itself."""
+    first, *_others = [remove(session, observed, node) for node in nodes]
+    voters = {*observed.membership.voters} - {*nodes}
+    whole = _change(
+        session,
+        observed,
+        name=first.name,
+        what=f"removing {node_list(sorted(nodes))} from cluster {observed.cluster}",
+        requested=first.requested,
+        voters=voters,
+        rules=[],
+        send=lambda _expect: first.send(),
+        is_done=lambda _after: False,
+        done="",
+        more=[
+            *_handover(observed, nodes[-1]),
+            "afterwards stop their processes, and keep their data directories for a while",
+        ],
+    )
+    return replace(whole, details={"members": sorted(nodes), "voters": sorted(voters)})
+
+
 def _of_voters(
     session: Session,
     observed: Observation,

@@ -99,8 +99,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a node uses the tokens in `certificate_folder`, as far as that is known."""
     own_clients: Sequence[Client] = ()
     """Those in that file."""
-    renewed_at: Mapping[int, str] = {}
-    """When the certificate of each node in `certificate_folder` begins, as RFC 3339."""
+    latest_certificates: Mapping[int, tuple[str, Path]] = {}
+    """When the certificate of each node in `certificate_folder` begins, as RFC 3339, and where its key is."""
     revoked_names: frozenset[str] = frozenset()
     """The owners that lost a credential, according to the audit logs."""
     retired: Mapping[int, RetiredList] = {}

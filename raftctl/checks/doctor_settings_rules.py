@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from typing import Final
 
 from raftctl.advice import NAME, Advice, Command
@@ -109,13 +109,20 @@ def _known(facts: DoctorInput) -> dict[int, NodeSettings]:
 
 def _copy(facts: DoctorInput, nodes: Iterable[int]) -> Advice:
     """Return the advice to copy the tokens file, with the command for each of `nodes` that runs in a folder of `cluster new`."""
-    source, commands = facts.certificate_folder / TOKENS_FILE, []
-    for node in nodes:
-        path, report = PurePosixPath(str(_known(facts)[node].settings.get("security.tokens"))), facts.now.report(node)
-        host = host_of(facts.now, report) if report is not None else ""
-        if host and not is_loopback(host) and path.parent.name == f"{facts.now.cluster.lower()}-{node}":
-            commands.append(Copy("", source, f"[{host}]:{path}" if ":" in host else f"{host}:{path}"))
+    source = facts.certificate_folder / TOKENS_FILE
+    commands = [copy_beside(facts, node, "security.tokens", source) for node in nodes]
     return Advice(Advice(f"copy {quoted(str(source))} to every node"), *commands)
+
+
+def copy_beside(facts: DoctorInput, node: int, setting: str, *files: Path) -> Command | None:
+    """Return the command that copies files beside the one in a node's setting, if that is in a folder of `cluster new`."""
+    known, report = facts.settings.get(node), facts.now.report(node)
+    if known is None or report is None or is_loopback(host := host_of(facts.now, report)):
+        return None
+    place = PurePosixPath(str(known.settings.get(setting))).parent
+    if place.name != f"{facts.now.cluster.lower()}-{node}":
+        return None
+    return Copy("", *files, f"[{host}]:{place}/" if ":" in host else f"{host}:{place}/")
 
 
 RULES: Final[Mapping[str, Rule]] = {"tokens": _tokens, "admin": _admin, "settings": _settings}

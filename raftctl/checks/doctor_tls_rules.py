@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from shlex import quote
 from typing import Any, Final
 
 from raft_engine.common.certificates import renewal_due, seconds
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.checks.doctor_settings_rules import copy_beside
 from raftctl.cluster.models import Certificate, NodeStatus, Tls
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import how_to_renew, in_folder, renewing
@@ -34,9 +36,11 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
         if _is_due(certificate):
             yield _ending("its certificate", certificate, renewing_of_node(facts, node, certificate), node)
     for status, tls in _with_tls(facts):
-        if facts.renewed_at.get(node := status.node_id, "") > tls.certificate.not_before and not _is_due(tls.certificate):
-            evidence = f"does not use its latest certificate, {facts.certificate_folder / f'node-{node}.crt'}"
-            yield _remark(node, evidence, f"copy node-{node}.crt and node-{node}.key to its machine")
+        begins, key = facts.latest_certificates.get(node := status.node_id, ("", Path()))
+        if begins > tls.certificate.not_before and not _is_due(tls.certificate):
+            files = key.with_suffix(".crt"), key
+            fix = Advice(Advice(f"copy {listed(files)} to its machine"), copy_beside(facts, node, "tls.cert", *files))
+            yield _remark(node, "does not use its latest certificate", fix)
 
 
 def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:

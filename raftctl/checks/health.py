@@ -57,7 +57,8 @@ def health_of(observed: Observation, *besides: Check) -> Health:
     """Return the checks and the worst of them. `besides`: of what no node reports."""
     if not observed.statuses:
         silent = listed(node.management for node in observed.nodes)
-        return Health(Condition.UNREACHABLE, (Check("reachable", Condition.UNREACHABLE, f"no answer from {silent}"),))
+        why = "access denied by" if all(node.is_denied for node in observed.nodes) else "no answer from"
+        return Health(Condition.UNREACHABLE, (Check("reachable", Condition.UNREACHABLE, f"{why} {silent}"),))
     checks = (
         _leader(observed),
         _quorum(observed),

@@ -38,6 +38,8 @@ _TYPE: Final = re.compile(r" <[^<>]+>$")
 _ETCD_ONLY: Final = "On etcd:"
 """Begins the help of an option that has no effect on our own engine."""
 
+_ETCD_OPTIONS: Final = frozenset({"--user", "--password-file"})
+
 _WORDS: Final = "raftctl.words"
 """Where the context keeps the command line: options behind `--help` count, too."""
 _SHORT_HELP: Final = 200
@@ -56,6 +58,9 @@ class Command(TyperCommand):
         ctx.meta.setdefault(_WORDS, tuple(args))
         _check_given_once(self.params, ctx, args)
         return super().parse_args(ctx, args)
+
+    def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
+        return _offered(self, ctx, super().shell_complete(ctx, incomplete))
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         metavars = _page(ctx).metavars
@@ -110,6 +115,9 @@ class Group(TyperGroup):
         if not _write_text(ctx, formatter):
             super().format_help_text(ctx, formatter)
 
+    def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
+        return _offered(self, ctx, super().shell_complete(ctx, incomplete))
+
     def format_options(self, ctx: Any, formatter: Any) -> None:
         path, is_etcd = _path(ctx), is_for_etcd(ctx)
         paths = _listed(ctx, Listed.WITH_SUMMARY, *[Listed.ON_ETCD] * is_etcd)
@@ -128,6 +136,22 @@ class Group(TyperGroup):
         _write_footer(ctx, formatter)
 
 
+def _offered(command: Any, ctx: Any, items: list[Any]) -> list[Any]:
+    """Return the completions without duplicates of other commands, and without what the engine does not have.
+
+    An unlisted group, such as `snapshot`, has commands of its own, and is offered if nothing else fits.
+    """
+    is_etcd, rows = _names_etcd(ctx), {one.rpartition(" ")[2]: one for one in subcommands(_path(ctx))}
+    unlisted = {name for name, path in rows.items() if COMMANDS[path].listed is Listed.NEVER}
+    if is_etcd:
+        foreign = {name for name, path in rows.items() if not works_on_etcd(path)}
+    else:
+        foreign = {name for name, path in rows.items() if COMMANDS[path].listed is Listed.ON_ETCD} | _ETCD_OPTIONS
+        foreign |= {name for one in command.params if (one.help or "").startswith(_ETCD_ONLY) for name in one.opts}
+    fitting = [item for item in items if item.value not in foreign]
+    return [item for item in fitting if item.value not in unlisted] or [item for item in fitting if subcommands(item.value)]
+
+
 def _path(ctx: Any) -> str:
     """Return the words of a command, without `raftctl`."""
     return str(ctx.command_path).partition(" ")[2]
@@ -144,6 +168,11 @@ def is_for_etcd(ctx: Any) -> bool:
     """Whether help is asked for on an etcd cluster."""
     if not isinstance(ctx.find_root().obj, Invocation):  # the documentation is for our own engine
         return False
+    return _names_etcd(ctx)
+
+
+def _names_etcd(ctx: Any) -> bool:
+    """Whether the command line, or the current context, is for an etcd cluster."""
     words = ctx.meta.get(_WORDS, ())
     engine, context = _values_of(("--engine",), words), _values_of(("--context", "-c"), words)
     try:

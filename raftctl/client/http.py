@@ -18,7 +18,15 @@ from urllib.parse import quote
 from raftctl.advice import NO_ADVICE, Advice, Command, Hint
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
 from raftctl.client.tls import context_of, explained, stamps_of
-from raftctl.client.transport import NO_CONNECTION, NO_HOST, NoReplyError, NotSentError, StatusError, Transport
+from raftctl.client.transport import (
+    NO_CONNECTION,
+    NO_HOST,
+    NoReplyError,
+    NotSentError,
+    ProxyRefusedError,
+    StatusError,
+    Transport,
+)
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges, operator_and_host
 from raftctl.config.endpoint_url import ENDPOINT_HINT
 from raftctl.deadline import Deadline
@@ -251,6 +259,9 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
         return CtlError("forbidden", f"{url}: access is forbidden ({why})")
     if cut_by is not None and (why.startswith(NO_CONNECTION) if isinstance(error, NotSentError) else method == "GET"):
         return NoTimeLeftError(f"{url}: {why}, and no time was left for more", cut_by)
+    if isinstance(error, ProxyRefusedError):
+        hint = "write the login into HTTPS_PROXY, as http://USER:PASSWORD@HOST:PORT, or add the nodes to NO_PROXY"
+        return CtlError("unreachable", f"{url}: {why}", hint=hint)
     if isinstance(error, NotSentError):
         return CtlError("unreachable", f"{url}: {why}", hint=ENDPOINT_HINT if why.startswith(NO_HOST) else IS_IT_THERE)
     if method == "GET":

@@ -40,6 +40,10 @@ class NotSentError(Exception):
     """The request certainly did not arrive; the text says why."""
 
 
+class ProxyRefusedError(NotSentError):
+    """The proxy wants a login before it opens a tunnel."""
+
+
 class NoReplyError(Exception):
     """The request may have arrived, but there was no complete reply; the text says why."""
 
@@ -246,6 +250,8 @@ class _Exchange(Generic[T]):
         try:
             yield
         except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:  # UnicodeError: no host can have the name
+            if isinstance(error, httpx.ProxyError) and str(error).startswith("407"):  # httpx has the status only as text
+                raise ProxyRefusedError(f"the proxy of HTTPS_PROXY wants a login ({error})") from error
             is_early = not isinstance(error, httpx.HTTPError) or isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
             is_timeout = isinstance(error, httpx.TimeoutException)
             if is_early or (self._has_connected and not self._has_sent):

@@ -93,6 +93,11 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         return self.error is not None and self.error.code == SUPERSEDED
 
     @property
+    def is_denied(self) -> bool:
+        """Whether the node answers, but refuses this client's credentials."""
+        return self.error is not None and self.error.code in {"unauthorized", "forbidden", "certificate_refused"}
+
+    @property
     def silence(self) -> str:
         """Why there is no status, as the text that follows the name of the node."""
         if self.error is None:

@@ -227,8 +227,7 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
         if one.role and owner in before.get(one.stem, ()):
             session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
         elif {owner, credential} & {*before.get(one.stem, ())}:
-            revoke = folder.command(Command("token revoke", name))
-            session.output.note(Advice(f"The earlier certificate of {name} stays valid. If it was stolen", revoke))
+            session.output.note(f"The earlier certificate of {name} stays valid until it expires or {name} is revoked.")
         elif one.role:
             tell_of_others(session, folder, name, TokenLine(one.role, name, host=credential).id)
         elif one.has_new_id or one.stem in revoked or one.stem not in present:

@@ -100,7 +100,7 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
         replaced = [(present[one.node_id], one) for one in changed if one.node_id in present]
         gone = [*dropped, *(old for old, _new in replaced)]
         others = [one for one in present.values() if one not in (*gone, *machines)]
-        first.append(lambda: _save_context(folder, name, admin, [*machines], gone, others, is_formed=bool(members)))
+        first.append(lambda: _save_context(folder, name, admin, machines, gone, others, is_formed=bool(members)))
     if not present and (winner := next(filter(variable, ("ENDPOINT", "CONTEXT")), None)):
         session.output.warn(f"RAFTCTL_{winner} takes precedence over the context; run: unset RAFTCTL_{winner}")
     places = [folder.machines[f"node-{one.node_id}"] for one in machines]
@@ -118,7 +118,9 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
         correct = Advice("To correct a mistyped host", folder.command(Command("cluster new", name, f"ID={HOST}")))
         view += [session.output.prose(f"Nodes {nodes} are not members yet."), correct]
     if not session.flags.dry_run:
-        view += ["", *_copy_and_start(machines, places), *_last_step(folder, machines, is_formed=bool(members))]
+        shown = [(one, place) for one, place in zip(machines, places, strict=True) if place in written or not written]
+        view += ["The steps for the other machines stay the same."] * (len(shown) < len(machines))
+        view += ["", *_copy_and_start(shown), *_last_step(folder, machines, is_formed=bool(members))]
     items = [
         {"node": one.node_id, "folder": str(place), "raft": one.raft, "management": one.url}
         for one, place in zip(machines, places, strict=True)
@@ -213,9 +215,8 @@ def _save_context(
         use_context(name)
 
 
-def _copy_and_start(machines: Sequence[Machine], places: Sequence[Path]) -> list[Part]:
+def _copy_and_start(pairs: Sequence[tuple[Machine, Path]]) -> list[Part]:
     """Return the commands that get the nodes running."""
-    pairs = list(zip(machines, places, strict=True))
     copies: list[Part] = [Labelled("  ", Copy("-r", place, f"{one.host}:")) for one, place in pairs if not one.is_local]
     starts = [
         f"  {EngineCommand('serve', config=(place if one.is_local else Path(place.name)) / SETTINGS_FILE)}"

@@ -13,10 +13,12 @@ from raftctl.actions.new_cluster import init_rule
 from raftctl.actions.perform import by_default, perform
 from raftctl.actions.triggers import leader_of, reachable_status
 from raftctl.advice import HOST, URL, Advice, Command
-from raftctl.cluster.models import ActionReply, Address
+from raftctl.client.cluster_identity import ClusterIdentity
+from raftctl.cluster.models import ActionReply, Address, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, NodeReport, Observation
 from raftctl.commands.member_addresses import ask_members
 from raftctl.commands.options import NodeOption, OnlyNodeOption
+from raftctl.config.known_clusters import recall
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -74,6 +76,18 @@ def init(
         findings=findings,
     )
     perform(session, [action])
+    if not (abort or session.flags.dry_run):
+        _bind_context(session)
+
+
+def _bind_context(session: Session) -> None:
+    """Bind a context that has no cluster yet to the new one, so that `cluster new` knows of it while its nodes are down."""
+    name, entry = session.settings.context_name, session.settings.context
+    if name and entry and session.settings.endpoints_are_of_context and not entry.cluster_id and recall(name) is None:
+        answers = session.client.statuses_at(session.settings.endpoints)
+        formed = {url: one for url, one in answers.items() if isinstance(one, NodeStatus) and one.cluster_id}
+        if len({one.cluster_id for one in formed.values()}) == 1:
+            ClusterIdentity(name).adopt(formed)
 
 
 def _formed(observed: Observation, members: dict[int, Address]) -> ActionReply | None:

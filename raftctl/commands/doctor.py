@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from raft_engine.common.certificates import utc
-from raft_engine.common.tls import TlsFileError, read_credentials
+from raft_engine.common.tls import read_credentials
 from raft_engine.common.token_lines import TokenLine, tag_of
 from raftctl import __version__
 from raftctl.actions import backup_save
@@ -142,18 +142,19 @@ def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
         retired={} if now.is_etcd else Reports(now, "retired data", session.client.retired).found,
         has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None], tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
-        renewed_at=_renewed_at(session, now) if tokens is not None else {},
+        latest_certificates=_latest_certificates(session, now) if tokens is not None else {},
         revoked_names=_revoked_names(session, now) if admitted_by_name(now, settings.values()) else frozenset(),
     )
 
 
-def _renewed_at(session: Session, observed: Observation) -> dict[int, str]:
-    """Return when the certificate of each node begins that is beside the authority's key."""
-    found = {}
+def _latest_certificates(session: Session, observed: Observation) -> dict[int, tuple[str, Path]]:
+    """Return when the certificate of each node begins that is beside the authority's key, and where its key is."""
+    from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in  # noqa: PLC0415 (loads tomlkit)
+
+    folder, found = CertificateFolder(folder_of(session.settings.cacert)), {}
     for node in observed.membership.nodes:
-        with suppress(TlsFileError):
-            path = folder_of(session.settings.cacert) / f"node-{node}.crt"
-            found[node] = utc(read_credentials(None, None, path).authorities[0].not_before)
+        with suppress(CtlError):
+            found[node] = utc(certificates_in(folder.certificate(f"node-{node}"))[0].not_before), folder.key(f"node-{node}")
     return found
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable
 from typing import Annotated
 
@@ -12,7 +13,7 @@ from raftctl.actions.action import Action
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.membership import observe_settled
 from raftctl.actions.perform import perform, perform_in_turn
-from raftctl.advice import NODE, Advice, Command
+from raftctl.advice import NODE, Advice, Command, see
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.completers import complete_nodes
 from raftctl.commands.etcd import client_of
@@ -79,9 +80,7 @@ def promote(
     session: Session,
     node: Annotated[
         list[int],
-        typer.Argument(
-            min=1, metavar="NODE...", help="Node id, or the name of an etcd member.", autocompletion=complete_nodes
-        ),
+        typer.Argument(min=1, metavar="NODE...", help="Node id or host.", autocompletion=complete_nodes),
     ],
 ) -> None:
     """Turn learners that have caught up into voters."""
@@ -94,6 +93,27 @@ def demote(session: Session, node: NodeArgument) -> None:
     perform(session, [membership.demote(session, observe_settled(session), node)])
 
 
-def remove(session: Session, node: NodeArgument) -> None:
-    """Remove a voter or a learner. Its process keeps running."""
-    perform(session, [membership.remove(session, observe_settled(session), node)])
+def remove(
+    session: Session,
+    node: Annotated[
+        list[int], typer.Argument(min=1, metavar="NODE...", help="Node id or host.", autocompletion=complete_nodes)
+    ],
+) -> None:
+    """Remove voters or learners. Their processes keep running.
+
+    Several are removed one at a time: first those that are down, and the leader last.
+    """
+    planned = observe_settled(session)
+    nodes = sorted({*node}, key=lambda one: (planned.is_up(one), planned.leads(one), one))
+    if len(nodes) == 1:
+        perform(session, [membership.remove(session, planned, nodes[0])])
+        return
+
+    def removing(at: int) -> Action:
+        now = observe_settled(session)
+        if {*now.membership.voters} != {*planned.membership.voters} - {*nodes[:at]}:
+            raise CtlError("precondition_failed", "the voters have changed since the plan", hint=see("member list"))
+        return membership.remove(session, now, nodes[at])
+
+    steps = [functools.partial(removing, at) for at in range(len(nodes))]
+    perform_in_turn(session, membership.remove_all(session, planned, nodes), steps)

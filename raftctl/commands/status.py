@@ -86,7 +86,7 @@ def _show_status(session: Session, observed: Observation) -> None:
     run = current_run(session, observed)
     data = cluster.cluster_data(observed) | {"run": msgspec.to_builtins(run)}
     view: list[Part] = []
-    if output.for_people:
+    if output.for_people and not all(node.is_denied for node in observed.nodes):  # the error says that once
         if observed.statuses:
             runs = cluster.run_lines(run, observed, unfinished_run(observed.cluster, observed.lasting_id))
             view += [*map(output.prose, [cluster.headline(observed), *runs]), ""]

@@ -7,6 +7,7 @@ nothing, as the commands of a driver may contain passwords.
 from __future__ import annotations
 
 import io
+import sys
 import tarfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,11 +20,13 @@ from raftctl import __version__
 from raftctl.actions.node_reports import Reports
 from raftctl.advice import Advice
 from raftctl.cluster.history import merged
+from raftctl.cluster.models import AuditLines
 from raftctl.cluster.observation import Observation
 from raftctl.commands.doctor import diagnosis
 from raftctl.config.paths import path_of
 from raftctl.credentials.secret_files import NewFile, check_absent, write
 from raftctl.deadline import timeout_means
+from raftctl.errors import usage
 from raftctl.output.document import as_text, now, with_advice
 from raftctl.session import Session
 from raftctl.text import counted, human_bytes, node_list, printable
@@ -36,7 +39,7 @@ _OTHER_NAME = "name another file"
 def support_bundle(
     session: Session,
     file: Annotated[
-        Path | None, typer.Argument(metavar="[FILE]", help="The archive; default: raftctl-support-TIME.tar.gz.")
+        Path | None, typer.Argument(metavar="[FILE]", help="The archive; -: stdout; default: raftctl-support-TIME.tar.gz.")
     ] = None,
 ) -> None:
     """Collect status, doctor, history, settings and metrics in an archive.
@@ -46,7 +49,10 @@ def support_bundle(
     """
     folder = f"raftctl-support-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     path = Path(f"{folder}.tar.gz") if file is None else path_of(str(file), "FILE", code="usage")
-    check_absent([path], _OTHER_NAME)
+    is_piped = str(path) == "-" and not session.flags.dry_run
+    if is_piped and sys.stdout.isatty():
+        raise usage("- writes the archive to standard output, which is a terminal", "name a file, or use a pipe")
+    check_absent([] if is_piped else [path], _OTHER_NAME)
     session.warns_of_credentials = False  # the diagnosis has them
     observed = session.client.observe()
     missing: list[str] = []
@@ -60,13 +66,22 @@ def support_bundle(
             member = tarfile.TarInfo(f"{folder}/{name}")
             member.size, member.mtime = len(data), int(time.time())
             archive.addfile(member, io.BytesIO(data))
-    if not session.flags.dry_run:
+    if not (session.flags.dry_run or is_piped):
         write([NewFile(path, packed.getvalue())], hint=_OTHER_NAME)
     for sentence in missing:
         session.output.warn(sentence)
+    if is_piped:
+        session.output.raw(packed.getvalue())
+        return
     contents = f"{counted(len(parts) + 1, 'file')}, {human_bytes(packed.tell())}, from {node_list(nodes)}"
     line = f"{'would write' if session.flags.dry_run else 'written:'} {printable(str(path))} ({contents})"
     session.output.show("support-bundle", {"file": str(path), **manifest}, [session.output.prose(line)], names=[path])
+
+
+def _without_keys(log: AuditLines) -> AuditLines:
+    """Return an audit log without the keys in its paths: a large value of an import is written by itself."""
+    lines = (line | {"path": "/v1/kv/…"} if str(line.get("path")).startswith("/v1/kv/") else line for line in log.items)
+    return AuditLines(tuple(lines), log.complete)
 
 
 def _parts(session: Session, observed: Observation, missing: list[str]) -> Iterator[tuple[str, object]]:
@@ -85,7 +100,7 @@ def _parts(session: Session, observed: Observation, missing: list[str]) -> Itera
     logs = Reports(answering, "history", client.audit_lines)
     missing += logs.missing
     yield "history.json", merged(log.items for log in logs.found.values())
-    yield from ((f"node-{node}/audit.json", log) for node, log in logs.found.items())
+    yield from ((f"node-{node}/audit.json", _without_keys(log)) for node, log in logs.found.items())
     asks: dict[str, Callable[[Sequence[int]], Mapping[int, object]]] = {
         "settings.json": client.settings,
         "retired.json": client.retired,

@@ -20,7 +20,7 @@ class Copy(EngineCommand):
 
 def in_folder(command: Command, folder: Path) -> Command:
     """Return a command of `raftctl cert`, `token` or `cluster` that works on a folder of certificates."""
-    return command if folder == Path(FOLDER) else command.with_options(dir=folder)
+    return command if folder.absolute() == Path(FOLDER).absolute() else command.with_options(dir=folder)
 
 
 def renewing(stem: str, folder: Path) -> Command:

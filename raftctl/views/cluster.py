@@ -11,6 +11,7 @@ from raftctl.checks.advice import workable
 from raftctl.checks.health import Check, Health
 from raftctl.checks.runs import is_planned, run_line
 from raftctl.cluster.models import LogId, NodeStatus, Replication
+from raftctl.cluster.node_hosts import host_of, is_loopback
 from raftctl.cluster.observation import NodeReport, Observation, Quorum
 from raftctl.cluster.states import Flow
 from raftctl.cluster.wording import replication_state
@@ -46,8 +47,12 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
     columns += [Column(title, right=True, spare=rank) for title, rank in spare.items()]
     if wide:
         columns += [Column("CONTACT", right=True, spare=8), Column("MANAGEMENT", spare=9), Column("VERSION", spare=10)]
-    columns.append(Column("NOTE", below=True))
-    return Table(columns, [_status_row(observed, node, wide=wide) for node in observed.nodes])
+    rows = [_status_row(observed, node, wide=wide) for node in observed.nodes]
+    hosts = [printable(host_of(observed, node)) or "-" for node in observed.nodes]
+    if not (wide or observed.is_etcd) and (len({*hosts}) > 1 or not all(map(is_loopback, hosts))):
+        columns.append(Column("HOST", spare=2))
+        rows = [[*row[:-1], host, row[-1]] for row, host in zip(rows, hosts, strict=True)]
+    return Table([*columns, Column("NOTE", below=True)], rows)
 
 
 def _status_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:
@@ -93,6 +98,8 @@ def _lag(observed: Observation, node: NodeReport) -> str:
 
 def _state(observed: Observation, node: NodeReport) -> Cell:
     state = observed.state(node)
+    if node.is_denied:
+        return Cell("denied", Tone.BAD)
     return Cell(state, STATE_TONES.get(state, Tone.PLAIN))
 
 
@@ -121,7 +128,7 @@ def note_of(observed: Observation, node: NodeReport) -> tuple[str, Tone]:
     config = status.runtime_config
     off = [name for name in ("tick", "heartbeat", "elect", "pre_vote") if not getattr(config, f"enable_{name}")]
     if off:
-        notes.append(f"switched off: {', '.join(off)}")
+        notes.append("drained" if off == ["elect"] else f"switched off: {', '.join(off)}")
     return ", ".join(notes), Tone.WARN
 
 
@@ -145,7 +152,8 @@ def _index(log_id: LogId | None) -> str:
 def nodes_table(observed: Observation, *, wide: bool) -> Table:
     """One row per node: id, role and addresses."""
     titles = ["NODE", "ROLE", "STATE", "MANAGEMENT", "RAFT", "VERSION"] + (["INCARNATION", "CLUSTER ID"] if wide else [])
-    first, *others = [Column(title, right=title == "NODE") for title in titles]
+    spare = {} if wide else {"RAFT": 2, "VERSION": 1}
+    first, *others = [Column(title, right=title == "NODE", spare=spare.get(title, 0)) for title in titles]
     return Table(
         [first, *_name_column(observed), *others],
         [_node_row(observed, node, wide=wide) for node in observed.nodes],
@@ -165,12 +173,7 @@ def _node_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Ce
 
 def no_status_headline(observed: Observation) -> str:
     """Return the headline if there is no status."""
-    codes = {node.error.code for node in observed.nodes if node.error is not None}
-    return (
-        "No node answers this client."
-        if codes & {"unauthorized", "forbidden", "certificate_refused"}
-        else "No node answers."
-    )
+    return "No node answers this client." if any(node.is_denied for node in observed.nodes) else "No node answers."
 
 
 def headline(observed: Observation) -> str:

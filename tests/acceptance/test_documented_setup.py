@@ -136,6 +136,7 @@ def test_an_ordinary_week(page):
     assert page.next().stdout.endswith("raftctl init\n")
     page.copy_and_start(1, 2, 3)
     page.next()
+    assert "now belongs" not in page.type("raftctl status").stderr  # init has bound the context
 
     def give_access(laptop):
         page.turn_to("security.md", "Give a colleague access")
@@ -190,6 +191,8 @@ def test_an_ordinary_week(page):
     assert statuses == {200}
     page.type("raftctl status --token-file shop.token", code=12)
 
+    page.type("raftctl cert renew node-1")
+    assert "node 1: does not use its latest certificate" in page.type("raftctl doctor", code=None).stdout
     page.type("raftctl drain 10.0.0.3")
     page.processes[2].terminate()
     page.processes[2].wait()

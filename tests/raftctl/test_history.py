@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import tarfile
 from urllib.parse import unquote
@@ -11,6 +12,7 @@ import pytest
 
 from raft_engine.common.run_record import LOCK_KEY
 from raftctl.cluster.history import clock_conflicts, merged
+from raftctl.output import streams
 from tests.raftctl.fake_cluster import problem
 
 CONFIRMED = "--yes --confirm demo"
@@ -168,3 +170,13 @@ def test_a_redirected_command_has_the_outcome_at_the_leader():
 def test_a_revocation_is_one_line_for_all_nodes_each_time():
     logs = [[line(at + node, node, "access", revoked=["admin bob"]) for at in (0, 30)] for node in (1, 2, 3)]
     assert ["nodes 1, 2 and 3 revoked admin bob"] * 2 == [event.what for event in merged(logs)]
+
+
+def test_a_bundle_goes_to_a_pipe_and_names_no_key(cluster, raftctl, clock, monkeypatch):
+    written = []
+    monkeypatch.setattr(streams, "write_bytes", written.append)
+    recorded(cluster, n1=action(1, 1, "/v1/kv/users/ann", {}, command="kv import: 1 key"))
+    raftctl("support-bundle -")
+    with tarfile.open(fileobj=io.BytesIO(b"".join(written))) as archive:
+        whole = b"".join(archive.extractfile(member).read() for member in archive)
+    assert (b"kv import" in whole, b"users/ann" in whole) == (True, False)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import socket
 import threading
+from contextlib import suppress
 
 import httpx
 import pytest
 import respx
 
 from raftctl.config.file import read_config
-from tests.raftctl.fake_cluster import REFUSED, url
+from tests.raftctl.fake_cluster import REFUSED, problem, url
 
 CONFIRMED = "--yes --confirm demo"
 NODE = httpx.Response(401, json={"code": "unauthorized"})
@@ -81,17 +82,34 @@ def test_an_endpoint_of_a_context_gets_the_hint_to_name_it(cluster, raftctl):
     assert "add -c demo" in raftctl(f"heartbeat -e {url(1)}", code=12).err
 
 
-def test_a_tunnel_to_an_ipv6_address_has_brackets(raftctl, monkeypatch):
+def test_a_proxy_gets_brackets_and_its_refusal_is_explained(raftctl, monkeypatch):
     asked = []
 
     def refuse():
-        with proxy.accept()[0] as client:
-            asked.extend(client.recv(4096).decode().split("\r\n"))
-            client.sendall(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n")
+        with suppress(OSError):
+            while client := proxy.accept()[0]:
+                with client:
+                    asked.extend(client.recv(4096).decode().split("\r\n"))
+                    client.sendall(b"HTTP/1.1 407 Proxy Authentication Required\r\nContent-Length: 0\r\n\r\n")
 
     with socket.create_server(("127.0.0.1", 0)) as proxy:
         threading.Thread(target=refuse, daemon=True).start()
         monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{proxy.getsockname()[1]}")
         monkeypatch.setenv("no_proxy", "")
-        raftctl("cert show [::1]:9101", code=4)
+        assert "USER:PASSWORD" in raftctl("status -e https://[::1]:9101 --request-timeout 30s", code=4).err
+        proxy.shutdown(socket.SHUT_RDWR)
     assert {"CONNECT [::1]:9101 HTTP/1.1", "Host: [::1]:9101"} <= {*asked}
+
+
+def test_status_shows_the_hosts_unless_all_are_this_machine(cluster, raftctl):
+    assert "HOST" not in raftctl("status").out
+    cluster.moved[3] = {"raft": "127.0.0.1:9203", "management": "http://db3.example.com:9103"}
+    cluster.lead(1)
+    assert raftctl("status").out.splitlines()[-1].split()[-1] == "db3.example.com"
+
+
+def test_denied_access_is_said_once(cluster, raftctl):
+    cluster.answers("/v1/status", *[problem(401, "unauthorized", "it was revoked")] * 6, method="GET")
+    result = raftctl("status", code=12)
+    assert (result.out, result.err.count("it was revoked")) == ("", 1)
+    assert "access denied" in raftctl("health", code=12).out

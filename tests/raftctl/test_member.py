@@ -69,6 +69,20 @@ def test_a_learner_is_removed_with_a_yes(cluster, raftctl):
     assert "voters are 1, 2 and 3" in raftctl("member remove 4 --yes").out
 
 
+def test_several_members_are_removed_under_one_plan(cluster, raftctl):
+    def gone(request: httpx.Request) -> httpx.Response:
+        cluster.voters.remove(int(request.url.path[-1]))
+        cluster.lead(cluster.voters[0])
+        return cluster.done(1, "remove_member", voters=cluster.voters, learners=[])
+
+    for node in (1, 3):
+        cluster.answers(f"/v1/membership/{node}", gone, method="DELETE")
+    raftctl("member remove 1 2 3 --yes --confirm demo", code=5)
+    raftctl("member remove 1 3 --yes --confirm demo")
+    assert cluster.paths == ["/v1/membership/3", "/v1/membership/1"]
+    assert raftctl("context show -o json").data["endpoints"] == ["http://127.0.0.1:9102"]
+
+
 def test_the_last_voter_stays(cluster, raftctl):
     cluster.voters = [1]
     del cluster.nodes[2], cluster.nodes[3]
