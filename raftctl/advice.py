@@ -26,8 +26,8 @@ class Placeholder(str):
     __slots__ = ()
 
 
-DIR, FILE, HOST, KEY, N, NAME, NODE, RUN, URL = map(
-    Placeholder, ("DIR", "FILE", "HOST", "KEY", "N", "NAME", "NODE", "RUN", "URL")
+DIR, FILE, HOST, KEY, N, NAME, NODE, REPORT, RUN, URL = map(
+    Placeholder, ["DIR", "FILE", "HOST", "KEY", "N", "NAME", "NODE", "REPORT", "RUN", "URL"]
 )
 
 
@@ -94,7 +94,7 @@ class Command:
             if is_ambiguous or "config" in self.options
             else [*arguments, *options]
         )
-        return [self.program, *_words(self.cluster_options), *self.path.split(), *rest]
+        return [*self.program.split(), *_words(self.cluster_options), *self.path.split(), *rest]
 
     def __str__(self) -> str:
         line = " ".join(map(quoted, self.argv))
@@ -114,6 +114,12 @@ class EngineCommand(Command):
     """A command line of `raft-engine`, which is typed on the machine of a node."""
 
     program = "raft-engine"
+
+
+class OtherCommand(Command):
+    """A command line of the system, for what no command of ours does: `OtherCommand("chmod", 600, path)`."""
+
+    program = ""
 
 
 def _words(options: Mapping[str, object]) -> list[str]:

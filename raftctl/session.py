@@ -9,7 +9,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, Final
 
 from raftctl import signals
-from raftctl.advice import NAME, Advice, Command, Hint
+from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand
 from raftctl.checks.advice import workable
 from raftctl.client.bare_hosts import urls_of_bare_hosts
 from raftctl.client.cluster_client import HttpClusterClient
@@ -39,7 +39,7 @@ from raftctl.errors import CtlError, ExitCode
 from raftctl.output.aiming import SHOW_USERS_TEXT
 from raftctl.output.prompt import Tier, check_name, confirm
 from raftctl.output.render import Output
-from raftctl.text import expiry, for_shell, printable
+from raftctl.text import expiry, printable
 
 _ELECTIONS: Final = 10
 """Election timeouts that a cluster with a quorum gets to elect a leader: votes may be split more
@@ -235,7 +235,7 @@ class Session:
                 continue  # an error of its own where it is needed
             if found.st_mode & 0o077 and found.st_uid == os.geteuid():
                 self.output.warn(
-                    f"other users of this machine can read {path}; fix it with: chmod 600 {for_shell(str(path))}"
+                    f"other users of this machine can read {path}", "fix it with", OtherCommand("chmod", 600, path)
                 )
 
         if not tls.always:

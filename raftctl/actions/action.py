@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from raftctl.actions.requests import Request
-from raftctl.advice import Advice, Hint
+from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding
 from raftctl.cluster.models import ActionReply, Expect, NodeStatus
 from raftctl.cluster.observation import Observation
@@ -117,7 +117,7 @@ class LeftOut(msgspec.Struct, frozen=True):
 
     node: int
     why: str
-    later: str
+    later: Command
 
 
 def wait_s(session: Session) -> float:

@@ -18,6 +18,7 @@ import msgspec
 
 from raft_engine.common.text import encoding_of
 from raftctl.actions.key_changes import no_room
+from raftctl.advice import FILE, Advice, Command, Hint
 from raftctl.errors import CtlError, usage
 
 KEY_BYTES_MAX: Final = 1024
@@ -153,7 +154,7 @@ def _parsed(text: str, name: str, number: int, seen: Completeness) -> tuple[byte
     try:
         line = _decode(text.removeprefix("\ufeff"))  # files may have been joined
     except UnicodeError as error:
-        hint = "unpack the file, or save it as UTF-8; for a backup: raftctl backup restore-keys"
+        hint = Advice("unpack the file, or save it as UTF-8", "for a backup", Command("backup restore-keys", FILE))
         raise _wrong(name, number, "it is not UTF-8", hint) from error
     except (msgspec.MsgspecError, RecursionError) as error:
         raise _wrong(name, number, str(error)) from error
@@ -173,5 +174,5 @@ def _parsed(text: str, name: str, number: int, seen: Completeness) -> tuple[byte
     return key, value
 
 
-def _wrong(name: str, number: int, why: str, hint: str = _FORM) -> CtlError:
+def _wrong(name: str, number: int, why: str, hint: Hint = _FORM) -> CtlError:
     return usage(f"{name}, line {number}: {why[:200]}; nothing was written", hint)

@@ -77,7 +77,7 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
     cluster.
     """
     for one in left_out:
-        session.output.warn(f"{one.why}, and is left out; once it runs: {one.later}")
+        session.output.warn(f"{one.why}, and is left out", "once it runs", one.later)
     if session.explains:
         explain_actions(session, _judged(session, actions))
         return

@@ -6,6 +6,7 @@ from typing import Final
 
 from raftctl.actions import requests
 from raftctl.actions.action import Action, LeftOut, expectation, wait_s
+from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import (
     best_successor,
@@ -51,11 +52,21 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
             return session.client.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
         except CtlError as error:
             if error.code == "pre_vote_refused" and leader is not None:
-                error.message = f"node {node} was not elected: {error.message}"
-                error.hint = (
-                    f"node {leader.node_id} is the leader; to replace it: raftctl transfer-leader --to {node}; "
-                    f"to force an election, as openraft's elect does: raftctl elect --node {node} --no-pre-vote"
+                replace = Advice(
+                    f"node {leader.node_id} is the leader", "to replace it", Command("transfer-leader", to=node)
                 )
+                force = Advice(
+                    "to force an election, as openraft's elect does", Command("elect", node=node, no_pre_vote=True)
+                )
+                message = f"node {node} was not elected: {error.message}"
+                raise CtlError(
+                    error.code,
+                    message,
+                    hint=Advice(replace, force),
+                    rule_ids=error.rule_ids,
+                    leader=error.leader,
+                    measured=error.measured,
+                ) from error
             raise
 
     def seen(after: Observation) -> str | None:
@@ -173,7 +184,7 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
     if to is None:
         others = observed.up_without(leader.node_id if leader is not None else 0)
         if not others:
-            raise CtlError("refused", "no other voter is up that could lead", hint="see: raftctl status")
+            raise CtlError("refused", "no other voter is up that could lead", hint=see("status"))
         to = best_successor(observed, others)
     check_member(observed, to)
     if leader is not None and leader.node_id == to:
@@ -240,9 +251,15 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
             return None
         return f"node {to} may rejoin with less data, once" if allow else f"node {to} may not rejoin with less data"
 
-    steps = [f"the leader ignores what node {to} acknowledged so far, and admits it with less data, once, {how_long}"]
+    steps: list[Hint] = [
+        f"the leader ignores what node {to} acknowledged so far, and admits it with less data, once, {how_long}"
+    ]
     if allow:
-        steps.append(f"this alone is not safe for a wiped voter: raftctl rejoin-node {to} adds the barrier and the proof")
+        steps.append(
+            Advice(
+                "this alone is not safe for a wiped voter", "to add the barrier and the proof", Command("rejoin-node", to)
+            )
+        )
     return Action(
         name="allow_next_revert",
         what=f"{'allowing' if allow else 'no longer allowing'} node {to} of cluster {observed.cluster} to rejoin with less data",
@@ -270,9 +287,9 @@ def leader_of(session: Session, observed: Observation) -> NodeStatus | None:
     return observed.leader
 
 
-def left_out(observed: Observation, later: str) -> list[LeftOut]:
+def left_out(observed: Observation, later: Command) -> list[LeftOut]:
     """Return the members that `--all` includes and that cannot be reached. `later`: the command
-    without `raftctl` and `--node`.
+    for one of them, without `--node`.
     """
     out = []
     for report in observed.nodes:
@@ -284,7 +301,7 @@ def left_out(observed: Observation, later: str) -> list[LeftOut]:
         silent = f"was not polled ({detail})" if report.is_unknown else f"does not answer ({detail})"
         silent = report.silence if report.is_misplaced else silent
         why = silent if report.status is None else "has a stopped engine"
-        out.append(LeftOut(report.node_id, f"node {report.node_id} {why}", f"raftctl {later} --node {report.node_id}"))
+        out.append(LeftOut(report.node_id, f"node {report.node_id} {why}", later.with_options(node=report.node_id)))
     return out
 
 
@@ -293,9 +310,9 @@ def reachable_status(observed: Observation, node: int) -> NodeStatus:
     report = observed.report(node)
     if report is None:
         known = [item.node_id for item in observed.nodes if item.node_id is not None]
-        raise CtlError("node_not_found", f"there is no node {node}; known nodes: {listed(known)}", hint="see: raftctl nodes")
+        raise CtlError("node_not_found", f"there is no node {node}; known nodes: {listed(known)}", hint=see("nodes"))
     if report.status is None:
         if report.is_misplaced and report.error is not None:
             raise CtlError(report.error.code, f"{report.management} {report.silence}", hint=report.error.hint)
-        raise CtlError("unreachable", f"node {node} {report.silence}", hint="see: raftctl status")
+        raise CtlError("unreachable", f"node {node} {report.silence}", hint=see("status"))
     return report.status

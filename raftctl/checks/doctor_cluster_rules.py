@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from shlex import quote
 from typing import Final
 
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
-from raftctl.advice import FILE, HOST, Advice, Command, see
+from raftctl.advice import FILE, HOST, Advice, Command, OtherCommand, see
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
@@ -251,7 +250,7 @@ def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _token(facts: DoctorInput) -> Iterator[Diagnosis]:
     if facts.token_mode is not None and facts.token_mode & 0o077:
         evidence = f"{facts.token_path} is readable by other users of this machine (mode {facts.token_mode & 0o777:03o})"
-        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=f"chmod 600 {quote(facts.token_path)}")
+        yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=OtherCommand("chmod", 600, facts.token_path))
 
 
 def _clocks(facts: DoctorInput) -> Iterator[Diagnosis]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftctl.advice import FILE, URL, Advice, Command, EngineCommand, Hint, N, see
+from raftctl.advice import FILE, REPORT, URL, Advice, Command, EngineCommand, Hint, N, see
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus
@@ -19,7 +19,7 @@ from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.cluster.states import Flow
 from raftctl.text import node_list
 
-_RECOVER: Final = Advice("if a majority is destroyed", Command("recover plan"))
+_RECOVER: Final = Advice("if a majority is destroyed", Command("recover plan", REPORT))
 _NO_QUORUM: Final = Advice("re-adding it empty needs a quorum of the other voters, which is not up", _RECOVER)
 _CHECK_ENDPOINTS: Final = "check that this machine reaches the nodes' endpoints"
 

@@ -8,7 +8,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from raftctl.advice import Advice, Command, Hint
+from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding
 from raftctl.checks.member_rules import (
     config_settled,
@@ -28,6 +28,7 @@ from raftctl.checks.recovery_advice import (
     for_silent_node,
     is_older_copy,
 )
+from raftctl.cluster.majority import in_every_majority, majority
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
@@ -76,7 +77,7 @@ def _identity(observed: Observation, target: int) -> Finding:
     fresh = not status.is_started or (bool(incarnations) and status.incarnation not in incarnations)
     hint = ""
     if fresh and incarnations:
-        hint = f"its data directory is new: {for_new_incarnation(observed, target)}"
+        hint = for_new_incarnation(observed, target).under("its data directory is new")
     same_cluster = observed.view is not None and (status.cluster, status.cluster_id) == (
         observed.view.cluster,
         observed.view.cluster_id,
@@ -104,8 +105,8 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
     """n - q + 1 holders other than the target: every later quorum then includes one."""
     voters = observed.membership.voters
     count = len(voters)
-    quorum = count // 2 + 1
-    needed = count - quorum + 1
+    quorum = majority(count)
+    needed = in_every_majority(count)
     up = observed.up_without(target)
     measured = voters_up_without(observed, target)
     holds = count > 1 and len(up) >= needed
@@ -140,7 +141,7 @@ def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -
     up = {*observed.up_without(target)}
     is_spare = all(2 * len(up & {*voters}) > len(voters) for voters in observed.membership.configs)
     holds = is_spare or planned or not _may_count(observed, target)
-    hint = "" if holds else "bring the other voters back first; raftctl doctor shows how"
+    hint = "" if holds else Advice("bring the other voters back first", see("doctor"))
     return finding("quorum-stays", holds, voters_up_without(observed, target), threshold, hint=hint)
 
 
@@ -201,7 +202,7 @@ def _blank_target(observed: Observation, target: int, *, starts: bool) -> Findin
     is_blank = bool(incarnations) and status.incarnation not in incarnations
     hint = _advice_for_known_incarnation(observed, status) if not is_blank and is_voter else ""
     if is_blank and not is_voter:
-        hint = f"a learner has no vote to lose: raftctl allow-next-revert --to {target}"
+        hint = Advice("a learner has no vote to lose", Command("allow-next-revert", to=target))
     return finding("blank-target", is_voter and same_cluster and is_blank, measured, threshold, hint=hint)
 
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from raftctl.advice import Advice, Command, EngineCommand
+from raftctl.advice import REPORT, Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, finding
 from raftctl.checks.recovery import not_identified
 from raftctl.checks.recovery_advice import to_readmit
@@ -108,7 +108,7 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
             hint = Advice("that cluster has the newest data", "give the node its data", readmit)
             if status.leader is None:
                 hint = Advice(
-                    "it has the newest data: start the other nodes", "if they are destroyed", Command("recover plan")
+                    "it has the newest data: start the other nodes", "if they are destroyed", Command("recover plan", REPORT)
                 )
             measured = (
                 f"node {status.node_id} of cluster {status.cluster_id[:8]} runs, and has node {node} at {address.raft}"

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raft_engine.common.limits import LAG_MAX
+from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, Verdict, finding
 from raftctl.checks.member_rules import no_other_recovering
 from raftctl.checks.recovery_advice import no_leader
@@ -24,9 +25,7 @@ def check_member(observed: Observation, node: int) -> None:
     members = observed.membership.members
     if members and node not in members:
         runs = " (a node with this id runs, but is not a member)" if observed.status(node) is not None else ""
-        raise CtlError(
-            "node_not_found", f"there is no member {node}{runs}; {are('member', members)}", hint="see: raftctl nodes"
-        )
+        raise CtlError("node_not_found", f"there is no member {node}{runs}; {are('member', members)}", hint=see("nodes"))
 
 
 def has_leader(observed: Observation) -> Finding:
@@ -58,7 +57,7 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
     leader = observed.leader
     findings = [has_leader(observed)]
     voters = observed.membership.voters
-    hint = f"a learner cannot lead: raftctl member promote {to}" if to in observed.membership.learners else ""
+    hint = Advice("a learner cannot lead", Command("member promote", to)) if to in observed.membership.learners else ""
     findings.append(finding("target-voter", to in voters, are("voter", voters), f"node {to} is a voter", hint=hint))
     if leader is None or leader.node_id == to or to not in voters:
         return findings
@@ -90,7 +89,7 @@ def _target_reachable(observed: Observation, to: int) -> Finding:
         why_not is None,
         why_not or f"node {to} answers",
         f"node {to} answers, its engine runs, and the leader reaches it",
-        hint=f"see: raftctl doctor; voters that are up: {listed(up) or 'none'}",
+        hint=Advice(see("doctor"), f"voters that are up: {listed(up)}"),
         overridable=observed.status(to) is None and not cut_off,
     )
 
@@ -141,15 +140,15 @@ def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool
     if upto <= purged:
         return [finding("snapshot-covers", True, f"already purged up to {purged}", "nothing to do")]
     runs = not status.stopped and status.fatal is None
-    where = "--all" if everywhere else f"--node {status.node_id}"
-    hint = f"raftctl snapshot {where}" if runs else "its engine does not run; raftctl doctor shows the fix"
+    snapshot = Command("snapshot", all=everywhere, node=None if everywhere else status.node_id)
+    hint: Hint = snapshot if runs else Advice("its engine does not run", "for the fix", Command("doctor"))
     measured = f"the snapshot of node {status.node_id} ends at {end}" if end else f"node {status.node_id} has no snapshot"
     if strict:
         applied = index_of(status.applied)
         if upto > applied:
             hint = f"node {status.node_id} has applied {applied} entries, and no snapshot can cover more; omit --strict"
         elif end > purged and runs:
-            hint = f"{hint}, then repeat this command; without --strict it purges up to {end}"
+            hint = Advice(snapshot, "then repeat this command", f"without --strict it purges up to {end}")
         needs = f"a snapshot up to {upto} (--strict)"
         return [finding("snapshot-covers", upto <= end, measured, needs, hint=hint)]
     return [finding("snapshot-covers", end > 0, measured, "a snapshot", hint=hint)]

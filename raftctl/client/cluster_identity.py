@@ -22,6 +22,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from raft_engine.common.start_position import has_predecessor
+from raftctl.advice import Advice, Command, Hint, see
 from raftctl.cluster.foreign_nodes import formed_and_valid
 from raftctl.cluster.models import NodeStatus
 from raftctl.config.endpoint_url import host_and_port
@@ -46,7 +47,7 @@ class ClusterIdentity:
         context: str | None = None,
         named: str | None = None,
         confirmed: str | None = None,
-        report: Callable[[str], None] = lambda _text: None,
+        report: Callable[[Hint], None] = lambda _text: None,
     ) -> None:
         self._context = context
         self._is_named = bool(named)
@@ -122,7 +123,7 @@ class ClusterIdentity:
                 f"context {printable(self._context)} now belongs to cluster {printable(newest.cluster)} (id {self.id})"
             )
             if self._known.lost:
-                self._report(f"it began empty, without the data of cluster {self._known.lost[:8]}; see: raftctl doctor")
+                self._report(Advice(f"it began empty, without the data of cluster {self._known.lost[:8]}", see("doctor")))
 
     @property
     def former_members(self) -> Mapping[str, int]:
@@ -144,12 +145,12 @@ class ClusterIdentity:
         ours = self.id[:8] if self._known is None else f"{printable(self._known.name)!r} ({self.id[:8]})"
         return CtlError("other_cluster", f"{url} belongs to cluster {cluster_id[:8]}, not to {ours}", hint=self._hint())
 
-    def _hint(self) -> str:
+    def _hint(self) -> Hint:
         if self._is_named:
             return "correct the endpoints or the cluster-id of the context"
         if self._context is None:
             return "name endpoints of one cluster only"
-        return f"correct the endpoints; if that is the right cluster now: raftctl context use {self._context}"
+        return Advice("correct the endpoints", "if that is the right cluster now", Command("context use", self._context))
 
     def check_is_one(self) -> None:
         """Raises: CtlError: the endpoints belong to several clusters, and nothing says which one is

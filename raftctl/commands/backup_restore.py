@@ -10,7 +10,7 @@ import typer
 from raftctl.actions.backup_file import require_file
 from raftctl.actions.new_cluster import BackupUpload, choose_context, plan_restore
 from raftctl.actions.perform import approve
-from raftctl.advice import FILE, HOST, URL, Advice, Command
+from raftctl.advice import FILE, HOST, REPORT, URL, Advice, Command
 from raftctl.commands.etcd_restore import restore_etcd
 from raftctl.commands.member_addresses import ask_members, urls_of
 from raftctl.config.settings import Engine
@@ -63,7 +63,7 @@ def restore(
         return
     if from_survivor or (driver, etcdutl, bump_revision) != (None, None, None):
         message = "--from-survivor, --driver, --etcdutl and --bump-revision are for contexts of etcd"
-        raise usage(message, Advice("after a lost quorum of raft_engine", Command("recover plan")))
+        raise usage(message, Advice("after a lost quorum of raft_engine", Command("recover plan", REPORT)))
     if file is None or not member:
         raise usage(f"missing {'option --member' if file else 'argument FILE'}", Command("backup restore", FILE, member=URL))
     require_file(file, "restore")

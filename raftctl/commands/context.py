@@ -139,7 +139,7 @@ def add(
             data["data_dir"] = directories_of(read_manifest(path))[0]
             view.append(printable(f"the member of this machine keeps its data in {data['data_dir']}"))
         except CtlError as error:
-            session.output.warn(f"{error.message}; to rebuild or restore members, {error.hint}")
+            session.output.warn(error.message, error.hint.under("to rebuild or restore members"))
     session.output.show("context", data, view, names=[name])
 
 

@@ -8,7 +8,7 @@ import typer
 
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, UnreadablePlanError, decode_plan
 from raftctl.actions.recovery_plan import plan_recovery
-from raftctl.advice import FILE, Advice, Command, Placeholder
+from raftctl.advice import FILE, REPORT, Advice, Command
 from raftctl.checks.recovery import TO_REPORT
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.commands.member_addresses import ask_members
@@ -22,7 +22,7 @@ from raftctl.session import Session
 
 _CATCH_UP_S: Final = 900.0
 
-_PLAN: Final = Command("recover plan", Placeholder("REPORT"), to=FILE)
+_PLAN: Final = Command("recover plan", REPORT, to=FILE)
 
 
 @timeout_means(TIMEOUT_S, "Time to check whether the lost nodes answer")

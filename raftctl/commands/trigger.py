@@ -9,6 +9,7 @@ import typer
 
 from raftctl.actions import triggers
 from raftctl.actions.perform import by_default, perform
+from raftctl.advice import Command, see
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.options import AllOption, NodeOption, ToOption, node_option, parse_number
 from raftctl.config.durations import parse_duration
@@ -49,7 +50,7 @@ def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = 
     perform(
         session,
         [triggers.snapshot(session, observed, one) for one in chosen],
-        triggers.left_out(observed, "snapshot") if everywhere else (),
+        triggers.left_out(observed, Command("snapshot")) if everywhere else (),
     )
 
 
@@ -75,7 +76,7 @@ def purge_log(
     """Delete log entries that a snapshot covers."""
     observed = _observe_chosen(session, node, everywhere=everywhere)
     chosen = _chosen(session, observed, node, everywhere=everywhere)
-    later = f"purge-log --upto {upto or 'snapshot'}{' --strict' if strict else ''} --yes"
+    later = Command("purge-log", upto=upto or "snapshot", strict=strict, yes=True)
     perform(
         session,
         [triggers.purge_log(session, observed, one, upto, strict=strict, everywhere=everywhere) for one in chosen],
@@ -122,7 +123,7 @@ def _chosen(session: Session, observed: Observation, node: int | None, *, everyw
     if everywhere:
         running = [status.node_id for status in observed.statuses if not status.stopped]
         if not running:
-            raise CtlError("raft_stopped", "the engine is stopped on every node that answers", hint="see: raftctl status")
+            raise CtlError("raft_stopped", "the engine is stopped on every node that answers", hint=see("status"))
         return running
     return [node or by_default(session, observed, _leader(observed))]
 

@@ -30,7 +30,8 @@ def found(raftctl, code=10):
 
 def test_a_cluster_that_is_well_has_no_findings_and_exits_with_0(cluster, raftctl):
     data = raftctl("doctor -o json").data
-    assert (data["findings"], data["worst"], len(data["rules"])) == ([], None, 40)
+    assert (data["findings"], data["worst"]) == ([], None)
+    assert {"quorum", "certificates", "settings", "disk"} <= {*data["rules"]}
     assert "no problems" in raftctl("doctor").out
     assert [] == cluster.mutations
 

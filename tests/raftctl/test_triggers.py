@@ -217,7 +217,7 @@ def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
 @pytest.mark.parametrize(
     ("upto", "hint"),
     [
-        (70, "raftctl snapshot --node 1, then repeat this command; without --strict it purges up to 50"),
+        (70, "raftctl snapshot --node 1; then repeat this command; without --strict it purges up to 50"),
         (1000, "node 1 has applied 100 entries, and no snapshot can cover more; omit --strict"),
     ],
 )

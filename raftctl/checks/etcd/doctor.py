@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raft_engine.common.certificates import renewal_due, seconds
-from raftctl.advice import FILE, NAME, Advice, Command, Hint, N, Placeholder
+from raftctl.advice import FILE, NAME, URL, Advice, Command, Hint, N, OtherCommand, Placeholder
 from raftctl.checks import doctor_cluster_rules, doctor_node_rules
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.etcd.revision import went_back
@@ -126,16 +126,19 @@ def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
         if status.etcd is None or (peer := facts.etcd.peer_urls.get(status.node_id)) is None:
             continue
         wanted = own.get("initial-advertise-peer-urls") if own.get("name") == status.etcd.name else None
-        fix = f"register its real one: etcdctl member update {status.incarnation} --peer-urls={wanted or 'URL'}"
+        update = OtherCommand("etcdctl member update", status.incarnation, peer_urls=wanted or URL)
+        fix = Advice("register its real one", update)
         evidence = f"is registered with the peer URL {peer.url}"
         if wanted and peer.url not in wanted.split(","):
             evidence += f", but its manifest has {wanted}: other members do not reach it"
-            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=printable(evidence), fix=printable(fix))
+            yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=printable(evidence), fix=fix)
         elif not peer.is_open:
             is_wrong = is_loopback(peer.url) and not is_loopback(status.advertised.management)
             evidence += ", which no other machine reaches" if is_wrong else ", which accepts no connection from here"
-            severity, fix = (Severity.WARN, fix) if is_wrong else (Severity.INFO, f"unless a firewall is the cause, {fix}")
-            yield Diagnosis(severity=severity, node=status.node_id, evidence=printable(evidence), fix=printable(fix))
+            severity, fix = (
+                (Severity.WARN, fix) if is_wrong else (Severity.INFO, fix.under("unless a firewall is the cause"))
+            )
+            yield Diagnosis(severity=severity, node=status.node_id, evidence=printable(evidence), fix=fix)
 
 
 def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
