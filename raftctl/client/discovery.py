@@ -486,7 +486,7 @@ def _reports(
         node_id = names.get(url) if isinstance(answer, CtlError) else answer.node_id
         raft = members[node_id].raft if node_id is not None and node_id in members else ""
         if isinstance(answer, CtlError):
-            error = NodeError(_code(answer), answer.message, answer.hint)
+            error = NodeError(_code(answer), answer.message, answer.hint, str(answer.measured.get("cause", "")))
             report = NodeReport(node_id=node_id, management=url, raft=raft, error=error)
         else:
             report = NodeReport(node_id=node_id, management=via.get(url, url), raft=raft, status=answer, raw=raw)

@@ -263,9 +263,10 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
         hint = "write the login into HTTPS_PROXY, as http://USER:PASSWORD@HOST:PORT, or add the nodes to NO_PROXY"
         return CtlError("unreachable", f"{url}: {why}", hint=hint)
     if isinstance(error, NotSentError):
-        return CtlError("unreachable", f"{url}: {why}", hint=ENDPOINT_HINT if why.startswith(NO_HOST) else IS_IT_THERE)
+        hint = ENDPOINT_HINT if why.startswith(NO_HOST) else IS_IT_THERE
+        return CtlError("unreachable", f"{url}: {why}", hint=hint, measured={"cause": why})
     if method == "GET":
-        return CtlError("unreachable", f"{url}: {why}")
+        return CtlError("unreachable", f"{url}: {why}", measured={"cause": why})
     message = f"{method} {url} was sent, but there was no reply: {why}"
     return CtlError("reply_lost", message, hint=Advice("it may have been carried out", "check with", Command("status")))
 

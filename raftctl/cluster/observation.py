@@ -57,11 +57,12 @@ class Absence(enum.StrEnum):
 
 
 class NodeError(msgspec.Struct, frozen=True):
-    """`hint`: what to do, if that is known."""
+    """`hint`: what to do, if that is known. `cause`: why a request failed, without its URL."""
 
     code: str
     detail: str
     hint: Advice = NO_ADVICE
+    cause: str = ""
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,7 +13,7 @@ import msgspec
 
 from raftctl.checks.health import health_of
 from raftctl.cluster.models import index_of
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.cluster.wording import replication_state, voter_sets
 from raftctl.views.cluster import note_of
 
@@ -106,15 +106,13 @@ class Sampler:
             applied_per_s=_rate(index_of(then.applied) if then is not None else None, applied, passed_s),
             lag=lag,
             last_ack_ms_ago=target.last_ack_ms_ago if target is not None else None,
-            note=_note(observed, number),
+            note=_note(observed, observed.nodes[number]),
         )
 
 
-def _note(observed: Observation, number: int) -> str:
-    report = observed.nodes[number]
-    if report.error is not None:
-        return report.error.detail.rpartition(": ")[2]
-    return note_of(observed, report)[0]
+def _note(observed: Observation, report: NodeReport) -> str:
+    """Return the note of a node, without the URL of a failed request."""
+    return (report.error.cause if report.error else "") or note_of(observed, report)[0]
 
 
 def _committed(observed: Observation) -> int:

@@ -1,11 +1,15 @@
 """Draws command lines: every command of the tree, with plausible and implausible arguments.
 
 `DRAWS` has a weight and a function for each command. The function returns the words after the
-name, or None if the command makes no sense now.
+name, or None if the command makes no sense now. A command without a row here is drawn as the example of
+its help, and must change nothing unless `promises` says otherwise.
 """
 
 from __future__ import annotations
 
+import shlex
+
+from raftctl.command_table import COMMANDS
 from tests.operator.network import BALANCER, DEAD
 from tests.operator.world import CLUSTER, KEYS
 
@@ -250,12 +254,17 @@ DRAWS = {
     "help": (0.2, fixed("status")),
 }
 TRIGGERS = ("elect", "heartbeat", "snapshot", "purge-log", "transfer-leader", "allow-next-revert")
-EXPLAINED = (*TRIGGERS, "rejoin-node", "replace-node", "rolling-restart", "drain")
-EXPLAINED += tuple(f"member {verb}" for verb in ("add", "promote", "demote", "remove"))
-DRAWS |= {f"trigger {name}": (DRAWS[name][0] / 4, DRAWS[name][1]) for name in TRIGGERS}
-DRAWS |= {f"explain {name}": (0.7, DRAWS[name][1]) for name in EXPLAINED}
+EXPLAINED = tuple(path for path, row in COMMANDS.items() if row.explains and not path.startswith(("explain ", "trigger ")))
 IN_PROCEDURES = ("recover plan", "recover finish")
 """These need stopped nodes and files, which `procedures` prepares."""
+_PLACED = {*DRAWS, *IN_PROCEDURES, *NOT_SIMULATED}
+DRAWS |= {
+    path: (0.5, fixed(*shlex.split(row.example)))
+    for path, row in COMMANDS.items()
+    if row.function and path not in _PLACED and not path.startswith(("explain ", "trigger "))
+}
+DRAWS |= {f"trigger {name}": (DRAWS[name][0] / 4, DRAWS[name][1]) for name in TRIGGERS}
+DRAWS |= {f"explain {name}": (0.7, DRAWS[name][1]) for name in EXPLAINED}
 
 _LOCAL = ("context", "config", "token", "completion", "version", "help")
 _SLOW = ("rejoin-node", "replace-node", "rolling-restart", "runbook run", "runs resume", "runs abort", "backup restore")

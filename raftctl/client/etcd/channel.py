@@ -245,7 +245,7 @@ class Channels:
             if url.startswith("https:") and _OF_TLS.search(message) and (why := self._why_no_tls(url)) is not None:
                 return why
             hint = "is it running, and a client URL of etcd? with certificates: --cacert, --cert, --key"
-            return CtlError("unreachable", f"{url}: {message}", hint=hint)
+            return CtlError("unreachable", f"{url}: {message}", hint=hint, measured={"cause": message})
         for part, known, advice in (("timed out", kind, hint), ("server stopped", kind, hint), *_BY_TEXT):
             if part in message:
                 return CtlError(known, f"{url}: {message}", hint=advice)

@@ -176,7 +176,7 @@ class Poller:
 
         found = ask_each(ask, urls)
         failed = {
-            url: NodeError(reply.code, reply.message, reply.hint)
+            url: NodeError(reply.code, reply.message, reply.hint, str(reply.measured.get("cause", "")))
             for url, reply in found.items()
             if isinstance(reply, CtlError)
         }
