@@ -1,0 +1,85 @@
+"""Runs `raft-engine` and `raftctl` as real processes that cost little to start.
+
+Each is forked from a server process that has imported both programs (`loaded`). The child makes its
+log segments small and, on request, takes one layer of the protection against damage out.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import sys
+import threading
+from pathlib import Path
+from unittest import mock
+
+DEADLINE_S = float(os.environ.get("DL", "120"))
+"""For anything that is awaited. It only matters when something is broken."""
+SEGMENT_BYTES = 8192
+LAYERS = {
+    1: ("raft_engine.kv.connections.has_checksums", lambda *_: False),
+    2: ("raft_engine.runtime.loop.EngineLoop.set_damage", lambda *_: None),
+    3: ("raft_engine.server.damage_watch.DamageWatch.blame", lambda *_: None),
+}
+"""What is replaced to take a layer out: checksums of pages, leaving service, acting on a comparison."""
+
+_FORKS = multiprocessing.get_context("forkserver")
+_FORKS.set_forkserver_preload(["tests.campaigns.damage.loaded"])
+
+
+class Program:
+    """A running program. Its standard error is appended to `log`, and its output goes to `log` + `.out`."""
+
+    def __init__(self, words, log: Path, environment: dict[str, str], without: int | None) -> None:
+        self._log, self._out = log, log.with_name(f"{log.name}.out")
+        self._log_from = log.stat().st_size if log.exists() else 0
+        self._process = _FORKS.Process(target=_run, args=([*map(str, words)], log, self._out, environment, without))
+        self._process.start()
+
+    @property
+    def code(self) -> int | None:
+        return self._process.exitcode
+
+    @property
+    def out(self) -> str:
+        return self._out.read_text("utf-8", "replace")
+
+    @property
+    def err(self) -> str:
+        return self._log.read_bytes()[self._log_from :].decode("utf-8", "replace")
+
+    def wait(self) -> Program:
+        self._process.join(2 * DEADLINE_S)
+        assert self.code is not None, f"the program does not end:\n{self.err[-2000:]}"
+        return self
+
+    def terminate(self) -> None:
+        self._process.terminate()
+        self.wait()
+
+    def kill(self) -> None:
+        self._process.kill()
+        self.wait()
+
+
+def _run(words, log, out, environment, without):
+    from raft_engine.commands import program as engine
+    from raft_engine.storage.directory.data_dir import DataDir
+    from raftctl.cli import program as raftctl
+
+    threading.Thread(target=_end_with_campaign, daemon=True).start()
+    os.chdir(log.parent)
+    os.dup2(os.open(out, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), 1)
+    os.dup2(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), 2)
+    for name in [name for name in os.environ if name.startswith(("RAFTCTL_", "XDG_"))]:
+        del os.environ[name]
+    os.environ.update(environment)
+    DataDir.__init__.__kwdefaults__["segment_bytes"] = SEGMENT_BYTES
+    if without is not None:
+        mock.patch(*LAYERS[without]).start()
+    sys.exit(int({"raft-engine": engine, "raftctl": raftctl}[words[0]].run(words[1:])))
+
+
+def _end_with_campaign():
+    multiprocessing.parent_process().join()
+    os._exit(1)
