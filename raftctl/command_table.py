@@ -279,7 +279,7 @@ _OPERATE: Final = {
         etcd=Works(
             "Save a snapshot, verify it, and record it in the cluster.\n\nWithout a quorum it saves what one member has.",
             "/backups/ --keep 7",
-            options={"node": "Member that makes it; default: the follower that is least behind.", "stale": None},
+            options={"node": "Member that makes it; default: the follower that is least behind.", "stale": None, "skip_damaged": None},
         ),
     ),
     "backup verify": Entry(

@@ -15,6 +15,8 @@ from functools import partial
 from types import TracebackType
 from typing import Final, NamedTuple, Self, TypeVar
 
+import msgspec
+
 from raft_engine import __version__
 from raft_engine.api.backup_stream import BackupStream
 from raft_engine.common.pacer import Pacer
@@ -208,24 +210,29 @@ class BackupMaker:
         backup_id: str,
         confirm: Callable[[], Awaitable[object]] | None,
         membership_after: Callable[[LogId], Awaitable[StoredMembership]],
+        skip_damaged: bool = False,
     ) -> BackupStream:
         """Return a backup of the acknowledged state of `store`, which is made while it is read.
 
         Args:
             confirm: As in `make`.
             membership_after: Returns the last committed membership, once an entry is applied.
+            skip_damaged: Whether to leave damaged keys out. The description then names them.
         """
         describe = await self._begin(backup_id, confirm)
         if store.last_applied == BEFORE_LOG:
             raise Refused(Refusal(RefusalCode.BLANK, f"node {self._me.node_id} has applied nothing yet"))
         while True:
-            view = await asyncio.to_thread(store.present_view)
+            view, left_out = await asyncio.to_thread(
+                store.intact_view if skip_damaged else lambda: (store.present_view(), None)
+            )
             membership = await membership_after(view.last_applied)
-            if membership.log_id.index <= view.last_applied.index:
+            if skip_damaged or membership.log_id.index <= view.last_applied.index:
                 break
             view.close()  # the members have changed since
             await membership_after(membership.log_id)
-        work = partial(BackupStream, describe(view.last_applied, membership), store, view)
+        description = msgspec.structs.replace(describe(view.last_applied, membership), left_out=left_out)
+        work = partial(BackupStream, description, store, view)
         return await self._opened(work, threading.Event())
 
     async def _begin(

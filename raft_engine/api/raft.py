@@ -389,16 +389,18 @@ class Raft(Writes, EngineView):
             detail = f"there was no complete backup within {timeout_s:g} s"
             raise Refused(Refusal(RefusalCode.TIMED_OUT, detail, hint="allow more time; nothing was changed")) from None
 
-    async def _stream_backup(self, store: KeyValueStore, *, stale: bool, backup_id: str) -> BackupStream:
+    async def _stream_backup(
+        self, store: KeyValueStore, *, stale: bool, backup_id: str, skip_damaged: bool = False
+    ) -> BackupStream:
         """As `backup`, in one pass over `store`, this engine's state machine. For the endpoint."""
 
         async def membership_after(log_id: LogId) -> StoredMembership:
             return (await self.wait(SNAPSHOT_WAIT_S).applied_index_at_least(log_id.index)).committed_membership
 
         self._check_trusted()
-        confirm = None if stale else lambda: self.read_index(timeout_s=CONFIRMED_WITHIN_S)
+        confirm = None if stale or skip_damaged else lambda: self.read_index(timeout_s=CONFIRMED_WITHIN_S)
         return await self._running.backups.stream(
-            store, backup_id=backup_id, confirm=confirm, membership_after=membership_after
+            store, backup_id=backup_id, confirm=confirm, membership_after=membership_after, skip_damaged=skip_damaged
         )
 
     def _check_trusted(self) -> None:

@@ -24,8 +24,8 @@ from raft_engine.commands.wipe import add_confirm, add_directory, not_confirmed,
 from raft_engine.errors import WouldLose
 from raft_engine.lifecycle.copy_evidence import Evidence, gather
 from raft_engine.server.certificate_watch import load_or_refuse
-from raft_engine.server.damage_watch import read_note, write_note
 from raft_engine.storage.directory.last_contact import load_contact
+from raft_engine.storage.directory.state_note import read_note, write_note
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.identity import Copied, Identity
 from raft_engine.transport.bootstrap import bootstrap_call

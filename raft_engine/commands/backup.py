@@ -15,7 +15,7 @@ from typing import Final
 
 from raft_engine.commands.exit_codes import DAMAGED, DONE
 from raft_engine.commands.inspect import check_data_directory, check_new_file
-from raft_engine.commands.messages import say
+from raft_engine.commands.messages import say, say_left_out
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.common.paths import is_pipe
 from raft_engine.errors import DirectoryLocked, NoSuchDirectory
@@ -31,6 +31,11 @@ def add_options(command: argparse.ArgumentParser) -> None:
         "directory", type=written_path, metavar="DIR", help="data directory, or one of its retired-… directories"
     )
     command.add_argument("file", type=_new_file, metavar="FILE", help="new file")
+    command.add_argument(
+        "--skip-damaged",
+        action="store_true",
+        help="save the intact keys of a damaged database, list the others, and exit with 14",
+    )
 
 
 def _new_file(text: str) -> str:
@@ -57,7 +62,7 @@ def run(options: argparse.Namespace) -> int:
             hint="stop the node first, or save its data with: raftctl backup save FILE --stale --node N",
         )
     try:
-        saved = save_offline(directory, Path(options.file))
+        saved = save_offline(directory, Path(options.file), skip_damaged=options.skip_damaged)
     except OSError as error:
         raise storage_failed(error, "saving a backup", Path(error.filename or options.file)) from error
     for problem in saved.problems:
@@ -67,6 +72,7 @@ def run(options: argparse.Namespace) -> int:
     say(f"saved {keys}, up to entry {saved.last}; {'all are committed' if saved.committed == saved.last else doubt}")
     if saved.may_lack_entries:
         say(f"warning: the backup is incomplete: because of the damage, any entries after {saved.last} are left out")
+    say_left_out(saved.left_out)
     file = quote(options.file)
     say(f"next: raftctl backup list {file}, raftctl backup restore-keys {file} …")
-    return DAMAGED if saved.may_lack_entries else DONE
+    return DAMAGED if saved.may_lack_entries or saved.left_out else DONE

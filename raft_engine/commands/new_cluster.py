@@ -20,8 +20,8 @@ from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 from raft_engine.commands.audit import note_change
-from raft_engine.commands.exit_codes import DONE
-from raft_engine.commands.messages import say
+from raft_engine.commands.exit_codes import DAMAGED, DONE
+from raft_engine.commands.messages import say, say_left_out
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.commands.serve import add_config, load
 from raft_engine.commands.wipe import not_confirmed, said_yes
@@ -43,7 +43,7 @@ from raft_engine.lifecycle.new_cluster import (
 )
 from raft_engine.server.certificate_watch import load_or_refuse
 from raft_engine.service.served_class import check_same_kind, state_kind_named
-from raft_engine.storage.backup_format import BackupDescription
+from raft_engine.storage.backup_format import BackupDescription, LeftOut
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.log_id import entry_text
@@ -112,8 +112,9 @@ def run(options: argparse.Namespace) -> int:
         what = f"puts all data of node {old_id} aside, its vote too, and makes it part of another cluster"
         if identity is not None and identity.has_promised and not said_yes(options, site.cluster, what):
             return not_confirmed(options)
+        left_out: list[LeftOut] = []
         if plan is not None:
-            retired = _follow(site, kind, plan, identity)
+            retired = _follow(site, kind, plan, identity, left_out)
         elif options.join is not None:
             retired = _join(site, options.join, members)
         else:
@@ -121,7 +122,9 @@ def run(options: argparse.Namespace) -> int:
             retired = _restore(site, kind, options.backup, identity, tls, replaces=options.replace)
         _audit(options, site, retired)
     _name_old_data(options, site, retired)
-    return DONE
+    if left_out:
+        say("another node may have these keys intact: see docs/disaster.md#every-copy-is-damaged")
+    return DAMAGED if left_out else DONE
 
 
 def _is_done(options: argparse.Namespace, plan: RecoveryPlan | None, identity: Identity, *, was_interrupted: bool) -> bool:
@@ -166,13 +169,18 @@ def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None
         begun = begin_with_backup(site, kind, read, backup, identity, replaces=replaces, check=check)
     found = begun.description
     say(f"node {site.node_id} holds what {found.cluster!r} held at {entry_text(found.last_log_id)} ({found.taken_at})")
+    say_left_out(found.left_out)
     say(f"start it; it leads cluster {begun.cluster_id} alone")
     say(f"on each other machine: raft-engine new-cluster --config node.toml --join {begun.cluster_id}")
     return begun.retired
 
 
-def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None) -> str:
-    retired = follow_plan(site, kind, plan, identity)
+def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None, left_out: list[LeftOut]) -> str:
+    def report(damaged: LeftOut) -> None:
+        say_left_out(damaged)  # before the data is replaced, as a repetition would not list them
+        left_out.append(damaged)
+
+    retired = follow_plan(site, kind, plan, identity, report)
     if site.node_id == plan.chosen:
         survivor = plan.survivor(site.node_id)
         say(f"node {site.node_id} holds all that its log held, up to {survivor.last if survivor is not None else '-'}")

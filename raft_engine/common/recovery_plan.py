@@ -65,7 +65,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
     join it with empty directories.
 
     `starts`: of every node of the old cluster, to distinguish a restarted node from one that never
-    stopped.
+    stopped. `skips_damaged`: the keys that are damaged on the chosen node are left out.
     """
 
     cluster: str
@@ -78,6 +78,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
     lost: tuple[Lost, ...]
     members: tuple[Member, ...] = ()
     starts: tuple[Start, ...] = ()
+    skips_damaged: bool = False
 
     def survivor(self, node_id: int) -> Survivor | None:
         return next((survivor for survivor in self.survivors if survivor.node_id == node_id), None)

@@ -23,6 +23,7 @@ from raft_engine.kv.database import (
     create_tables,
     insert,
     new_format,
+    size_of,
     write_items,
     write_meta,
     write_remembered,
@@ -94,6 +95,9 @@ class Builder:
             self._connection.execute(insert(len(keys)), fields)
             self.data_bytes += sum(map(len, keys)) + sum(map(len, values))
         self.key_count += len(rows)
+
+    def has(self, key: bytes) -> bool:
+        return size_of(self._connection, [key])[0] > 0
 
     def change(self, changes: Mapping[bytes, Item | None]) -> None:
         """Put and delete (None) keys that may exist."""

@@ -28,6 +28,8 @@ WHEEL_HINT: Final = "install APSW from its wheel: pip install --force-reinstall 
 ERRORS: Final = (apsw.Error, UnicodeDecodeError)
 """What a statement raises. Damage can turn a blob into text that is not UTF-8."""
 BUSY_MS: Final = 10_000
+UNVERIFIED_VFS: Final = "unix"
+"""Named to `connect`, it ignores the checksums of pages, and accepts a file that is cut short."""
 _CHECKSUM_VFS: Final = "cksmvfs"
 _CHECKSUM_BYTES: Final = 8
 _STATEMENTS_CACHED: Final = 256
@@ -80,6 +82,7 @@ def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
         # A checkpoint gives each page a valid checksum, so only `Database` makes one, after its check.
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         connection.config(apsw.SQLITE_DBCONFIG_TRUSTED_SCHEMA, 0)  # the file may have come from a peer
+        connection.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, vfs == UNVERIFIED_VFS)  # skips the check of the size
         connection.set_busy_timeout(BUSY_MS)
         connection.pragma("cache_size", -cache_kib)
         load_extension(connection)

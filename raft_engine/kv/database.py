@@ -38,6 +38,7 @@ from raft_engine.kv.connections import (
     BUSY_MS,
     ERRORS,
     REBUILD_HINT,
+    UNVERIFIED_VFS,
     add_checksums,
     connect,
     raise_translated,
@@ -438,7 +439,7 @@ class Pinned:
         self.read_count = 0
         """The number of keys that `blocks` has yielded."""
         with SPARES.lent(), _translating("opening a view of the state machine", path):
-            self.connection = connect(path if uri is None else uri, _VIEW_CACHE_KIB, "" if verify else "unix")
+            self.connection = connect(path if uri is None else uri, _VIEW_CACHE_KIB, "" if verify else UNVERIFIED_VFS)
             try:
                 self.connection.execute("BEGIN")
                 self.meta = read_meta(self.connection, path, verify=verify)

@@ -25,12 +25,13 @@ from __future__ import annotations
 import logging
 import re
 import resource
+import secrets
 import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -43,15 +44,18 @@ from raft_engine.kv.building import build_database
 from raft_engine.kv.commands import Result
 from raft_engine.kv.connections import REBUILD_HINT, WHEEL_HINT
 from raft_engine.kv.conversion import CONVERTING_NAME, Converter
-from raft_engine.kv.database import FORMAT, UNCHECKED_FORMAT, Closed, Database, Numbered, new_format
+from raft_engine.kv.database import FORMAT, UNCHECKED_FORMAT, Closed, Database, Numbered, Pinned, new_format
 from raft_engine.kv.disk_view import DiskView, open_view
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database
 from raft_engine.kv.listing import Lister, Span, changes_from
 from raft_engine.kv.plain_puts import update_items
 from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent, ReadCache
+from raft_engine.kv.salvage import salvage
 from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
-from raft_engine.kv.views import Item, Remembered
+from raft_engine.kv.views import Item, Remembered, View
+from raft_engine.storage.backup_format import LeftOut
+from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.interface import SendsFile
 from raft_engine.types.entry import Entry
@@ -581,6 +585,20 @@ class DiskStore(KeyValueStore, SendsFile):
         self._window_from = max(self._window_from, self._window_to - REMEMBERED_MAX)
 
     # --- views ------------------------------------------------------------------------------------
+
+    def intact_view(self) -> tuple[View, LeftOut | None]:
+        with suppress(Damaged):  # the database then has the entries before the one that met the damage
+            self.flush()
+        path, copy = self._now.database.path, self._directory / f"sending-{secrets.token_hex(4)}{COPY_SUFFIX}"
+        try:
+            require_space(self._files, self._directory, path.stat().st_size)
+            with closing(Pinned(path, verify=False)) as damaged:
+                gaps = salvage(damaged, copy)
+            return Pinned(copy), gaps.left_out
+        except OSError as error:
+            raise storage_failed(error, "saving the intact keys", copy) from error
+        finally:
+            self._remove(copy)  # the view keeps its file
 
     def spool_directory(self) -> Path | None:
         return self._directory if self._holds_too_much(self._now.database) else None

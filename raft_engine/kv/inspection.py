@@ -11,7 +11,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
@@ -42,13 +42,16 @@ def describe_state_machine(
     report: Report = {"file": path.name, "size_bytes": path.stat().st_size}
     try:
         with opened_view(path) as view:
-            report["applied"] = log_id_report(view.meta.applied)  # it holds even if a row is damaged
-            report |= _verified(view, progress or (lambda *_: None))
+            report |= {"applied": log_id_report(view.last_applied), "cluster_id": view.meta.cluster_id}
+            return report | _verified(view, progress or (lambda *_: None)), []
     except StorageError as error:
-        return report, [{"path": error.path, "offset": error.offset, "message": error.message}]
+        problem = {"path": error.path, "offset": error.offset, "message": error.message}
     except (StorageFailed, OSError) as error:
-        return report, [{"path": str(path), "offset": None, "message": f"cannot be read: {error}"}]
-    return report, []
+        problem = {"path": str(path), "offset": None, "message": f"cannot be read: {error}"}
+    # the row with the applied entry has a checksum of its own, which may hold on a damaged page
+    with suppress(StorageError, StorageFailed, OSError), opened_view(path, verify=False) as view:
+        report["applied"] = log_id_report(view.last_applied)
+    return report, [problem]
 
 
 def describe_command(data: bytes) -> Report | None:

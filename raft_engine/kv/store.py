@@ -43,6 +43,7 @@ from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.plain_puts import collect_puts
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.kv.views import Item, Remembered, View
+from raft_engine.storage.backup_format import LeftOut
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -224,6 +225,10 @@ class KeyValueStore(ABC):
         """Return a view of the current state, which the caller must close."""
         with self._gate:
             return self._view(self.last_applied)
+
+    def intact_view(self) -> tuple[View, LeftOut | None]:
+        """Return a view of the keys that are not damaged, and the others. It may lack the latest entries. Blocks."""
+        return self.present_view(), None
 
     def spool_directory(self) -> Path | None:
         """Return where the slow reader of a view should put the rest, if open views cost too much."""

@@ -20,7 +20,7 @@ from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, Survi
 from raft_engine.common.start_position import CLUSTER_ID_BYTES, first_numbers
 from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
 from raft_engine.lifecycle.replay import replay
-from raft_engine.storage.backup_format import BackupDescription, BackupReader
+from raft_engine.storage.backup_format import BackupDescription, BackupReader, LeftOut
 from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster, join_cluster
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.directory.replacement import REPLACEMENT_NAME, finish_replacement, last_replaced, remove_tree
@@ -236,9 +236,18 @@ def _starts(identity: Identity) -> tuple[KnownBoot, ...]:
     return tuple(KnownBoot(known.node_id, known.incarnation, known.boot) for known in identity.known)
 
 
-def follow_plan(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None) -> str:
+def follow_plan(
+    site: Site,
+    kind: StateKind,
+    plan: RecoveryPlan,
+    identity: Identity | None,
+    on_left_out: Callable[[LeftOut], None] | None = None,
+) -> str:
     """Do this node's part of a checked plan. Return the name of the directory with its old data, or
     "" if it had none.
+
+    Args:
+        on_left_out: Gets the damaged keys that the plan leaves out. Without it none are left out.
     """
     boots = tuple(
         KnownBoot(NodeId(start.node_id), Incarnation(start.incarnation), Boot(start.number, start.name))
@@ -258,7 +267,7 @@ def follow_plan(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Ident
         return join_cluster(site.directory, new, _FILES)
     finish_interrupted(site.directory, _FILES)
     base = LogId(Term(plan.base.term), site.node_id, LogIndex(plan.base.index))
-    source = replay(site.directory, last, kind, _FILES)
+    source = replay(site.directory, last, kind, _FILES, on_left_out if plan.skips_damaged else None)
     return begin_cluster(
         site.directory, new, site.address, base, lambda scratch: kind.as_of(base, source(scratch)), _FILES, kind.build
     )

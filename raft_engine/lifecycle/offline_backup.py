@@ -18,7 +18,7 @@ from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import STATE_MACHINE, encode_state
 from raft_engine.lifecycle.replay import replayed
-from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, BackupDescription, encode_backup
+from raft_engine.storage.backup_format import OFFLINE_SNAPSHOT, BackupDescription, LeftOut, encode_backup
 from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.storage.identity import Identity, load_identity
 from raft_engine.storage.inspect.report import Report
@@ -41,6 +41,7 @@ class SavedOffline(NamedTuple):
         committed: The last of these entries that is known to be committed.
         may_lack_entries: Whether damage has kept later entries out of the backup, or may have.
         problems: The damage in the directory, as `inspect` reports it.
+        left_out: The damaged keys that the backup lacks, if any.
     """
 
     keys: int
@@ -48,17 +49,21 @@ class SavedOffline(NamedTuple):
     committed: LogId
     may_lack_entries: bool
     problems: list[Report]
+    left_out: LeftOut | None
 
 
-def save_offline(directory: Path, target: Path) -> SavedOffline:
+def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -> SavedOffline:
     """Write everything readable in a data directory to a new file.
+
+    Args:
+        skip_damaged: Whether to save the intact keys of a damaged database that has no other copy.
 
     Raises: StorageError: it has no keys, or the beginning is missing; StorageFailed, OSError.
     """
     files = Files()
     identity = _identity_of(directory, files)
     with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
-        with replayed(directory, KEY_VALUE_STATE, Path(scratch) / "state", files) as state:
+        with replayed(directory, KEY_VALUE_STATE, Path(scratch) / "state", files, skip_damaged=skip_damaged) as state:
             store, last, committed = state.machine, state.last, min(state.committed, state.last)
             assert isinstance(store, DiskStore)
             view = store.present_view()
@@ -80,6 +85,7 @@ def save_offline(directory: Path, target: Path) -> SavedOffline:
                 program=f"raft_engine {__version__}",
                 committed=committed,
                 term_ends=tuple(state.term_ends[-_TERMS_MAX:]),
+                left_out=state.left_out,
             )
             meta = SnapshotMeta(last, membership, OFFLINE_SNAPSHOT + secrets.token_hex(4))
             complete = Path(scratch) / "backup"
@@ -91,7 +97,7 @@ def save_offline(directory: Path, target: Path) -> SavedOffline:
                 os.fsync(stream.fileno())
         complete.rename(target)
         files.fsync_dir(target.parent)
-    return SavedOffline(keys, last, committed, state.may_lack_entries, state.problems)
+    return SavedOffline(keys, last, committed, state.may_lack_entries, state.problems, state.left_out)
 
 
 def _identity_of(directory: Path, files: Files) -> Identity:

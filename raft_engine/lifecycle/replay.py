@@ -10,15 +10,19 @@ from __future__ import annotations
 
 import enum
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from raft_engine.errors import Damaged, ExpectationFailed, NewerFormat
-from raft_engine.kv.inspection import describe_state_machine
+from raft_engine.kv.inspection import describe_state_machine, opened_view
+from raft_engine.kv.salvage import salvage
+from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE
+from raft_engine.storage.backup_format import LeftOut
 from raft_engine.storage.consistency_check import older_than_point
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.new_cluster import Source, StateKind
@@ -33,12 +37,15 @@ from raft_engine.types.entry import Entry
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.snapshot import NO_SNAPSHOT, SnapshotMeta
 
+SKIP_DAMAGED_HINT: Final = "to go on with the intact keys, add --skip-damaged to raft-engine backup or raftctl recover plan"
 _APPLIED_AT_ONCE: Final = 1000
 
 
 class _Origin(enum.IntEnum):
     """What a state begins with. Of two that lead equally far, the higher one is taken."""
 
+    SALVAGED = 0
+    """The intact rows of a damaged database."""
     FILES = 1
     """The state machine's files. They are copied only if a snapshot and the log have less."""
     SNAPSHOT = 2
@@ -64,6 +71,7 @@ class Replayed(NamedTuple):
         committed: The last entry that any readable header proves to be committed.
         log_end: The last entry before the first damaged place in the log.
         problems: The damage in the directory, as `inspect` reports it.
+        left_out: The damaged keys that the state lacks, if any.
     """
 
     machine: StateMachine
@@ -71,6 +79,7 @@ class Replayed(NamedTuple):
     committed: LogId
     log_end: LogId
     problems: list[Report]
+    left_out: LeftOut | None
 
     @property
     def last(self) -> LogId:
@@ -82,27 +91,38 @@ class Replayed(NamedTuple):
         return self.last < self.committed or any(problem["part"] == Part.LOG.value for problem in self.problems)
 
 
-def replay(path: Path, last: LogId, kind: StateKind, files: Files) -> Source:
+def replay(
+    path: Path, last: LogId, kind: StateKind, files: Files, on_left_out: Callable[[LeftOut], None] | None = None
+) -> Source:
     """Return a source with the state after the last readable entry in a data directory, whether
     that was committed or not.
 
     The source raises what `replayed` raises, and `ExpectationFailed` if the log does not end with `last`.
+
+    Args:
+        on_left_out: Permits the source to leave damaged keys out, and is called if it does.
     """
 
     def chunks(scratch: Path) -> Iterator[bytes]:
-        with replayed(path, kind, scratch, files) as state:
+        with replayed(path, kind, scratch, files, skip_damaged=on_left_out is not None) as state:
             # a state machine on disk may be beyond a damaged entry, at which the log counts as ended
             if state.last < last or last < state.last == state.log_end:
                 message = f"the log ends with {state.last}, not with {last}; nothing was changed"
                 raise ExpectationFailed(message, path=str(path))
+            if on_left_out is not None and state.left_out is not None:
+                on_left_out(state.left_out)
             yield from state.machine.snapshot()
 
     return chunks
 
 
 @contextmanager
-def replayed(path: Path, kind: StateKind, scratch: Path, files: Files) -> Iterator[Replayed]:
+def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_damaged: bool = False) -> Iterator[Replayed]:
     """Yield the newest readable state of a data directory, in a state machine with its files in `scratch`.
+
+    Args:
+        skip_damaged: Whether the intact keys of a damaged database may serve, if they lead further
+            than any intact beginning.
 
     Raises:
         Damaged: No intact beginning is left.
@@ -116,11 +136,18 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files) -> Iterat
     log = report["log"] or {}
     purged, log_end = log_id_in(log.get("purged")), log_id_in(log.get("last"))
     starts = [start for start in _starts(path, report, snapshots, is_store=is_store) if start.entry >= purged]
-    start = max(starts, key=lambda start: (max(start.entry, log_end), start.origin, start.entry), default=None)
-    _check_readable(report, None if start is None else max(start.entry, log_end))
+    allowed = [start for start in starts if skip_damaged or start.origin is not _Origin.SALVAGED]
+    start = max(allowed, key=lambda start: (max(start.entry, log_end), start.origin, start.entry), default=None)
+    hint = SKIP_DAMAGED_HINT if allowed != starts else ""
+    _check_readable(report, None if start is None else max(start.entry, log_end), hint)
     assert start is not None
+    gaps = None
     if start.origin in {_Origin.FILES, _Origin.POINT}:
         _copy_tree(path / STATE_MACHINE_DIRECTORY, scratch)
+    elif start.origin is _Origin.SALVAGED:
+        scratch.mkdir(exist_ok=True)
+        with opened_view(path / STATE_MACHINE_DIRECTORY / report["state_machine"]["file"], verify=False) as view:
+            gaps = salvage(view, scratch / report["state_machine"]["file"])
     with kind.open(scratch) as machine:
         reached = start.entry
         if start.origin is _Origin.RECEIVED and isinstance(machine, SendsFile):
@@ -132,10 +159,11 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files) -> Iterat
                 raise older_than_point(reached, start.entry, path)
         elif start.snapshot is not NO_SNAPSHOT:
             machine.restore(found[snapshots.index(start.snapshot)][1], reached)
-        term_ends = _apply(machine, reached, _entries_after(path, reached, purged, files))
+        apply = machine.apply if gaps is None else partial(gaps.apply, cast("KeyValueStore", machine))
+        term_ends = _apply(apply, reached, _entries_after(path, reached, purged, files))
         applied = log_id_in((report["state_machine"] or {}).get("applied"))
         committed = max([applied, *(meta.last_log_id for meta in snapshots)])
-        yield Replayed(machine, term_ends, committed, log_end, report["problems"])
+        yield Replayed(machine, term_ends, committed, log_end, report["problems"], None if gaps is None else gaps.left_out)
 
 
 def _starts(path: Path, report: Report, snapshots: list[SnapshotMeta], *, is_store: bool) -> Iterator[_Start]:
@@ -149,17 +177,19 @@ def _starts(path: Path, report: Report, snapshots: list[SnapshotMeta], *, is_sto
     store = report["state_machine"]
     if newest.is_point and received_path(path / SNAPSHOT_DIRECTORY, newest).exists():
         yield _Start(_Origin.RECEIVED, newest.last_log_id, newest)
-    elif newest.is_point and not is_store:
+    elif newest.is_point and not is_store and newest.snapshot_id in whole:
         yield _Start(_Origin.POINT, newest.last_log_id)
-    elif store is not None and "keys" in store:
-        yield _Start(_Origin.POINT if newest.is_point else _Origin.FILES, log_id_in(store["applied"]))
+    elif store is not None and store["is_salvageable"]:
+        origin = _Origin.SALVAGED if "keys" not in store else _Origin.POINT if newest.is_point else _Origin.FILES
+        yield _Start(origin, log_id_in(store["applied"]))
 
 
-def _check_readable(report: Report, reach: LogId | None) -> None:
+def _check_readable(report: Report, reach: LogId | None, hint: str) -> None:
     """Raise the directory's problem if it leaves no state to read.
 
     Args:
         reach: The last entry of the best beginning and the log. None if there is no beginning.
+        hint: The way to the intact keys, if there is one.
     """
     problems = report["problems"]
     for problem in problems:
@@ -167,7 +197,9 @@ def _check_readable(report: Report, reach: LogId | None) -> None:
             raise NewerFormat(problem["message"], path=problem["path"], offset=problem["offset"])
     losses = [problem for problem in problems if problem["kind"] != Kind.LOST_VOTE.value]
     if losses and reach in {None, BEFORE_LOG}:
-        raise Damaged(losses[-1]["message"], path=losses[-1]["path"], offset=losses[-1]["offset"], hint=REBUILD_NODE_HINT)
+        raise Damaged(
+            losses[-1]["message"], path=losses[-1]["path"], offset=losses[-1]["offset"], hint=hint or REBUILD_NODE_HINT
+        )
     if reach is None:
         message = "its log is purged, and neither a snapshot nor the state machine has the purged entries"
         raise Damaged(message, path=report["path"], hint=REBUILD_NODE_HINT)
@@ -180,11 +212,11 @@ def _copy_tree(source: Path, target: Path) -> None:
         (_copy_tree if path.is_dir() else shutil.copyfile)(path, target / path.name)
 
 
-def _apply(machine: StateMachine, reached: LogId, entries: Iterator[Entry]) -> list[LogId]:
+def _apply(apply: Callable[[list[Entry]], object], reached: LogId, entries: Iterator[Entry]) -> list[LogId]:
     """Apply the entries, and return the last entry of each term."""
     term_ends = {reached.term: reached}
     while batch := list(islice(entries, _APPLIED_AT_ONCE)):
-        machine.apply(batch)
+        apply(batch)
         term_ends |= {entry.log_id.term: entry.log_id for entry in batch}
     return list(term_ends.values())
 

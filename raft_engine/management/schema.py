@@ -269,10 +269,11 @@ class RuntimeConfigRequest(Mutation, frozen=True, kw_only=True):
 
 class BackupRequest(Mutation, frozen=True, kw_only=True):
     """A request for a backup. With `stale` it holds what this node has applied, without asking a
-    quorum.
+    quorum. `skip_damaged` implies `stale`, and leaves out the keys that are damaged.
     """
 
     stale: bool = False
+    skip_damaged: bool = False
 
 
 class BarrierRequest(Mutation, frozen=True, kw_only=True):

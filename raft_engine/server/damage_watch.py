@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import suppress
-from pathlib import Path
 from shlex import quote
 from typing import Final
 
@@ -24,11 +23,10 @@ import msgspec
 from raft_engine.errors import Damaged
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.runtime.loop import EngineLoop
-from raft_engine.storage.directory.data_dir import DAMAGE_FILE, DataDir
-from raft_engine.storage.files import Files
+from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.state_note import read_note, write_note
 from raft_engine.types.damage import Damage, Fitness
 from raft_engine.types.metrics import Alarm
-from raft_engine.types.unreadable import UNREADABLE
 
 UNVERIFIED: Final = "its data directory was copied from a running node, and its state is not compared with the others' yet"
 NO_SOUND_NODE_HINT: Final = (
@@ -37,43 +35,6 @@ NO_SOUND_NODE_HINT: Final = (
 )
 
 logger = logging.getLogger("raft_engine.node")
-
-
-class Note(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The findings that outlast a restart.
-
-    Attributes:
-        reason: What a read has found.
-        differs: How the state differs from that of other nodes.
-        is_copy: Whether the state comes from a copy of a running node, and was not compared yet.
-    """
-
-    reason: str = ""
-    differs: str = ""
-    is_copy: bool = False
-
-
-def read_note(directory: Path) -> Note:
-    """Return the findings about the state machine in `directory`. An unreadable note is a finding itself."""
-    try:
-        return msgspec.json.decode((directory / DAMAGE_FILE).read_bytes(), type=Note)
-    except (FileNotFoundError, NotADirectoryError):
-        return Note()
-    except (OSError, *UNREADABLE) as error:
-        return Note(reason=f"the note of earlier damage cannot be read: {error}")
-
-
-def write_note(directory: Path, note: Note) -> None:
-    """Store the findings durably, or remove the file if there are none.
-
-    Raises:
-        OSError: The disk failed.
-    """
-    if note == Note():
-        (directory / DAMAGE_FILE).unlink(missing_ok=True)
-        return
-    directory.mkdir(mode=0o700, exist_ok=True)
-    Files().replace(directory / DAMAGE_FILE, msgspec.json.encode(note))
 
 
 class DamageWatch:

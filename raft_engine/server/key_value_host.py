@@ -10,10 +10,10 @@ from raft_engine.kv.node_store import open_node_store
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.stream import STATE_MACHINE, STREAM_VERSION
 from raft_engine.runtime.startup_recovery import restore_node
-from raft_engine.server.damage_watch import read_note
 from raft_engine.server.node import Host
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.new_cluster import StateKind
+from raft_engine.storage.directory.state_note import read_note
 from raft_engine.storage.identity import Copied
 from raft_engine.storage.interface import StateMachine
 from raft_engine.types.log_id import BEFORE_LOG

@@ -17,8 +17,9 @@ import io
 import re
 import struct
 import zlib
-from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from bisect import bisect
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import accumulate, chain
 from typing import Final
 
 import msgspec
@@ -33,6 +34,7 @@ from raft_engine.types.unreadable import UNREADABLE
 BACKUP_VERSION: Final = 1
 BACKUP_SUFFIX: Final = ".raftbackup"
 DESCRIPTION_BYTES_MAX: Final = 1024 * 1024
+LEFT_OUT_BYTES_MAX: Final = 512 * 1024
 OFFLINE_SNAPSHOT: Final = "offline-"
 """How the snapshot id begins in a backup that was made of a disk."""
 _MAGIC: Final = b"RAFTBKUP"
@@ -52,6 +54,34 @@ _READ_BYTES: Final = 1024 * 1024
 """Data of a given length is read in parts of this size, so that a false length cannot exhaust the
 memory."""
 _encode_description = msgspec.json.Encoder().encode
+
+
+class LeftOut(msgspec.Struct, frozen=True):
+    """The keys that are missing from a state because they are damaged.
+
+    Attributes:
+        count: Their number.
+        keys: Their names, as far as these are known and fit into `LEFT_OUT_BYTES_MAX`.
+    """
+
+    count: int
+    keys: tuple[bytes, ...] = ()
+
+    @classmethod
+    def of(cls, keys: Collection[bytes], unnamed: int) -> LeftOut:
+        names = sorted(keys)
+        fit = bisect(list(accumulate(len(name) + 4 for name in names)), LEFT_OUT_BYTES_MAX)
+        return cls(len(names) + unnamed, tuple(names[:fit]))
+
+    @property
+    def lines(self) -> list[str]:
+        """A headline and the keys, for people. The keys may hold control characters."""
+        unnamed = self.count - len(self.keys)
+        return [
+            f"{self.count:,} damaged {'key is' if self.count == 1 else 'keys are'} left out:",
+            *(f"  {key.decode('utf-8', 'backslashreplace')}" for key in self.keys),
+            *([f"  {unnamed:,} whose {'name is' if unnamed == 1 else 'names are'} not known"] if unnamed else []),
+        ]
 
 
 class BackupDescription(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -79,6 +109,8 @@ class BackupDescription(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
     """Only if it was made of a disk: the last entry known to be committed. Later ones may not be."""
     term_ends: tuple[LogId, ...] = ()
     """Only if it was made of a disk: the last entry of each of the latest terms in its log."""
+    left_out: LeftOut | None = None
+    """Only if it was made of a damaged store: the keys that it lacks."""
 
 
 _description_decoder = msgspec.json.Decoder(BackupDescription)

@@ -7,6 +7,7 @@ Source: docs/formats.md (a backup).
 
 from __future__ import annotations
 
+import base64
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,7 +17,7 @@ from typing import Any, BinaryIO, NamedTuple, Protocol
 from raft_engine.common.paths import is_pipe
 from raft_engine.errors import NewerFormat, StorageError
 from raft_engine.kv.stream import STATE_MACHINE, KeyBlock, decode_blocks
-from raft_engine.storage.backup_format import BackupDescription, BackupReader
+from raft_engine.storage.backup_format import BackupDescription, BackupReader, LeftOut
 from raftctl.config.paths import path_of
 from raftctl.errors import CtlError, usage
 from raftctl.text import counted, human_bytes, printable
@@ -51,6 +52,8 @@ class Summary(NamedTuple):
         holds = f"holds every write acknowledged before {taken_at}" if about.current else f"of {taken_at}, may lack writes"
         if about.committed not in {None, about.last_log_id}:
             holds += ", and may hold some that were never committed"
+        if about.left_out is not None:
+            holds += f", and lacks {counted(about.left_out.count, 'damaged key')}"
         if about.program == "etcd":
             return f"revision {about.last_log_id.index}, {human_bytes(self.size_bytes)}, {holds}"
         return f"entry {about.last_log_id.index}, {keys}, {human_bytes(self.size_bytes)}, {holds}"
@@ -71,7 +74,16 @@ class Summary(NamedTuple):
             "keys": self.keys,
             "size_bytes": self.size_bytes,
             "sha256": self.sha256,
+            **({} if about.left_out is None else {"left_out": _left_out(about.left_out)}),
         }
+
+
+def _left_out(left_out: LeftOut) -> dict[str, Any]:
+    return {
+        "count": left_out.count,
+        "keys": [key.decode("utf-8", "replace") for key in left_out.keys],
+        "keys_base64": [base64.b64encode(key).decode() for key in left_out.keys],
+    }
 
 
 class Readable(Protocol):

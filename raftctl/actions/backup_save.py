@@ -132,10 +132,11 @@ class _Arriving:
 class Saver:
     """One `backup save`. `node`: the only one to ask."""
 
-    def __init__(self, session: Session, *, node: int | None, stale: bool) -> None:
+    def __init__(self, session: Session, *, node: int | None, stale: bool, skip_damaged: bool = False) -> None:
         self._session = session
         self._node = node
-        self._stale = stale
+        self._stale = stale or skip_damaged
+        self._skip_damaged = skip_damaged
         self._failed: dict[int, CtlError] = {}
         self._reported: set[tuple[int, str]] = set()
         """Failures that were printed."""
@@ -243,6 +244,7 @@ class Saver:
     def _resumable_source(self, about: BackupDescription, size: int, observed: Observation) -> Source | None:
         view = observed.view
         is_wanted = self._node in {None, about.node_id} and (about.current or self._stale)
+        is_wanted &= about.left_out is None or self._skip_damaged
         if not is_wanted or view is None or view.cluster_id != about.cluster_id or observed.status(about.node_id) is None:
             return None
         try:
@@ -346,7 +348,7 @@ class Saver:
             return self._node
         try:
             failed = {node: error.message for node, error in self._failed.items()}
-            return sources(observed, stale=self._stale, failed=failed)[0].node_id
+            return sources(observed, stale=self._stale and not self._skip_damaged, failed=failed)[0].node_id
         except CtlError:
             if not self._wait_for_busy():
                 raise
@@ -380,7 +382,9 @@ class Saver:
 
     def _made_by(self, node: int) -> Source:
         client, deadline = self._session.client, self._session.deadline
-        begun = client.begin_backup(node, stale=self._stale, wait_s=deadline.server_wait_s(1.0))
+        begun = client.begin_backup(
+            node, stale=self._stale, wait_s=deadline.server_wait_s(1.0), skip_damaged=self._skip_damaged
+        )
         self._session.changes.seen()  # nothing was changed that would have to be looked at after Ctrl-C
         while (first := self._first(node, begun.id)) is None:
             if not deadline.again():
@@ -476,6 +480,8 @@ def _read_back(part: PartFile, sha256: str) -> None:
 def record(session: Session, summary: Summary, path: str) -> Recording:
     """Record this backup in the cluster, unless one with a later log id is recorded."""
     about = summary.about
+    if about.left_out is not None:
+        return Recording(is_recorded=False, failure="it lacks damaged keys")
     last = about.last_log_id
     mine = BackupRecord(
         taken_at=about.taken_at,

@@ -131,15 +131,16 @@ class Target:
 
 
 def _verifies(path: Path) -> bool:
-    """Return whether every checksum of a backup matches."""
+    """Return whether every checksum of a backup matches, and no damaged key was left out of it."""
     try:
         with path.open("rb") as file:
-            for _ in BackupReader(file.read, str(path)).chunks():
+            backup = BackupReader(file.read, str(path))
+            for _ in backup.chunks():
                 pass
             _forget_cached(file.fileno())
     except (StorageError, OSError):
         return False
-    return True
+    return backup.description.left_out is None
 
 
 def _forget_cached(descriptor: int) -> None:

@@ -26,12 +26,14 @@ from raftctl.session import Session
 from raftctl.views.recovery import recovery_view
 
 
-def plan_recovery(session: Session, names: Sequence[str], lost: Mapping[int, str], to: str | None) -> None:
+def plan_recovery(
+    session: Session, names: Sequence[str], lost: Mapping[int, str], to: str | None, *, skip_damaged: bool
+) -> None:
     """Show the plan, and write it to the new file `to`.
 
     Raises: CtlError: `refused`, a rule does not hold; usage.
     """
-    reports = [_read(name) for name in names]
+    reports = [_read(name).skipping_damaged(skips=skip_damaged) for name in names]
     choice = choose(reports, lost)
     session.check_name(choice.cluster)
     signs = survey(session, choice.configuration.nodes.values(), session.settings.endpoints_or_none)
@@ -45,7 +47,7 @@ def plan_recovery(session: Session, names: Sequence[str], lost: Mapping[int, str
     data = msgspec.to_builtins(plan, str_keys=True) | {
         "committed": msgspec.to_builtins(choice.committed),
         "level_until": choice.level_until,
-        "loses_nothing": choice.loses_nothing,
+        "loses_nothing": choice.loses_nothing and not plan.skips_damaged,
         "rules": list(findings),
         "file": written,
     }
@@ -77,6 +79,7 @@ def make_plan(choice: Choice, now_s: float) -> RecoveryPlan:
             Member(node, address.raft, address.management) for node, address in sorted(choice.configuration.nodes.items())
         ),
         starts=_starts(choice.survivors),
+        skips_damaged=chosen.leaves_keys_out,
     )
 
 

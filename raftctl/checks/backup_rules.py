@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from raft_engine.common.backup_record import BackupRecord
-from raftctl.advice import see
+from raftctl.advice import FILE, Advice, Command, see
 from raftctl.checks.health import Check, Condition
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -35,7 +35,9 @@ def sources(observed: Observation, *, stale: bool, failed: Mapping[int, str]) ->
         reasons_text = "; ".join(
             f"node {node_id} {why or f'failed: {failed[node_id]}'}" for node_id, why in sorted(reasons.items())
         )
-        raise CtlError("no_healthy_member", f"no node can make a backup: {reasons_text}", hint=see("doctor"))
+        salvage = Advice("to save the intact keys", Command("backup save", FILE, skip_damaged=True))
+        hint = Advice(see("doctor"), salvage if any(status.is_damaged for status in observed.statuses) else None)
+        raise CtlError("no_healthy_member", f"no node can make a backup: {reasons_text}", hint=hint)
 
     def rank(status: NodeStatus) -> tuple[int, int]:
         lag = -index_of(status.applied) if stale else observed.lag(status.node_id) or 0

@@ -92,6 +92,7 @@ class _Snapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 class _Machine(msgspec.Struct, frozen=True):
     applied: LogId | None = None
+    is_salvageable: bool = False
 
 
 class _Problem(msgspec.Struct, frozen=True):
@@ -109,7 +110,7 @@ class Contact(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
-    """One data directory."""
+    """One data directory. `skips_damaged` is not reported: the operator accepts a database without its damaged keys."""
 
     path: str
     running_process: int | None
@@ -120,6 +121,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     state_machine: _Machine | None = None
     contact: Contact | None = None
     problems: tuple[_Problem, ...] = ()
+    skips_damaged: bool = False
 
     @property
     def node_id(self) -> int:
@@ -131,9 +133,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def _states(self) -> list[LogId]:
-        """The last entry of each intact state that the log can continue."""
+        """The last entry of each usable state that the log can continue."""
         states = [BEFORE_LOG, *(snapshot.last_log_id for snapshot in self.snapshots or () if snapshot.is_whole)]
-        if all(problem.part != "state_machine" for problem in self.problems):
+        is_salvaged = self.skips_damaged and self.state_machine is not None and self.state_machine.is_salvageable
+        if is_salvaged or all(problem.part != "state_machine" for problem in self.problems):
             states.append(self._applied)
         purged = (self.log.purged if self.log is not None else None) or BEFORE_LOG
         return [state for state in states if state >= purged]
@@ -142,6 +145,15 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     def has_state(self) -> bool:
         """Whether the effect of its purged entries can be read."""
         return bool(self._states)
+
+    def skipping_damaged(self, *, skips: bool = True) -> Report:
+        return msgspec.structs.replace(self, skips_damaged=skips)
+
+    @property
+    def leaves_keys_out(self) -> bool:
+        """Whether only the intact keys of a damaged database lead to `last`."""
+        whole = self.skipping_damaged(skips=False)
+        return self.has_state and not (whole.has_state and whole.last == self.last)
 
     @property
     def has_whole_log(self) -> bool:
@@ -233,7 +245,10 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     committed = max(report.committed for report in reports)
     usable = [report for report in reports if report.has_state] or reports
     holding = [report for report in usable if report.last >= committed and report.last.index >= committed.index]
-    chosen = max(holding or usable, key=lambda report: (report.last.term, report.last.index, -report.node_id))
+    chosen = max(
+        holding or usable,
+        key=lambda report: (report.last.term, report.last.index, not report.leaves_keys_out, -report.node_id),
+    )
     contacts = [report.contact.at for report in reports if report.contact is not None and report.contact.last <= chosen.last]
     covered = [report for report in reports if report.has_whole_log and report.last <= chosen.last and chosen.has_state]
     whole = {report.node_id: report.identity.incarnation for report in covered}
@@ -371,10 +386,14 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
 
 def _state_rules(choice: Choice) -> list[Finding]:
     """Return the rules that damaged data breaks."""
-    chosen, restore = choice.chosen, Command("backup restore", FILE)
+    chosen = choice.chosen
+    salvaged = [report.skipping_damaged() for report in choice.survivors]
+    helps = any(one.has_state and (one.last > chosen.last or not chosen.has_state) for one in salvaged)
+    skip = Advice("to go on without the damaged keys, add --skip-damaged" if helps else "")
     if not chosen.has_state:
         measured = "the snapshot or the database of each survivor is damaged, and their logs are purged"
-        return [finding("has-state", False, measured, "a survivor with readable data", hint=restore)]
+        hint = Advice(skip, "to go back to a backup", Command("backup restore", FILE))
+        return [finding("has-state", False, measured, "a survivor with readable data", hint=hint)]
     if chosen.last >= choice.committed:
         return []
     ahead = [report.node_id for report in choice.survivors if report.committed > chosen.last]
@@ -382,7 +401,7 @@ def _state_rules(choice: Choice) -> list[Finding]:
         f"{node_list(ahead, 'has', 'have')} committed entries up to {choice.committed.index} in damaged data; "
         f"the newest intact data ends with entry {chosen.last.index}"
     )
-    hint = "to give these entries up: --override keeps-committed"
+    hint = Advice(skip, "to give these entries up, add --override keeps-committed")
     return [finding("keeps-committed", False, measured, "no committed entry is given up", hint=hint, overridable=True)]
 
 

@@ -222,8 +222,8 @@ class HttpClusterClient:
 
     # -- backups -----------------------------------------------------------------------------------
 
-    def begin_backup(self, node: int, *, stale: bool, wait_s: float) -> models.BackupReply:
-        query, body = f"?wait={_duration(wait_s)}", {"stale": stale}
+    def begin_backup(self, node: int, *, stale: bool, wait_s: float, skip_damaged: bool = False) -> models.BackupReply:
+        query, body = f"?wait={_duration(wait_s)}", {"stale": stale} | ({"skip_damaged": True} if skip_damaged else {})
         try:
             return self._call(node, "POST", f"/v1/backup-stream{query}", models.BackupReply, body, wait_s=wait_s)
         except CtlError as error:

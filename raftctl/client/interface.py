@@ -131,8 +131,8 @@ class ClusterClient(Protocol):
 
     def remove_retired(self, node: int, *, cluster: str, retired: str) -> ActionReply: ...
 
-    def begin_backup(self, node: int, *, stale: bool, wait_s: float) -> BackupReply:
-        """Have a node make a backup. `stale`: without asking a quorum."""
+    def begin_backup(self, node: int, *, stale: bool, wait_s: float, skip_damaged: bool = False) -> BackupReply:
+        """Have a node make a backup. `stale`: without asking a quorum. `skip_damaged`: of its intact keys."""
 
     def backup_part(self, node: int, backup_id: str, begin: int, count: int, *, wait_s: float) -> BackupPart:
         """Return at most `count` bytes from `begin`. Raises: CtlError: `timed_out`: it is still

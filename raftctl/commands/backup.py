@@ -13,6 +13,7 @@ import typer
 
 from raft_engine.common.backup_record import BackupRecord
 from raft_engine.common.paths import is_pipe
+from raft_engine.storage.backup_format import BackupDescription
 from raftctl.actions import backup_save
 from raftctl.actions.backup_file import BackupFile, Row, opened
 from raftctl.actions.backup_retention import Retention
@@ -84,13 +85,16 @@ def save(
     ] = None,
     stale: Annotated[bool, typer.Option("--stale", help="Without a quorum: save what one node has.")] = False,
     compare: Annotated[bool, typer.Option("--compare", help="First check that all nodes hold the same data.")] = False,
+    skip_damaged: Annotated[
+        bool, typer.Option("--skip-damaged", help="As --stale, and leave out the keys that are damaged on the node.")
+    ] = False,
 ) -> None:
     """Save a backup of the cluster and verify it.
 
     It holds every write acknowledged before it began. Run it again to resume after an interruption;
     it then says if later writes are missing.
     Exit code: 0 verified and recorded in the cluster, 1 the target is full, 5 no node can make one,
-    7 out of time, 10 not recorded, 11 no quorum, 14 damaged.
+    7 out of time, 10 not recorded, 11 no quorum, 14 damaged, or keys were left out.
     """
     kind = _KINDS[session.settings.engine]
     is_stdout = target == "-"
@@ -103,9 +107,11 @@ def save(
             raise usage(
                 f"{option} needs a directory, and {'- is a pipe' if is_stdout else f'{target} is none'}", _ONLY_FOR_FILES
             )
+        if value is not None and skip_damaged:
+            raise usage(f"{option} deletes backups, so it cannot be combined with --skip-damaged")
     if forget is not None and not re.fullmatch(r"[0-9a-f]{8,32}", forget):
         raise usage(f"--forget {forget}: not the id of a cluster", "give at least its first 8 digits")
-    saver = kind.saver(session, node=node, stale=stale)
+    saver = kind.saver(session, node=node, stale=stale, skip_damaged=skip_damaged)
     plan = saver.plan(target, place, retention, forget)
     if not approve(session, plan):
         return
@@ -143,12 +149,21 @@ def _compare(session: Session) -> None:
         )
 
 
+def _name_left_out(session: Session, about: BackupDescription) -> None:
+    """List the damaged keys that a backup lacks, and make the exit code say so."""
+    if about.left_out is not None:
+        for line in about.left_out.lines:
+            session.output.warn(printable(line))
+        session.exit_code = ExitCode.MISMATCH
+
+
 def _save_to_pipe(session: Session, kind: _Kind, saver: Saver) -> None:
     node, about, sha256 = saver.to_stdout()
     session.output.note(
         f"node {node}: {kind.position} {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}"
     )
     session.output.note("it is not recorded; after an upload: raftctl backup verify - --record")
+    _name_left_out(session, about)
 
 
 def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, plan: SavePlan) -> None:
@@ -162,6 +177,7 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, p
         session.output.warn(f"the backup is saved, but not recorded in the cluster{kept}: {saved.recording.failure}")
         if target.is_directory or kind.needs_record:
             session.exit_code = ExitCode.DEGRADED
+    _name_left_out(session, saved.summary.about)
     view = [
         f"node {saved.node}: {saved.summary.text}",
         f"{printable(str(saved.path))}: verified, sha256 {saved.summary.sha256}",
@@ -184,7 +200,7 @@ def verify(
 ) -> None:
     """Check every byte and every key of a backup. Needs no cluster.
 
-    Exit code: 0 intact, 14 damaged, 10 intact but not recorded.
+    Exit code: 0 intact, 14 damaged or saved without damaged keys, 10 intact but not recorded.
     """
     with opened(file) as (stream, name):
         if is_snapshot(stream):
@@ -198,6 +214,7 @@ def verify(
         if recording.failure:
             session.output.warn(f"the backup is intact, but not recorded in the cluster: {recording.failure}")
             session.exit_code = ExitCode.DEGRADED
+    _name_left_out(session, summary.about)
     cluster = printable(summary.about.cluster)
     view = [f"cluster {cluster}: {summary.text}", f"{printable(name)}: verified, sha256 {summary.sha256}"]
     session.output.show("backup", {**summary.data, "recorded": recording.is_recorded}, view, names=[summary.sha256])

@@ -80,6 +80,11 @@ def _plan(session: Session, file: Path, request: Request, changes: Changes) -> R
         with session.deadline.paused():  # a pipe may be slow to begin
             backup = BackupFile(stream, name)
         backup.require_keys()
+        if request.deletes and backup.about.left_out is not None:
+            raise usage(
+                f"{name} was saved without its damaged keys, so it cannot show which keys to delete",
+                "leave out --delete-newer and --deletions",
+            )
         observed = session.observe_with_leader()
         cluster = observed.cluster
         session.check_name(cluster)

@@ -37,13 +37,16 @@ def plan(
         typer.Option("--lost", metavar="NODE=WHY", help="A node whose data is destroyed, not just unreachable; repeatable."),
     ] = None,
     to: Annotated[str | None, typer.Option("--to", metavar="FILE", help="Write the plan to a new file.")] = None,
+    skip_damaged: Annotated[
+        bool, typer.Option("--skip-damaged", help="If the newest data is damaged, go on without the damaged keys.")
+    ] = False,
 ) -> None:
     """Plan the recovery of a cluster that lost its majority.
 
     Changes nothing. The nodes must be stopped. raft-engine new-cluster carries out the plan on each
     of them.
     """
-    plan_recovery(session, report, _reasons(lost or []), to)
+    plan_recovery(session, report, _reasons(lost or []), to, skip_damaged=skip_damaged)
 
 
 def _reasons(given: list[str]) -> dict[int, str]:

@@ -33,7 +33,8 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
     ]
     if is_refused:
         return lines
-    lines += [*_kept(choice), *_missing(choice), ""]
+    damaged = f"Left out  the keys that are damaged on node {choice.chosen.node_id}; new-cluster lists them"
+    lines += [*_kept(choice), *([damaged] if choice.chosen.leaves_keys_out else []), *_missing(choice), ""]
     if written is None:
         return [*lines, "Nothing was written. Add --to plan.json to write the plan."]
     others = [report.node_id for report in choice.survivors if report is not choice.chosen]
@@ -94,7 +95,8 @@ def _kept(choice: Choice) -> list[Part]:
 
 def _missing(choice: Choice) -> list[str]:
     if choice.loses_nothing:
-        return ["Missing   nothing that was acknowledged: each quorum had one of these nodes"]
+        nothing = "nothing else" if choice.chosen.leaves_keys_out else "nothing"
+        return [f"Missing   {nothing} that was acknowledged: each quorum had one of these nodes"]
     if choice.chosen.last < choice.committed:
         return [
             f"Lacks     the committed entries {choice.chosen.last.index + 1} to {choice.committed.index}, and any later write"

@@ -13,6 +13,7 @@ import pytest
 
 from raft_engine.__main__ import main
 from raft_engine.errors import Damaged, StorageError
+from raft_engine.kv.commands import encode_put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.node_store import open_node_store
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
@@ -21,9 +22,12 @@ from raft_engine.lifecycle.new_cluster import Site, begin_with_backup
 from raft_engine.lifecycle.offline_backup import save_offline
 from raft_engine.lifecycle.replay import replay
 from raft_engine.runtime.startup_recovery import restore_node
+from raft_engine.storage.directory.state_note import Note, write_note
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_cases.given import log_id
+from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.membership import NodeAddress
+from raftctl.actions.backup_file import BackupFile
 from raftctl.checks.recovery import choose, read_report
 from tests.kv.database_files import execute
 from tests.kv.entries import until
@@ -130,7 +134,7 @@ def test_without_its_database_a_node_must_be_rejoined(copy_of, inspected, tmp_pa
     assert [(problem["part"], problem["kind"]) for problem in report["problems"]] == [("state_machine", "lost_entries")]
     assert "raftctl rejoin-node 1" in report["next"]
     assert not any("sm.bad" in step for step in report["next"])
-    with pytest.raises(Damaged, match="rejoin-node"):
+    with pytest.raises(Damaged, match="--skip-damaged" if spoil is alter else "rejoin-node"):
         save_offline(path, tmp_path / "backup")
 
 
@@ -150,6 +154,35 @@ def test_a_damaged_row_hides_neither_members_nor_the_committed_entry(copy_of, in
     )
     assert (damaged.committed, damaged.configurations) == (whole.committed, whole.configurations)
     assert (damaged.has_state, damaged.has_whole_log) == (False, True)
+
+
+def test_the_intact_keys_of_the_only_copy_are_saved_on_request(copy_of, tmp_path, capsys):
+    path = copy_of("saved")
+    alter(path)
+    assert main(["backup", str(path), str(tmp_path / "backup"), "--skip-damaged"]) == 14
+    assert "1 damaged key is left out:\nraft-engine: warning:   key02\n" in capsys.readouterr().err
+    with (tmp_path / "backup").open("rb") as file:
+        summary = BackupFile(file, "backup").read_to_the_end()
+    assert (summary.keys, summary.about.last_log_id.index, summary.data["left_out"]["keys"]) == (7, 8, ["key02"])
+
+
+def test_a_state_that_differs_from_the_majority_is_neither_sound_nor_saved(copy_of, inspected, tmp_path):
+    path = copy_of("saved")
+    write_note(path / "sm", Note(differs="its state differs from that of nodes 2 and 3"))
+    report = inspected(path, 14)
+    assert not read_report(json.dumps(report).encode(), "").skipping_damaged().has_state
+    with pytest.raises(Damaged, match="differs from that of nodes 2 and 3"):
+        save_offline(path, tmp_path / "backup", skip_damaged=True)
+
+
+def test_the_database_of_another_cluster_proves_nothing(copy_of, inspected, tmp_path):
+    path = copy_of("saved")
+    shutil.rmtree(path / "sm")
+    with closing(DiskStore(path / "sm", cluster_id=lambda: "f" * 32)) as store:
+        store.apply([make_entry(9, 1, 99, EntryKind.NORMAL, encode_put(b"foreign", b""))])
+    assert read_report(json.dumps(inspected(path, 14)).encode(), "").committed.index <= 6
+    with pytest.raises(Damaged, match="data of cluster ffffffff"):
+        save_offline(path, tmp_path / "backup", skip_damaged=True)
 
 
 def test_a_damaged_database_is_not_called_a_loss_of_entries(copy_of, capsys):

@@ -126,6 +126,7 @@ def damaged(node: int, last: dict, voters=(1, 2, 3)) -> dict:
         node, last, committed=last, snapshots=[point], problems=[{"kind": "lost_entries", "part": "state_machine"}]
     )
     found["log"]["purged"] = last
+    found["state_machine"]["is_salvageable"] = True
     return found
 
 
@@ -140,10 +141,20 @@ def test_the_log_of_a_survivor_with_damaged_data_shows_whether_writes_are_lost()
     assert not choose(read(damaged(1, entry(5, 41)), report(2, entry(5, 40))), {3: "x"}).loses_nothing
 
 
+@pytest.mark.parametrize(("intact_upto", "chosen", "skips"), [(39, 1, True), (40, 2, False)])
+def test_damaged_keys_are_left_out_only_if_no_intact_data_goes_as_far(raftctl, reported, intact_upto, chosen, skips):
+    (reported / "n1.json").write_text(json.dumps(damaged(1, entry(5, 40))))
+    (reported / "n2.json").write_text(json.dumps(report(2, entry(5, intact_upto))))
+    got = raftctl(f"recover plan {reported}/n1.json {reported}/n2.json --lost 3=burnt --skip-damaged --to {reported}/plan")
+    plan = decode_plan((reported / "plan").read_bytes())
+    assert (plan.chosen, plan.skips_damaged, "Left out" in got.out) == (chosen, skips, skips)
+
+
 def test_a_refused_plan_promises_nothing(raftctl, reported):
     (reported / "n1.json").write_text(json.dumps(damaged(1, entry(5, 40))))
     got = raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt", code=5)
     assert "has-state" in got.err
+    assert "--skip-damaged" in got.err
     assert "its data is damaged" in got.out
     assert "continue with" not in got.out
     assert "Kept" not in got.out

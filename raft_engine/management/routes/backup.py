@@ -5,6 +5,7 @@ Source: RFC 9110 14 for the parts.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from raft_engine.api.backup_stream import BackupStream, PartGoneError
@@ -51,7 +52,10 @@ async def _begin(call: Call, *, as_stream: bool) -> Reply:
     context.check_expectation(body.expect)
     raft, store = context.raft(), context.node.store
     if as_stream:
-        kept = await context.backups.begin(lambda name: raft._stream_backup(store, stale=body.stale, backup_id=name))  # noqa: SLF001 (not for applications)
+        stream = partial(raft._stream_backup, store, stale=body.stale, skip_damaged=body.skip_damaged)  # noqa: SLF001 (not for applications)
+        kept = await context.backups.begin(lambda name: stream(backup_id=name))
+    elif body.skip_damaged:
+        raise malformed("skip_damaged needs the key-value store, and the route /v1/backup-stream")
     else:
         kept = await context.backups.begin(lambda name: raft.backup(stale=body.stale, backup_id=name))
     backup = await kept.ready(call.wait_s)

@@ -106,12 +106,15 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None) 
         ]
     parts = {problem["part"] for problem in problems}
     if Kind.LOST_ENTRIES in kinds:
-        alone = "without other nodes, restore a backup: raft-engine new-cluster --config node.toml --from FILE"
+        alone = [
+            f"if no other node has the data, save the intact keys: raft-engine backup {place} FILE --skip-damaged",
+            "then restore that or an earlier backup: raft-engine new-cluster --config node.toml --from FILE",
+        ]
         return [
             "the vote is kept: the node gets the rest from the other nodes:",
             "start the process with its engine stopped: raft-engine serve --stopped --config node.toml",
             f"raftctl rejoin-node {node}",
-            *([alone] if Part.STATE_MACHINE.value in parts else []),
+            *(alone if Part.STATE_MACHINE.value in parts else []),
         ]
     if parts == {Part.STATE_MACHINE.value}:
         return [

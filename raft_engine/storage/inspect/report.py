@@ -22,7 +22,7 @@ from zlib import crc32
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.consistency_check import check_agreement, continues, older_than_point
 from raft_engine.storage.directory.audit_file import is_audit_file
-from raft_engine.storage.directory.data_dir import ENGINE_FILES, STATE_MACHINE_DIRECTORY
+from raft_engine.storage.directory.data_dir import DAMAGE_FILE, ENGINE_FILES, STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.last_contact import FILE_NAME as CONTACT_NAME
 from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.directory.replacement import (
@@ -32,6 +32,7 @@ from raft_engine.storage.directory.replacement import (
     is_replaced,
     why_replaced,
 )
+from raft_engine.storage.directory.state_note import read_note as read_state_note
 from raft_engine.storage.directory.wipe_plans import PARTS, PLAN_NAMES, holds_retired_data, read_note
 from raft_engine.storage.files import Files
 from raft_engine.storage.generations import GENERATION_NAME, check_generation
@@ -334,12 +335,15 @@ class _Inspection:
         """Add the report on the state machine, and check that it matches log and snapshots. Return
         False if it lacks the data of a point, which exist nowhere else.
         """
-        applied = log_id_in((report or {}).get("applied"))
         point = self._point()
+        is_trusted = self._is_trusted(report or {}, point)
+        if report is not None:
+            report["is_salvageable"] = is_trusted and "applied" in report
+        applied = log_id_in((report or {}).get("applied"))
         for problem in problems:
             error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
             self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
-        has_data = point is None or not problems
+        has_data = point is None or (is_trusted and not problems)
         # the files of an application cannot be read, and a running node may be beyond the report
         is_known = report is not None or not self.application_files()
         if point is not None and has_data and is_known and applied < point and holder_of(self._path) is None:
@@ -347,6 +351,25 @@ class _Inspection:
             has_data = False
         self._check_continued(applied)
         return has_data
+
+    def _is_trusted(self, report: Report, point: LogId | None) -> bool:
+        """Return False, and add the problem, if even data that pass their checksums are not this cluster's."""
+        directory, identity = self._path / STATE_MACHINE_DIRECTORY, self.found_identity
+        note, cluster_id = read_state_note(directory), report.get("cluster_id")
+        if note.reason:
+            self.notes.append(f"the running node has found damage in its state machine: {note.reason}")
+        if note.is_copy:
+            self.notes.append(
+                "the state machine was copied from a running node and not compared yet: it may hold old values"
+            )
+        if cluster_id and identity is not None and identity.cluster_id not in {"", cluster_id}:
+            del report["applied"]  # of another history
+            error = Damaged(f"it holds the data of cluster {cluster_id[:8]}", path=str(directory))
+            self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
+            return False
+        if note.differs:
+            self._problem(Damaged(note.differs, path=str(directory / DAMAGE_FILE)), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
+        return not note.differs
 
     def application_files(self) -> list[str]:
         """Return the names in the state machine's directory that the engine did not put there."""

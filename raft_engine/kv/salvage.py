@@ -1,0 +1,141 @@
+"""Copies the intact rows of a damaged database into a new one, and names the keys that are left out.
+
+The checksums of pages are ignored, so that a flipped bit costs one key and not its whole page. A row
+counts as intact if its own checksum matches. The table and its index are each read from both ends.
+Where the table cannot be walked, the index leads to the rows behind the damage, and names the others.
+Described in docs/disaster.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any, Final
+
+from raft_engine.common.pacer import paced
+from raft_engine.errors import Damaged
+from raft_engine.kv.building import Builder
+from raft_engine.kv.commands import CHECK, Applied, Command, Delete, decode_command, encode_operations
+from raft_engine.kv.connections import ERRORS, raise_translated
+from raft_engine.kv.database import Pinned, checked_item, checked_remembered
+from raft_engine.kv.store import KeyValueStore
+from raft_engine.kv.views import Remembered
+from raft_engine.storage.backup_format import LeftOut
+from raft_engine.types.entry import Entry, EntryKind, make_entry
+
+_ROWID_MAX: Final = 2**63 - 1
+_ITEMS: Final = "SELECT key, value, revision, crc FROM items NOT INDEXED WHERE rowid"
+_FORWARD: Final = f"{_ITEMS} >= ? ORDER BY rowid"
+_BACKWARD: Final = f"{_ITEMS} < ? ORDER BY rowid DESC"
+_DIRECTIONS: Final = ("ASC", "DESC")
+
+
+class Gaps:
+    """The keys whose values a salvaged state lacks.
+
+    Attributes:
+        keys: Those whose names are known.
+        unnamed: The number of the others.
+    """
+
+    def __init__(self, keys: set[bytes], unnamed: int) -> None:
+        self.keys = keys
+        self.unnamed = unnamed
+
+    @property
+    def left_out(self) -> LeftOut | None:
+        """The gaps as a backup records them, or None if there are none."""
+        return LeftOut.of(self.keys, self.unnamed) if self.keys or self.unnamed else None
+
+    def apply(self, store: KeyValueStore, entries: Sequence[Entry]) -> None:
+        """Apply entries to the salvaged state.
+
+        A write closes the gap of its key. If a condition depends on a gap, the outcome of its command
+        is unknown, so the keys that the command writes become gaps too.
+        """
+        for entry in entries:
+            command = decode_command(entry.data) if entry.kind == EntryKind.NORMAL else None
+            operations = command.operations if isinstance(command, Command) else []
+            written = {operation.key for operation in operations if operation.kind != CHECK}
+            if written and any(one.condition is not None and self._may_be_gap(store, one.key) for one in operations):
+                self.keys |= written
+                deletions = encode_operations([Delete(key) for key in written])
+                store.apply([make_entry(entry.term, entry.node_id, entry.index, EntryKind.NORMAL, deletions)])
+            elif isinstance(result := store.apply([entry])[0], Applied) and not result.duplicate:
+                self.keys -= written
+
+    def _may_be_gap(self, store: KeyValueStore, key: bytes) -> bool:
+        return key in self.keys or (self.unnamed > 0 and store.get(key) is None)
+
+
+def salvage(view: Pinned, target: Path) -> Gaps:
+    """Build the database `target` from the intact rows of `view`, not durably.
+
+    Args:
+        view: A view that was opened with `verify=False`.
+
+    Raises:
+        StorageFailed: The new database cannot be written.
+    """
+    try:
+        with closing(Builder(target)) as builder:
+            copier = _Copier(view, builder, target)
+            copier.copy_around(0)
+            copier.copy_around(_ROWID_MAX)
+            named = copier.follow_index() if builder.key_count < view.key_count else set()
+            builder.add_remembered(copier.remembered())
+            builder.finish(view.last_applied)
+    except (*ERRORS, OSError) as error:
+        raise_translated(error, "saving the intact keys", target)
+    missing = view.key_count - builder.key_count
+    return Gaps(named if missing > 0 else set(), max(0, missing - len(named)))
+
+
+class _Copier:
+    def __init__(self, view: Pinned, builder: Builder, path: Path) -> None:
+        self._view = view
+        self._builder = builder
+        self._path = path
+
+    def copy_around(self, rowid: int) -> None:
+        """Copy the rows on both sides of a place in the table, up to damage or to rows that are copied already."""
+        for statement in (_FORWARD, _BACKWARD):
+            for row in filter(self._is_intact, paced(self._readable(statement, rowid))):
+                if self._builder.has(row[0]):
+                    break
+                self._builder.add_items([row[:3]])
+
+    def follow_index(self) -> set[bytes]:
+        """Copy the rows that only the index leads to, and return its keys that have no intact row."""
+        lost = set()
+        for direction in _DIRECTIONS:
+            for key, rowid in paced(self._readable(f"SELECT key, rowid FROM items ORDER BY key {direction}")):  # noqa: S608 (a constant)
+                if not isinstance(key, bytes) or self._builder.has(key):
+                    continue
+                if any(map(self._is_intact, self._readable(f"{_ITEMS} = ?", rowid))):
+                    self.copy_around(rowid)  # if the row has another key, only the index is altered
+                else:
+                    lost.add(key)
+        return {key for key in lost if not self._builder.has(key)}
+
+    def remembered(self) -> list[Remembered]:
+        """Return the intact results of commands with idempotency keys, oldest first."""
+        found = {}
+        for direction in _DIRECTIONS:
+            for row in self._readable(f"SELECT * FROM remembered ORDER BY number {direction}"):  # noqa: S608 (a constant)
+                with suppress(Damaged):
+                    numbered = checked_remembered(row, self._path)
+                    found[numbered.known.key] = numbered
+        return [numbered.known for numbered in sorted(found.values(), key=lambda numbered: numbered.number)]
+
+    def _is_intact(self, row: Any) -> bool:
+        """Return whether the checksum of a row matches. It leaves out the high bits of the revision."""
+        with suppress(Damaged):
+            return 0 < checked_item(row[0], row[1], row[2], row[3], self._path)[1] <= self._view.last_applied.index
+        return False
+
+    def _readable(self, statement: str, *values: int) -> Iterator[Any]:
+        """Yield the rows of a query up to the first place that cannot be read."""
+        with suppress(*ERRORS):
+            yield from self._view.connection.execute(statement, values)
