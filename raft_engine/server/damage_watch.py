@@ -31,7 +31,7 @@ from raft_engine.types.metrics import Alarm
 UNVERIFIED: Final = "its data directory was copied from a running node, and its state is not compared with the others' yet"
 NO_SOUND_NODE_HINT: Final = (
     "no sound voter can take over: start one if there is one; otherwise wipe no node, "
-    "and save what is intact on each, as docs/disaster.md describes"
+    "and save what is intact on each: docs/disaster.md#every-copy-is-damaged"
 )
 
 logger = logging.getLogger("raft_engine.node")

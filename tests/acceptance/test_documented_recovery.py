@@ -12,11 +12,13 @@ from contextlib import suppress
 
 import httpx
 
-from tests.acceptance.cluster import Load, missing, read_all
+from tests.acceptance.cluster import Load, missing, read_all, wait_until
 from tests.acceptance.lived_in import KEYS, VOTERS, LivedIn
 from tests.acceptance.pages import Reader, commands, reading, sections
+from tests.kv.database_files import flip
 
 MAJORITY, LOST_DISK, EVERYTHING = "A majority is gone", "A lost disk turns up", "Everything is gone"
+DAMAGED = "Every copy is damaged"
 EXAMPLE = "orders-20261218T140007Z-18204.raftbackup"
 AWS = """#!/bin/sh
 # aws s3 cp FROM TO, with a file as the bucket
@@ -69,7 +71,7 @@ def assert_sound(cluster: LivedIn, load: Load, upto: float = float("inf")) -> No
 
 def test_every_section_with_commands_is_followed():
     assert [heading for heading, text in sections("backup.md").items() if commands(text)] == ["Backups"]
-    followed = ["Restore keys", MAJORITY, LOST_DISK, "Two clusters", EVERYTHING]
+    followed = ["Restore keys", MAJORITY, DAMAGED, LOST_DISK, "Two clusters", EVERYTHING]
     assert [heading for heading, text in sections("disaster.md").items() if commands(text)] == followed
 
 
@@ -176,6 +178,48 @@ def test_the_disk_of_a_deposed_leader_changes_nothing(lived_in: LivedIn):
         assert page.again({"--unconfirmed": "--deletions"}, code=None).code in {0, 5, 10}
     assert read_all(lived_in[1], "") == before
     assert lived_in[1].read("fork/0") == b"acknowledged"
+    assert_sound(lived_in, load)
+
+
+def test_three_nodes_with_three_damaged_keys_on_one_page_lose_nothing(lived_in: LivedIn):
+    values = {node_id: b"damaged on node %d" % node_id for node_id in VOTERS}
+    with Load(lived_in, "before/") as load:
+        load.more(20)
+    for node_id, value in values.items():
+        lived_in.put(f"hit/{node_id}", value)
+    lived_in.purge()
+    for node in lived_in:
+        node.kill()
+        (database,) = node.data.glob("sm/*.db")
+        for found in re.finditer(values[node.node_id], database.read_bytes()):
+            flip(database, found.start())
+    lived_in.start()
+    for node in lived_in:
+        wait_until(lambda node=node: node.get("hit/" + str(node.node_id), consistency="stale").is_error, "the damage is met")
+    assert "--skip-damaged" in lived_in.raftctl("backup", "save", "whole.raftbackup", code=5).stderr
+    saved = lived_in.raftctl("backup", "save", "intact.raftbackup", "--skip-damaged", "--node", "2", "-o", "json", code=14)
+    assert (saved.data["left_out"]["keys"], saved.data["recorded"]) == (["hit/2"], False)
+    assert "hit/2" in lived_in.raftctl("backup", "verify", "intact.raftbackup", code=14).stderr
+    lived_in.raftctl("backup", "restore-keys", "intact.raftbackup", "--all", "--delete-newer", "--dry-run", code=2)
+
+    for file in ("plan.json", *(f"n{node_id}.raftbackup" for node_id in VOTERS)):
+        (lived_in.directory / file).unlink(missing_ok=True)
+    for node in lived_in:
+        node.kill()
+    with reading(lived_in, "disaster.md", DAMAGED) as page:
+        for command in (page.left.pop(0), page.left.pop(0)):
+            for one in VOTERS:
+                page.type(command, on(lived_in, one) | {"n1.raftbackup": f"n{one}.raftbackup"}, code=14)
+        first = int(re.search(r"^ *(\d+) .*continue with this log", page.next().stdout, re.MULTILINE)[1])
+        assert f"hit/{first}" in page.next(on(lived_in, first), code=14).stderr
+        others = [node_id for node_id in VOTERS if node_id != first]
+        for node_id in others:
+            page.again(on(lived_in, node_id))
+        lived_in.start()
+        page.next()
+        assert lived_in[1].read(f"hit/{first}") is None
+        page.next({"n2.": f"n{others[0]}."})
+    assert {node_id: lived_in[1].read(f"hit/{node_id}") for node_id in VOTERS} == values
     assert_sound(lived_in, load)
 
 

@@ -57,17 +57,14 @@ def _play_all(seeds: list[int], directory: Path, options: argparse.Namespace) ->
     results: list[Result] = []
     with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
         waiting = [
-            pool.submit(play, batch, directory, options.without, stops=not options.keep_going) for batch in batches(seeds)
+            pool.submit(play, batch, directory, options.without, stops=not options.keep_going, verbose=options.verbose)
+            for batch in batches(seeds)
         ]
         try:
             for done in as_completed(waiting):
                 results += done.result()
-                failed = [result for result in done.result() if result.failure]
-                for result in done.result() if options.verbose else failed:
-                    verdict = f"FAILS: {result.failure}" if result.failure else "passes"
-                    print("\n".join([f"seed {result.seed} {verdict}", *result.story, ""]))
                 print(f"{len(results)} rounds", flush=True)
-                if failed and not options.keep_going:
+                if any(result.failure for result in results) and not options.keep_going:
                     break
         finally:
             pool.shutdown(cancel_futures=True)

@@ -1,5 +1,7 @@
 """Plays rounds in batches that share a cluster, and reports the result of each."""
 
+# ruff: noqa: T201 (a program prints)
+
 from __future__ import annotations
 
 import os
@@ -22,7 +24,7 @@ ROUNDS_PER_CLUSTER = 10
 
 
 class Result(NamedTuple):
-    """`failure`: what did not hold; "" if the round has passed. `story`: what was done."""
+    """`failure`: what did not hold; "" if the round has passed."""
 
     seed: int
     outcome: str
@@ -30,7 +32,6 @@ class Result(NamedTuple):
     writes: int
     reads: int
     failure: str
-    story: list[str]
 
 
 def batches(seeds: list[int]) -> list[list[int]]:
@@ -42,14 +43,21 @@ def batches(seeds: list[int]) -> list[list[int]]:
     return sorted(alike[first : first + step] for alike in by_shape.values() for first in range(0, len(alike), step))
 
 
-def play(seeds: list[int], directory: Path, without: int | None, *, stops: bool) -> list[Result]:
-    """Play the rounds of one batch. The files of a round that fails stay in `directory`/seed-N."""
+def play(seeds: list[int], directory: Path, without: int | None, *, stops: bool, verbose: bool) -> list[Result]:
+    """Play the rounds of one batch. The files of a round that fails stay in `directory`/seed-N,
+    and what was done in it is printed at once.
+    """
     root, results = directory / f"job-{os.getpid()}", []
     shape = case_of(seeds[0]).shape
-    foreign = _foreign(root, shape._replace(voters=min(shape.voters, 3), is_slow=False), without)
+    is_foreign = any(case_of(seed).damage == "other cluster's" for seed in seeds)
+    foreign = (
+        _foreign(root, shape._replace(voters=3 if shape.voters >= 3 else 1, is_slow=False), without) if is_foreign else {}
+    )
     with ExitStack() as running:
         cluster = None
         for seed in seeds:
+            if stops and any(directory.glob("seed-*")):  # a round has failed, in any job
+                break
             if cluster is None:
                 cluster, history = running.enter_context(_started(root, shape, without))
             played, failure = Round(seed, case_of(seed), cluster, history, foreign), ""
@@ -62,16 +70,16 @@ def play(seeds: list[int], directory: Path, without: int | None, *, stops: bool)
                 failure = (isinstance(error, AssertionError) and str(error)) or traceback.format_exc()
             cluster.note(f"the round ends: {played.outcome}")
             writes, reads = history.written - before[0], history.reads - before[1]
-            story = [*cluster.story[:40], *cluster.story[40:][-10:]]
-            results.append(Result(seed, played.outcome, played.is_repaired, writes, reads, failure, story))
+            if failure or verbose:
+                story = [*cluster.story[:40], *cluster.story[40:][-10:]]
+                print(f"seed {seed} {f'FAILS: {failure}' if failure else 'passes'}", *story, "", sep="\n", flush=True)
+            results.append(Result(seed, played.outcome, played.is_repaired, writes, reads, failure))
             if failure or not played.is_repaired:
                 running.close()
                 cluster = None
             if failure:
                 shutil.rmtree(directory / f"seed-{seed}", ignore_errors=True)
                 root.rename(directory / f"seed-{seed}")
-                if stops:
-                    break
     shutil.rmtree(root, ignore_errors=True)
     return results
 

@@ -18,7 +18,7 @@ from tests.campaigns.damage.nodes import Cluster, Node, until
 KEY_MARK = "key-"
 KEYS = [f"{KEY_MARK}{number:03}-{'k' * 70}" for number in range(120)]
 """Long names give the index of the database several pages."""
-PAUSE_S = 0.1
+PAUSE_S = 0.2
 """Between two requests, unless the campaign waits for writes."""
 
 
@@ -69,7 +69,13 @@ class History:
         with self._changed:
             self._is_paused, self._wanted = False, self.written + count
             self._changed.notify_all()
-        until(lambda: self.written >= self._wanted or unless(), f"{count} more writes")
+
+        def is_done():
+            with self._changed:
+                self._changed.wait_for(lambda: self.written >= self._wanted, 0.3)
+            return self.written >= self._wanted or unless()
+
+        until(is_done, f"{count} more writes", pause_max_s=0)
 
     def pause(self) -> None:
         """Wait until the last write is answered. `more` lets the writer go on."""
@@ -137,7 +143,9 @@ class History:
                 self._report(
                     nodes[at], self.written, f"answers {method} {key[:7]} {headers} with {reply.status}, not {expected}"
                 )
-            self.written += 1
+            with self._changed:
+                self.written += 1
+                self._changed.notify_all()
 
     def _next_write(self, dice: random.Random):
         """Add the next state, and return its request and the right status. One in three takes a lock."""

@@ -45,7 +45,7 @@ class Reply(NamedTuple):
 
 def until(attempt, what: str, pause_max_s: float = 0.25):
     """Call `attempt` until it returns something true, and return that."""
-    end, pause_s = time.monotonic() + DEADLINE_S, 0.01
+    end, pause_s = time.monotonic() + DEADLINE_S, 0.02
     while not (result := attempt()):
         assert time.monotonic() < end, f"not within {DEADLINE_S:g} s: {what}"
         time.sleep(pause_s)

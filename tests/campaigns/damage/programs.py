@@ -13,7 +13,7 @@ import threading
 from pathlib import Path
 from unittest import mock
 
-DEADLINE_S = float(os.environ.get("DL", "120"))
+DEADLINE_S = 120.0
 """For anything that is awaited. It only matters when something is broken."""
 SEGMENT_BYTES = 8192
 LAYERS = {

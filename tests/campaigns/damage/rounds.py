@@ -169,7 +169,9 @@ class Round:
             spread = [
                 one for one in troubles if re.search("state_damaged|engine_failed", one) and not one.startswith(f"{victim}:")
             ]
-            assert not spread, f"the damage has reached another node: {spread}"
+            # a leader that meets entries which it has not sent takes itself for an older copy, and stops
+            is_ahead = (self._case.file, self._case.damage) == ("segment", "other node's")
+            assert not spread or is_ahead, f"the damage has reached another node: {spread}"
             if f"{victim}: state_damaged" in troubles and self._case.voters >= 3:
                 self._check_out_of_service()
             if not any("state_differs" in one for one in troubles) or self._case.voters >= 3:
