@@ -165,7 +165,7 @@ class FakeRaft:
             raise self.trigger.outcome
         return self.trigger.outcome
 
-    async def _stream_backup(self, store, *, stale: bool, backup_id: str) -> BackupStream:
+    async def _stream_backup(self, store, *, stale: bool, backup_id: str, skip_damaged: bool) -> BackupStream:
         with await self.backup(stale=stale, backup_id=backup_id) as backup:
             return BackupStream(backup.description, store, store.present_view())
 
