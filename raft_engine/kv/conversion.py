@@ -69,6 +69,7 @@ class Converter:
             if self._damage.reason:
                 self.cancel()
             elif (attempt := self._attempt) is not None:
+                require_space(self._files, database.path.parent, database.wal.held.size)  # its check is a view
                 attempt.follow(changes)
                 if attempt.copied.done():
                     attempt.finish()

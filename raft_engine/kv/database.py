@@ -65,7 +65,8 @@ WRITER_CACHE_KIB: Final = 4 * 1024
 _READER_CACHE_KIB: Final = 2 * 1024
 _VIEW_CACHE_KIB: Final = 4 * 1024
 """Each layer adds its new rows in order, so a scan has one page of every layer in use."""
-_STEPS_PER_PAUSE: Final = 50_000
+_STEPS_PER_PAUSE: Final = 10_000
+"""Pages or instructions of SQLite's check. Each pause needs the interpreter's lock."""
 _PAGES_PER_STEP: Final = 1024
 _REUSED_WAL_BYTES: Final = 4 * 1024 * 1024
 _CHECKPOINT_TRIES: Final = 10

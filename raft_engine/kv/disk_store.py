@@ -23,6 +23,7 @@ each commit.
 from __future__ import annotations
 
 import logging
+import os
 import re
 import resource
 import secrets
@@ -198,6 +199,7 @@ class DiskStore(KeyValueStore, SendsFile):
         self._changed = threading.Condition(self._gate)
         try:
             number = self._clean_up()
+            self._parent = directory.parent.stat()
         except OSError as error:
             raise storage_failed(error, "opening the state machine", directory) from error
         self._number = number
@@ -737,7 +739,8 @@ class DiskStore(KeyValueStore, SendsFile):
         database, applied = self._now.database, layer.applied
         assert applied is not None, "only frozen layers are written"
         begun = time.monotonic()
-        database.check_in_place()
+        if self._is_parent_in_place():  # the loss of a whole data directory has its own error and advice
+            database.check_in_place()
         if layer.items or layer.remembered or applied != self._durable:
             database.write(layer.items, list(layer.remembered.values()), applied, layer.window)
         elif database.wal.size() and not self._open_views():
@@ -759,6 +762,12 @@ class DiskStore(KeyValueStore, SendsFile):
             read = ReadCache() if layer.items else self._now.read
             self._now = msgspec.structs.replace(self._now, layers=self._now.layers[:-1], read=read)
             self._changed.notify_all()
+
+    def _is_parent_in_place(self) -> bool:
+        try:
+            return os.path.samestat(self._directory.parent.stat(), self._parent)
+        except OSError:
+            return False
 
     def _continue_converted(self, path: Path) -> None:
         """Continue with a file that has the same state, unless a snapshot is being installed."""

@@ -236,6 +236,14 @@ def test_a_snapshot_repairs_a_store_that_can_no_longer_be_written(log, tmp_path)
     assert (log.store.damage, log.store.applied().index, log.store.get(KEYS[0])) == ("", 2, (b"x" * 40, 2))
 
 
+def test_a_moved_data_directory_is_left_to_the_watch_of_the_node(tmp_path):
+    (tmp_path / "data").mkdir()
+    with closing(DiskStore(tmp_path / "data" / "sm")) as store:
+        (tmp_path / "data").rename(tmp_path / "moved")
+        fill(Log(store))
+        assert not store.damage
+
+
 def test_an_idle_store_notices_that_its_file_is_gone(tmp_path, monkeypatch):
     monkeypatch.setattr(disk_store, "IDLE_S", 0.01)
     with closing(DiskStore(tmp_path / "sm")) as store:
