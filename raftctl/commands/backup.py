@@ -23,6 +23,7 @@ from raftctl.actions.digest_comparison import compare, view_of
 from raftctl.actions.etcd.backups import SnapshotSaver, SnapshotTarget
 from raftctl.actions.etcd.snapshot import is_snapshot
 from raftctl.actions.perform import approve
+from raftctl.advice import DIR, Advice, Command, N, see
 from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
 from raftctl.commands.etcd import verify_snapshot
@@ -37,7 +38,7 @@ from raftctl.text import counted, node_list, printable, typed_bytes
 
 _SAVE_WITHIN_S: Final = 3600.0
 _KEPT_FOR_S_MIN: Final = 3600.0
-_ONLY_FOR_FILES: Final = "raftctl backup save DIR --keep N"
+_ONLY_FOR_FILES: Final = Command("backup save", DIR, keep=N)
 
 
 class _Kind(NamedTuple):
@@ -140,9 +141,9 @@ def _compare(session: Session) -> None:
         for part in view_of(verdict):
             session.output.note(part)
         message = f"{node_list(verdict.differing, 'holds', 'hold')} other data than the rest; nothing was saved"
-        raise CtlError("digest_mismatch", message, hint="see: raftctl verify digest")
+        raise CtlError("digest_mismatch", message, hint=see("verify digest"))
     for node, fix in verdict.damaged.items():
-        session.output.warn(f"node {node} reports damage in its data; {fix}")
+        session.output.warn(f"node {node} reports damage in its data", Advice(fix))
     if verdict.unknown:
         session.output.warn(
             f"{node_list(verdict.unknown, 'does not answer, and was', 'do not answer, and were')} not compared"
@@ -162,7 +163,7 @@ def _save_to_pipe(session: Session, kind: _Kind, saver: Saver) -> None:
     session.output.note(
         f"node {node}: {kind.position} {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}"
     )
-    session.output.note("it is not recorded; after an upload: raftctl backup verify - --record")
+    session.output.note(Advice("it is not recorded", "after an upload", Command("backup verify", "-", record=True)))
     _name_left_out(session, about)
 
 
