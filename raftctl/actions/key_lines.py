@@ -69,7 +69,7 @@ class Completeness(msgspec.Struct):
 
 
 _encode = msgspec.json.Encoder().encode
-_decode = msgspec.json.Decoder(_Line).decode
+_decode = msgspec.json.Decoder(_Line, strict=False).decode
 
 
 def encode_line(key: bytes, value: bytes, *, first: bool = False, total: int | None = None) -> bytes:

@@ -18,7 +18,9 @@ from raftctl.client.transport import NoReplyError, NotSentError, Transport, load
 
 
 def urls_of_bare_hosts(urls: Collection[str], tls: Tls, timeout_s: float) -> dict[str, list[str]]:
-    """Return the URLs to use for each host: one, or both if neither port answers.
+    """Return the URLs to use for each host: one, or both if its port stays unknown.
+
+    A host at which neither port answers is taken to be like the others.
 
     Args:
         urls: The URL of each bare host, with the usual port.
@@ -43,9 +45,12 @@ def urls_of_bare_hosts(urls: Collection[str], tls: Tls, timeout_s: float) -> dic
     web = [url.rpartition(":")[0] for url in urls]
     replies = call_all(ask, [*(f"{url}/v1/status" for url in web), *(f"{url}/livez" for url in urls)])
     transport.close()
+    pairs = list(zip(replies[: len(web)], replies[len(web) :], strict=True))
+    is_usual = [False if _is_of_node(there) else True if there or here else None for there, here in pairs]
+    of_silent = sorted({one for one in is_usual if one is not None}, reverse=True) or [True, False]
     return {
-        usual: [earlier] if _is_of_node(there) else [usual] if there or here else [usual, earlier]
-        for usual, earlier, there, here in zip(urls, web, replies[: len(web)], replies[len(web) :], strict=True)
+        usual: [usual if one else earlier for one in (of_silent if found is None else [found])]
+        for usual, earlier, found in zip(urls, web, is_usual, strict=True)
     }
 
 

@@ -164,7 +164,8 @@ def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: W
         last = max([*ids, *(known.nodes.values() if known else ())])
         return {last, *(node_id for node_id in present if node_id < last)}
     is_denied = any(isinstance(one, CtlError) and one.exit_code is ExitCode.AUTH for one in answers)
-    return set(present) if known or is_denied or not (context or statuses) else set()
+    is_pinned = context is not None and context[1].cluster_id
+    return set(present) if known or is_pinned or is_denied or not (context or statuses) else set()
 
 
 def _check_spares_members(

@@ -100,7 +100,11 @@ def import_context(
     Importing a later file of the same cluster replaces the credential and the endpoints.
     """
     access = read_access(path_of(str(file), "FILE", code="usage"))
-    name = check_name(name or access.name)
+    try:
+        name = check_name(name or access.name)
+    except CtlError as error:
+        error.add_hint("choose a name", Command("context import", file, name=NAME))
+        raise
     endpoints = tuple(endpoint_url(url, f"{file}: endpoints") for url in access.endpoints)
     owner = next(iter(chain[0].hosts), "").partition(".")[0] if (chain := _checked(access, file).chain) else ""
     stem = owner if re.fullmatch("client-[a-z0-9-]+", owner) else "client"  # the hint for its renewal needs the name

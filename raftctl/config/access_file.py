@@ -51,7 +51,7 @@ def read_access(path: Path) -> AccessFile:
         raise CtlError("not_found_here", f"there is no file {path}") from error
     hint = "ask the cluster's admin to export it again"
     if document.get(_MARK) != VERSION:
-        if _MARK in document:
+        if isinstance(document.get(_MARK), int):
             raise CtlError("config", f"{path} has the format of a later version", hint="upgrade raftctl")
         raise CtlError("config", f"{path} is not an access file: it has no line {_MARK} = {VERSION}", hint=hint)
     try:

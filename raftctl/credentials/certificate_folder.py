@@ -179,7 +179,10 @@ class CertificateFolder:
             self.machines[stem] = place
         self.issue([wanted_node(machine.node_id, [machine.place[0]], days)], renew=True)
         authority, path = self.certificate(_AUTHORITY), place / SETTINGS_FILE
-        settings = with_addresses(read_text(path), machine) if machine_in(place) else settings_of(cluster, machine)
+        if path.exists() and machine_in(place) is None:
+            hint = "correct it, or delete the folder so that it is made again"
+            raise CtlError("config", f"{path} has no readable node_id and addresses; nothing was written", hint=hint)
+        settings = with_addresses(read_text(path), machine) if path.exists() else settings_of(cluster, machine)
         files = [
             NewFile(path, settings.encode(), PUBLIC),
             NewFile(place / authority.name, self._content(authority), PUBLIC),

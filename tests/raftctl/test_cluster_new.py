@@ -247,6 +247,14 @@ def test_a_folder_with_data_is_never_deleted(raftctl, here):
     assert before.items() <= files().items()
 
 
+def test_an_edited_file_that_cannot_be_read_is_not_overwritten(raftctl, here):
+    raftctl(NEW)
+    Path("orders-3/node.toml").write_text("[raft\n")
+    before = files()
+    assert "orders-3/node.toml" in raftctl("cluster new orders 3=10.0.0.9", code=3).err
+    assert files() == before
+
+
 def test_the_nodes_say_which_machines_can_be_corrected(raftctl, here, answers, monkeypatch):
     monkeypatch.setattr("raftctl.commands.cluster_new.NodeStatus", SimpleNamespace)
     raftctl(NEW)

@@ -44,6 +44,14 @@ def test_a_host_means_9101_unless_a_node_answers_on_port_80(raftctl, monkeypatch
     assert endpoints("new") == [stored]
 
 
+def test_a_silent_host_has_the_port_of_the_others(raftctl):
+    with respx.mock() as router:
+        router.get("http://db1:9101/livez").mock(NODE)
+        router.route().mock(side_effect=REFUSED)
+        raftctl("context add new -e db1,db2")
+    assert endpoints("new") == ["http://db1:9101", "http://db2:9101"]
+
+
 def test_a_bare_host_reaches_its_node(cluster, raftctl):
     def refuse_port_80(request):
         if request.url.port is None:
