@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -63,6 +64,21 @@ def why_not(setting: str, address: str) -> str | None:
     except OSError as error:
         said, hint = _REASONS.get(error.errno or 0, (f"cannot be listened on ({error.strerror})", "choose another one"))
         return f"{setting} {address} {said}; {hint}"
+    return None
+
+
+def why_other_family(listen: str, advertised: str) -> str | None:
+    """Return a warning if a node listens on all IPv4 addresses, but advertises a name that has only IPv6 addresses.
+
+    Args:
+        listen: `host:port`.
+        advertised: `host:port`.
+    """
+    with suppress(OSError, UnicodeError):
+        if split_address(listen)[0] == "0.0.0.0":  # noqa: S104 (recognised, not listened on)
+            host, port = split_address(advertised)
+            if socket.AF_INET not in {found[0] for found in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)}:
+                return f"{host} has only IPv6 addresses, but the node listens on IPv4; in [listen], write [::] for 0.0.0.0"
     return None
 
 

@@ -99,7 +99,7 @@ def run_check(options: argparse.Namespace) -> int:
     """Run the checks of a start, with the same messages and exit codes. An address in use is only a
     warning, as this node may be running.
     """
-    from raft_engine.commands.addresses import check_apart, why_not
+    from raft_engine.commands.addresses import check_apart, why_not, why_other_family
     from raft_engine.commands.directory import check_usable, why_not_new
     from raft_engine.node_config import why_not_reached
     from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
@@ -116,7 +116,8 @@ def run_check(options: argparse.Namespace) -> int:
     print(
         f"node {config.node_id} of cluster {config.cluster!r}: {options.config} is good, its directory is {config.data_dir}"
     )
-    for unreached in (why_not_reached(config), why_misnamed(loaded_tls, config.advertise.management)):
+    other_family = why_other_family(config.listen_raft, config.advertise.raft)
+    for unreached in (why_not_reached(config), other_family, why_misnamed(loaded_tls, config.advertise.management)):
         if unreached:
             print(f"warning: {unreached}", file=sys.stderr)
     for sentence in _about_ports(config):

@@ -26,6 +26,7 @@ from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupDescription, BackupReader, file_name, file_stem
 from raftctl.actions.backup_retention import Retention, Stored
 from raftctl.advice import Advice, Command, Hint
+from raftctl.config.locking import inherit
 from raftctl.errors import CtlError, usage
 from raftctl.text import human_bytes
 
@@ -255,6 +256,7 @@ class PartFile:
     def finish(self, final: Path) -> None:
         """Give the file its name, durably."""
         try:
+            inherit(self._descriptor, final)
             self.path.replace(final)
         except OSError as error:
             self.remove()

@@ -21,6 +21,7 @@ from raftctl.checks.findings import refusal, with_overrides
 from raftctl.checks.recovery import TO_REPORT, Choice, Report, choose, read_report, rules
 from raftctl.cluster.models import LogId
 from raftctl.config.paths import path_of
+from raftctl.config.reading import read_bytes
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 from raftctl.views.recovery import recovery_view
@@ -100,9 +101,13 @@ def _starts(reports: Sequence[Report]) -> tuple[Start, ...]:
     return tuple(latest[key] for key in sorted(latest))
 
 
+_REPORT_BYTES_MAX = 64 * 1024 * 1024
+"""A report lists every segment of a log."""
+
+
 def _read(name: str) -> Report:
     try:
-        return read_report(path_of(name, "REPORT", code="usage").read_bytes(), name)
+        return read_report(read_bytes(path_of(name, "REPORT", code="usage").absolute(), _REPORT_BYTES_MAX), name)
     except FileNotFoundError as error:
         raise CtlError("not_found_here", f"there is no file {name}", hint=TO_REPORT) from error
     except IsADirectoryError as error:

@@ -7,12 +7,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from raftctl.advice import NAME, Advice, Command
+from raftctl.advice import NAME, Advice, Command, OtherCommand
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.cluster.models import Client, NodeSettings
 from raftctl.cluster.node_hosts import host_of, is_loopback
 from raftctl.cluster.observation import Observation
-from raftctl.credentials.renewal import Copy, in_folder
+from raftctl.credentials.renewal import in_folder
 from raftctl.credentials.tokens import TOKENS_FILE
 from raftctl.text import by_count, listed, node_list, quoted
 
@@ -122,7 +122,7 @@ def copy_beside(facts: DoctorInput, node: int, setting: str, *files: Path) -> Co
     place = PurePosixPath(str(known.settings.get(setting))).parent
     if place.name != f"{facts.now.cluster.lower()}-{node}":
         return None
-    return Copy("", *files, f"[{host}]:{place}/" if ":" in host else f"{host}:{place}/")
+    return OtherCommand("scp", *files, f"[{host}]:{place}/" if ":" in host else f"{host}:{place}/")
 
 
 RULES: Final[Mapping[str, Rule]] = {"tokens": _tokens, "admin": _admin, "settings": _settings}

@@ -11,7 +11,7 @@ import msgspec
 import typer
 
 from raft_engine.common.tls import is_domain
-from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled
+from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled, OtherCommand
 from raftctl.cluster.models import NodeStatus
 from raftctl.commands.cert import renew as renew_certificates
 from raftctl.commands.credential_steps import folder_at, other_context
@@ -26,7 +26,6 @@ from raftctl.credentials.certificate_folder import CertificateFolder, Wanted, wa
 from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, parse_machine
 from raftctl.credentials.machines import context_of, machines_in_use, machines_of
 from raftctl.credentials.numbering import check_distinct, numbered
-from raftctl.credentials.renewal import Copy
 from raftctl.credentials.tokens import has_admin
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
@@ -218,7 +217,9 @@ def _save_context(
 
 def _copy_and_start(pairs: Sequence[tuple[Machine, Path]]) -> list[Part]:
     """Return the commands that get the nodes running."""
-    copies: list[Part] = [Labelled("  ", Copy("-r", place, f"{one.host}:")) for one, place in pairs if not one.is_local]
+    copies: list[Part] = [
+        Labelled("  ", OtherCommand("scp -r", place, f"{one.host}:")) for one, place in pairs if not one.is_local
+    ]
     starts = [
         f"  {EngineCommand('serve', config=(place if one.is_local else Path(place.name)) / SETTINGS_FILE)}"
         + (" &" if one.is_local else f"   # on {one.host}")

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from raftctl.advice import Advice, Command
+from raftctl.advice import Advice, Command, OtherCommand
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, host_and_port
 from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.paths import config_path, path_of
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machine_folder import Machine, machine_in
-from raftctl.credentials.renewal import Copy
 from raftctl.errors import CtlError
 
 
@@ -61,7 +60,7 @@ def copy_to(folder: CertificateFolder, machine: Machine, files: Sequence[Path]) 
     """Return the command that copies files into a machine's folder; None: its node reads them where they are."""
     if not files or (machine.is_local and f"node-{machine.node_id}" in folder.machines):
         return None
-    return Copy("", *files, f"{machine.host}:{folder.domain}-{machine.node_id}/")
+    return OtherCommand("scp", *files, f"{machine.host}:{folder.domain}-{machine.node_id}/")
 
 
 def copies(folder: CertificateFolder, files_for: Callable[[Machine], Sequence[Path]]) -> Advice | None:

@@ -1,4 +1,4 @@
-"""The commands that renew a certificate, and that copy files to a machine."""
+"""Which command renews a certificate."""
 
 from __future__ import annotations
 
@@ -6,16 +6,10 @@ import re
 from pathlib import Path
 from typing import Final
 
-from raftctl.advice import Advice, Command, EngineCommand
+from raftctl.advice import Advice, Command
 
 FOLDER: Final = "certs"
 _MADE_HERE: Final = re.compile(r"ca|node-\d+|client-[a-z0-9-]+")
-
-
-class Copy(EngineCommand):
-    """A command line of scp. Like one of `raft-engine`, it never gets the options of a cluster."""
-
-    program = "scp"
 
 
 def in_folder(command: Command, folder: Path) -> Command:

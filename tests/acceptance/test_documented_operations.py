@@ -28,14 +28,18 @@ RESTART = "rolling-restart: after new settings or a new version"
 REPLACE = "replace-node: for a machine that is gone"
 OWN, RESUMING = "A runbook of your own", "Resuming and undoing a run"
 FOLLOWED = {
-    "operating.md": ["A cluster on three machines", "elect", "purge-log", "Members", DRAIN, RESTART, REPLACE],
+    "operating.md": [
+        *("A cluster on three machines", "Correct a mistyped host", "elect", "purge-log", "Members", "Move a machine"),
+        *(DRAIN, RESTART, REPLACE),
+    ],
     "rejoin.md": ["rejoin-node"],
     "runbooks.md": [OWN, RESUMING],
-    "security.md": ["Renew a certificate", "Tokens and roles"],
+    "security.md": [
+        *("Give a colleague access", "Revoke a client's certificate"),
+        *("Renew a certificate", "Tokens and roles", "Rotate a credential"),
+    ],
 }
-FOLLOWED["operating.md"] += ["Correct a mistyped host", "Move a machine"]
-FOLLOWED["security.md"] += ["Give a colleague access", "Revoke a client's certificate", "Rotate a credential"]
-"""The first one and these five are followed in test_documented_setup.py."""
+"""Those about setting up, colleagues, rotation and moving are followed in test_documented_setup.py."""
 _numbers = itertools.count()
 
 

@@ -63,7 +63,15 @@ def test_a_binding_that_cannot_be_stored_is_a_warning(cluster, raftctl, monkeypa
 
 
 @pytest.mark.parametrize(
-    "line", ["kv put a --file {}", "kv put a -", "status --token-file {}", "runbook validate {}", "context import {}"]
+    "line",
+    [
+        "kv put a --file {}",
+        "kv put a -",
+        "status --token-file {}",
+        "runbook validate {}",
+        "context import {}",
+        "recover plan {}",
+    ],
 )
 def test_an_endless_file_is_read_only_to_the_limit(cluster, raftctl, monkeypatch, line):
     with Path("/dev/zero").open() as endless:

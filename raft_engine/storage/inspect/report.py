@@ -57,6 +57,7 @@ from raft_engine.storage.log.index import INDEX_SUFFIX, index_path, make_index, 
 from raft_engine.storage.log.outline import Outline
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.log.spare_segment import NAME as SPARE_NAME
+from raft_engine.storage.log.spare_segment import OLD_SUFFIX
 from raft_engine.storage.log_reading import read_marks, salvaged
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT, REBUILD_NODE_HINT
 from raft_engine.storage.snapshot_files import RECEIVED_SUFFIX, SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX, received_path
@@ -85,7 +86,7 @@ _OURS: Final = frozenset(
 )
 
 _OF_A_LOG: Final = re.compile(
-    rf"{MARKS_NAME}|{SPARE_NAME}|{GENERATION_NAME}|\d+({SEGMENT_SUFFIX}|{INDEX_SUFFIX})".replace(".", r"\.")
+    rf"{MARKS_NAME}|{SPARE_NAME}|{GENERATION_NAME}|\d+({SEGMENT_SUFFIX}|{INDEX_SUFFIX}|{OLD_SUFFIX})".replace(".", r"\.")
 )
 
 

@@ -19,6 +19,7 @@ from raftctl.actions.triggers import reachable_status
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import State
+from raftctl.config.locking import inherit
 from raftctl.config.paths import path_of
 from raftctl.errors import CtlError, usage
 from raftctl.session import no_answer_error
@@ -63,6 +64,7 @@ def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
         try:
             with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
                 size, sha256 = checked(pieces, file.write, "nothing was saved: the snapshot", "try again")
+                inherit(file.fileno(), path)
                 file.flush()
                 os.fsync(file.fileno())
             part.replace(path)
