@@ -234,6 +234,7 @@ _OPERATE: Final = {
             "cp4 --dry-run", options={"node": _NODE},
         ),
     ),
+    "member start": Entry("maintenance.start_engine", example="3 --yes", instead="start the process of the member"),
     "replace-node": Entry(
         "maintenance.replace_node", "Replace a voter, dead or alive, with a new node.",
         example="3 --with https://10.0.0.4:9101 --dry-run", explains=True, needs=Needs.LOCK,

@@ -209,6 +209,8 @@ class CtlError(Exception):
         self.status = status
         self.leader = leader
         self.measured = dict(measured or {})
+        self.fields: dict[str, object] = {}
+        """Further fields of the JSON document, such as the id of a run."""
 
     @property
     def hint(self) -> Advice:

@@ -81,7 +81,23 @@ class Session:
         self.timeout_meaning = TimeoutMeaning()
         self.seen: Observation | None = None
         """The last observation."""
+        self.dispatch: Callable[[Invocation, Sequence[str]], int] | None = None
+        """Parses a command line and calls its command."""
         self._first_seen: Observation | None = None
+
+    def run_nested(self, command: Command, flags: Flags) -> tuple[Session, CtlError | None]:
+        """Run another command as if it had been typed after these options. Return its session and its error."""
+        assert self.dispatch is not None, "only a command runs another one"
+        nested, failure = Invocation(self.dispatch, flags), None
+        try:
+            with signals.restored():
+                code = self.dispatch(nested, command.argv[1:])
+                nested.session.exit_code = ExitCode(code)
+        except CtlError as error:
+            failure = error
+        finally:
+            nested.session.close()
+        return nested.session, failure
 
     def only_explain(self) -> None:
         """Explain actions instead of sending them. Like a dry run, this only reads."""
@@ -341,8 +357,11 @@ class Session:
 class Invocation:
     """One run of the program: the options before the command, then the session of the command."""
 
-    def __init__(self) -> None:
-        self.session = Session(Flags())
+    def __init__(
+        self, dispatch: Callable[[Invocation, Sequence[str]], int] | None = None, flags: Flags | None = None
+    ) -> None:
+        self.session = Session(flags or Flags())
+        self._dispatch = dispatch
 
     def begin(self, flags: Flags) -> None:
         """Take parsed options; later ones take precedence."""
@@ -351,6 +370,7 @@ class Invocation:
     def call(self, path: str, function: Callable[..., None], values: Mapping[str, Any]) -> None:
         """Run the command that has the name `path` in the table of commands."""
         self.session.settings.check()
+        self.session.dispatch = self._dispatch
         self.session.timeout_meaning = timeout_meaning_of(function)
         self.session.command = path.removeprefix("explain ").removeprefix("trigger ")
         if path.startswith("explain "):

@@ -91,6 +91,7 @@ class Action(Plan, frozen=True, kw_only=True):
     for a membership change.
     `works`: whether an observation shows that the node is still at it, so that the default of
     `--timeout` does not end the wait. `catches_up`: the node whose progress is shown meanwhile.
+    `first`: an action that the plan includes, and whose effect this one needs.
     """
 
     requested: Request
@@ -98,6 +99,7 @@ class Action(Plan, frozen=True, kw_only=True):
     seen: Callable[[Observation], str | None]
     voters: Collection[int] | None = None
     catches_up: int | None = None
+    first: Action | None = None
     works: Callable[[Observation], bool] = lambda _observed: False
 
     @property

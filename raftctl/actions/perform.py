@@ -16,6 +16,7 @@ import msgspec
 from raft_engine.common.progress import ProgressBar
 from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
+from raftctl.actions.roles import ROLES, check_role
 from raftctl.advice import Advice, Labelled, see
 from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
@@ -57,8 +58,18 @@ def approve(session: Session, *plans: Plan) -> bool:
             if session.flags.verbose:
                 session.output.note(rules_table(plan.findings))
             raise error
+    if len(judged) > 1 or judged[0].tier is not Tier.MILD:  # else the one request is refused, and no question is asked
+        _check_roles(session, judged)
     _ask(session, judged)
     return True
+
+
+def _check_roles(session: Session, plans: Sequence[Plan]) -> None:
+    """Check the caller's role on the nodes that act; for a plan without a node, on the leader."""
+    role, seen = ROLES.get(plans[0].name), session.seen
+    if role is not None and seen is not None:
+        nodes = {plan.node or (seen.view.node_id if seen.view else 0) for plan in plans}
+        check_role(session, role, [node for node in sorted(nodes) if seen.status(node) is not None], plans[0].what)
 
 
 def _judged(session: Session, plans: Sequence[P]) -> list[P]:
@@ -166,6 +177,8 @@ def _do(session: Session, actions: Sequence[Action], results: list[ActionReply])
     """Add observed results to `results`. Raises: CtlError: the first action that was refused or not
     observed.
     """
+    if first := [action.first for action in actions if action.first is not None]:
+        _do(session, first, [])
     waiting: list[_Sent] = []
     refused: CtlError | None = None
     for action in actions:
@@ -299,5 +312,6 @@ def _show_plans(session: Session, plans: Sequence[Plan]) -> None:
     nodes = [plan.node for plan in plans if plan.node is not None]
     session.output.show("plan", data[0] if len(data) == 1 else {"items": data}, view, items=data, names=nodes)
     errors = [error for plan in plans if (error := refusal(plan.findings, plan.what)) is not None]
+    _check_roles(session, plans)
     if errors:
         raise errors[0]

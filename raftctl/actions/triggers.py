@@ -1,18 +1,24 @@
-"""The six triggers as actions: their plan, their rules, and how their effect is observed."""
+"""The six triggers, and the start of an engine, as actions: their plan, their rules, and how their effect is observed."""
 
 from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
+from raft_engine.common.run_record import RunSummary
 from raftctl.actions import requests
 from raftctl.actions.action import Action, LeftOut, expectation, wait_s
 from raftctl.advice import Advice, Command, Hint, see
+from raftctl.checks.findings import Finding, finding
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import (
     best_successor,
     check_member,
     elect_rules,
+    foreseen_refusals,
     has_leader,
+    how_to_elect,
     purge_rules,
     quorum_warning,
     revert_rules,
@@ -24,7 +30,7 @@ from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
-from raftctl.text import human_seconds, listed, node_list
+from raftctl.text import human_seconds, listed, node_list, printable
 
 UPTO_SNAPSHOT: Final = 0
 """In place of an index: the end of each node's own snapshot."""
@@ -52,18 +58,13 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
             return session.client.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
         except CtlError as error:
             if error.code == "pre_vote_refused" and leader is not None:
-                replace = Advice(
-                    f"node {leader.node_id} is the leader", "to replace it", Command("transfer-leader", to=node)
-                )
-                force = Advice(
-                    "to force an election, as openraft's elect does", Command("elect", node=node, no_pre_vote=True)
-                )
-                message = f"node {node} was not elected: {error.message}"
+                hint = how_to_elect(leader.node_id, node)
                 raise CtlError(
                     error.code,
-                    message,
-                    hint=Advice(replace, force),
+                    f"node {node} was not elected: {error.message}",
+                    hint=hint,
                     rule_ids=error.rule_ids,
+                    status=error.status,
                     leader=error.leader,
                     measured=error.measured,
                 ) from error
@@ -82,9 +83,14 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
         cluster=observed.cluster,
         send=send,
         seen=seen,
-        findings=elect_rules(observed, node),
+        findings=[*elect_rules(observed, node), *_foreseen(session, observed, status, pre_vote=pre_vote)],
         steps=steps,
     )
+
+
+def _foreseen(session: Session, observed: Observation, status: NodeStatus, *, pre_vote: bool = False) -> list[Finding]:
+    """Spare the operator a question whose request would be refused. With `--yes` the node decides."""
+    return [] if session.flags.yes and not session.flags.dry_run else foreseen_refusals(observed, status, pre_vote=pre_vote)
 
 
 def heartbeat(session: Session, observed: Observation) -> Action:
@@ -144,15 +150,35 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
 
 
 def purge_log(
-    session: Session, observed: Observation, node: int, upto: int, *, strict: bool, everywhere: bool = False
+    session: Session,
+    observed: Observation,
+    node: int,
+    upto: int,
+    *,
+    strict: bool,
+    everywhere: bool = False,
+    snapshots: bool = False,
 ) -> Action:
-    """`upto` may be `UPTO_SNAPSHOT`. `everywhere`: the command is for all nodes, and so are its hints."""
+    """`upto` may be `UPTO_SNAPSHOT`. `everywhere`: the command is for all nodes, and so are its hints.
+    `snapshots`: the node takes a snapshot first if its present one ends too early.
+    """
     status = reachable_status(observed, node)
+    applied, first = index_of(status.applied), None
+    if (
+        snapshots
+        and not status.stopped
+        and max(index_of(status.snapshot), index_of(status.purged)) < min(upto or applied, applied)
+    ):
+        first, status = snapshot(session, observed, node), msgspec.structs.replace(status, snapshot=status.applied)
     purged, end = index_of(status.purged), index_of(status.snapshot)
     upto = max(end, 1) if upto == UPTO_SNAPSHOT else upto
     goal = max(purged, min(upto, end))
     asked = f" (requested {upto}; the snapshot ends at {end})" if goal < upto else ""
-    steps = [f"node {node}: purged up to {purged}, snapshot up to {end}; purge up to {goal}{asked}"]
+    steps = [
+        *(first.steps if first else ()),
+        f"node {node}: purged up to {purged}, snapshot up to {end}; purge up to {goal}{asked}",
+    ]
+    sent = upto if first is None else goal  # the new snapshot may cover more than the plan names
     behind = [node_id for node_id, target in (status.replication or {}).items() if index_of(target.matching) < goal]
     if upto <= purged:
         steps = [f"node {node}: already purged up to {purged}; nothing to do"]
@@ -166,14 +192,18 @@ def purge_log(
 
     return Action(
         name="purge_log",
-        what=f"purging the log of node {node} of cluster {observed.cluster} up to {min(goal, upto) or upto}",
+        what=f"purging the log of node {node} of cluster {observed.cluster} up to {upto if strict else min(goal, upto) or upto}",
         node=node,
         requested=requests.PurgeLog(upto, strict),
         tier=Tier.MILD if upto <= purged else Tier.MODERATE,
         cluster=observed.cluster,
-        send=lambda: session.client.purge_log(node, upto, strict=strict, expect=expectation(status), wait_s=wait_s(session)),
+        send=lambda: session.client.purge_log(node, sent, strict=strict, expect=expectation(status), wait_s=wait_s(session)),
         seen=seen,
-        findings=purge_rules(status, upto, strict=strict, everywhere=everywhere),
+        findings=[
+            *purge_rules(status, upto, strict=strict, everywhere=everywhere),
+            *(_foreseen(session, observed, status) if upto > purged else ()),
+        ],
+        first=first,
         steps=steps,
     )
 
@@ -255,6 +285,7 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
         f"the leader ignores what node {to} acknowledged so far, and admits it with less data, once, {how_long}"
     ]
     if allow:
+        steps.append(f"the permission also ends when node {to} acknowledges a new entry, or when the leader changes")
         steps.append(
             Advice(
                 "this alone is not safe for a wiped voter", "to add the barrier and the proof", Command("rejoin-node", to)
@@ -273,6 +304,34 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
         seen=seen,
         findings=revert_rules(observed, to, allow=allow),
         steps=steps if allow else [f"the leader fences node {to} if it returns with less data than it acknowledged"],
+    )
+
+
+def start_engine(session: Session, observed: Observation, node: int, run: RunSummary | None) -> Action:
+    """Start a stopped engine. `run`: the one that the cluster knows of, which may have stopped it."""
+    status = reachable_status(observed, node)
+    holder = run if run is not None and node in run.nodes and status.stopped else None
+    text = "no run works on it" if holder is None else printable(holder.text)
+
+    def seen(after: Observation) -> str | None:
+        now = after.status(node)
+        return "the engine runs" if now is not None and not now.stopped else None
+
+    return Action(
+        name="start_raft",
+        what=f"starting the engine of node {node} of cluster {observed.cluster}",
+        node=node,
+        requested=requests.Heartbeat(),
+        tier=Tier.MODERATE if status.stopped else Tier.MILD,
+        cluster=observed.cluster,
+        send=lambda: session.client.start_raft(node),
+        seen=seen,
+        findings=[finding("no-lock", holder is None, text, "no run has stopped it", hint=see("doctor"), overridable=True)],
+        steps=[
+            f"node {node} starts its engine with the data that it has"
+            if status.stopped
+            else f"the engine of node {node} runs already"
+        ],
     )
 
 

@@ -35,6 +35,8 @@ class Diagnosis(msgspec.Struct, frozen=True, kw_only=True):
     node: int | None = None
     evidence: str
     fix: Hint = ""
+    about: str = ""
+    """The id of the run, or the code of the alarm, that the finding reports."""
 
     @property
     def advice(self) -> Advice:
@@ -85,7 +87,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """The id of the context's earlier cluster, if the present one began empty in its place."""
     living_cluster: Finding | None = None
     """Why `init` would refuse the empty nodes: a running cluster has them as members."""
-    unfinished_runs: Mapping[str, Sequence[str]] = {}
+    unfinished_runs: Mapping[str, Advice] = {}
     etcd: Vitals = msgspec.field(default_factory=Vitals)
     run: RunSummary | None = None
     """The runbook that the cluster knows to be at work, or to have stopped."""

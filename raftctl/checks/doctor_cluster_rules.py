@@ -296,9 +296,8 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _unfinished_runs(facts: DoctorInput) -> Iterator[Diagnosis]:
-    for run, commands in facts.unfinished_runs.items():
-        fix = ", or: ".join(commands) or f"raftctl runs show {run}"
-        yield Diagnosis(severity=Severity.WARN, evidence=f"run {run} of this machine is unfinished", fix=fix)
+    for run, fix in facts.unfinished_runs.items():
+        yield Diagnosis(severity=Severity.WARN, evidence=f"run {run} of this machine is unfinished", fix=fix, about=run)
 
 
 def _backup(facts: DoctorInput) -> Iterator[Diagnosis]:

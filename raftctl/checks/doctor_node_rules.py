@@ -19,13 +19,15 @@ from raftctl.checks.recovery_advice import (
     for_missing_directory,
     for_new_incarnation,
     for_older_copy,
+    has_quorum_without,
     is_retired,
+    must_retire,
     to_add,
     to_begin,
     to_move,
     to_tell,
 )
-from raftctl.cluster.models import Address, NodeStatus, TlsFailure, index_of
+from raftctl.cluster.models import Address, Alarm, NodeStatus, TlsFailure, index_of
 from raftctl.cluster.node_hints import advice_of_node
 from raftctl.cluster.observation import Absence, NodeReport
 from raftctl.cluster.states import Flow, Role
@@ -102,7 +104,7 @@ def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
                 fix = for_missing_directory(facts.now, status.node_id)
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
         elif status.stopped:
-            fix = Advice("restart its process, unless a run stopped it", "to list the runs", Command("runs list"))
+            fix = Advice(Command("member start", status.node_id).automatic())
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence="its engine is stopped", fix=fix)
 
 
@@ -113,6 +115,9 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
         if facts.now.is_new_incarnation(status):
             evidence = f"its data directory is new (incarnation {status.incarnation[:8]}, expected {incarnations[-1][:8]})"
             fix: Hint = for_new_incarnation(facts.now, status.node_id)
+            if must_retire(facts.now, status):
+                evidence = f"its data directory is that of an earlier incarnation ({status.incarnation[:8]}, expected {incarnations[-1][:8]})"
+                fix = for_older_copy(facts.now, status.node_id)
             if (known := facts.now.moved_from(status.node_id)) is not None:  # no leader would find it
                 evidence += f", and it advertises {status.advertised.raft} instead of {known}"
                 fix = _move_back(facts, facts.now.membership.nodes[status.node_id], status).under("first")
@@ -265,16 +270,20 @@ def _whose_permission(facts: DoctorInput, node: int) -> Hint:
     """Return how to end the permission: an unfinished run, a rejoin on another machine, or an
     operator granted it.
     """
-    for run, commands in facts.unfinished_runs.items():
+    for run, advice in facts.unfinished_runs.items():
         if f"-rejoin-node-{node}-" in run:
-            return f"run {run} granted it: {', or: '.join(commands)}"
+            return advice.under(f"run {run} granted it")
     status = facts.now.status(node)
     if _is_new_incarnation(facts, node):
         return "none: the leader uses it when it next connects to the node's new data directory"
     revoke = Command("allow-next-revert", to=node, no_allow=True)
     if status is not None and status.recovering is not None:
         return Advice("the node is being rebuilt and needs it", "afterwards", revoke)
-    return Advice("unless a rejoin is running on another machine", revoke)
+    target = facts.now.replication(node)  # for a node that is down, a person may be about to use it
+    is_forgotten = facts.run is None and (
+        facts.now.is_up(node) or (target is not None and target.revert_armed_ms_left is None)
+    )
+    return Advice("unless a rejoin is running on another machine", revoke.automatic() if is_forgotten else revoke)
 
 
 def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -347,7 +356,26 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
                 continue
             evidence = f"{alarm.code}: {alarm.detail}"
             severity = Severity.INFO if alarm.code in ACCEPTED_ALARMS else Severity.BAD
-            yield Diagnosis(severity=severity, node=alarm.node or status.node_id, evidence=evidence, fix=alarm.advice)
+            node = alarm.node or status.node_id
+            yield Diagnosis(
+                severity=severity, node=node, evidence=evidence, fix=_for_alarm(facts, node, alarm), about=alarm.code
+            )
+
+
+def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
+    """Return the node's own hint, unless raftctl knows the fix. No command that a node has written is automatic."""
+    status = facts.now.status(node)
+    if (
+        alarm.code in {"older_copy", "node_reverted"}
+        and status
+        and must_retire(facts.now, status)
+        and has_quorum_without(facts.now, node)
+    ):
+        return for_older_copy(facts.now, node)
+    rebuild = Command("rejoin-node", node)
+    if alarm.code == "state_damaged":
+        return alarm.advice.with_commands(lambda command: rebuild.automatic() if command == rebuild else command)
+    return alarm.advice
 
 
 RULES: Final[Mapping[str, Rule]] = {

@@ -49,6 +49,18 @@ def is_older_copy(observed: Observation, status: NodeStatus) -> bool:
     return is_fenced or status.is_older_copy
 
 
+def must_retire(observed: Observation, status: NodeStatus) -> bool:
+    """Whether a node has data that must be set aside before it is admitted with a new incarnation: an
+    older copy of its directory, or the directory of an earlier incarnation.
+    """
+    target = observed.replication(status.node_id)
+    if observed.leads(status.node_id) or status.directory_gone:
+        return False
+    if observed.is_new_incarnation(status):
+        return status.is_older_copy or (status.is_started and status.last_log is not None)
+    return status.is_older_copy or (target is not None and target.state == "reverted" and not target.revert_armed)
+
+
 def is_retired(observed: Observation, node: NodeReport) -> bool:
     """Whether nothing answers at an endpoint that is no member's. While a member is silent, it may
     be another name of that.
@@ -124,13 +136,17 @@ def for_older_copy(observed: Observation, node: int) -> Advice:
     if not has_quorum_without(observed, node):
         return Advice(f"stop node {node} and restore the data directory that it used last", _NO_QUORUM)
     emptied = f"stop node {node}, move its data directory away, start it with an empty one"
-    return Advice(emptied, "then", to_readmit(observed.membership, node))
+    readmit, status = to_readmit(observed.membership, node), observed.status(node)
+    if node not in observed.membership.voters or status is None:
+        return Advice(emptied, "then", readmit)
+    # Without an alarm, a person may have wiped the node by hand, and its vote is kept.
+    return Advice(readmit.automatic() if status.recovering is None or status.is_older_copy else readmit)
 
 
 def for_new_incarnation(observed: Observation, node: int) -> Advice:
     """Return advice for a node that runs with an empty data directory."""
     if has_quorum_without(observed, node):
-        return Advice(to_readmit(observed.membership, node))
+        return Advice(to_readmit(observed.membership, node).automatic())
     back = f"restore the data directory of node {node} as it was when the node stopped, and restart its process"
     return Advice(back, _NO_QUORUM)
 

@@ -4,6 +4,7 @@ quorum of the others.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
 
 import msgspec
@@ -26,7 +27,9 @@ from raftctl.checks.recovery_advice import (
     for_new_incarnation,
     for_older_copy,
     for_silent_node,
+    has_quorum_without,
     is_older_copy,
+    must_retire,
 )
 from raftctl.cluster.majority import in_every_majority, majority
 from raftctl.cluster.models import NodeStatus
@@ -71,11 +74,11 @@ def _identity(observed: Observation, target: int) -> Finding:
     if status.directory_gone:
         text = f"{measured}; its engine stopped because its data directory was moved, removed or replaced"
         return finding("identity", False, text, threshold, hint=for_missing_directory(observed, target))
-    if is_older_copy(observed, status):
+    if is_older_copy(observed, status) or (observed.is_new_incarnation(status) and must_retire(observed, status)):
         text = f"{measured}; it lost entries that it acknowledged, and perhaps votes"
         return finding("identity", False, text, threshold, hint=for_older_copy(observed, target))
     fresh = not status.is_started or (bool(incarnations) and status.incarnation not in incarnations)
-    hint = ""
+    hint = Advice()
     if fresh and incarnations:
         hint = for_new_incarnation(observed, target).under("its data directory is new")
     same_cluster = observed.view is not None and (status.cluster, status.cluster_id) == (
@@ -139,8 +142,10 @@ def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -
     if not observed.membership.configs:
         return finding("quorum-stays", True, "no node answers, so no writes can be stopped", threshold)
     up = {*observed.up_without(target)}
-    is_spare = all(2 * len(up & {*voters}) > len(voters) for voters in observed.membership.configs)
-    holds = is_spare or planned or not _may_count(observed, target)
+    is_spare = all(len(up & {*voters}) >= majority(len(voters)) for voters in observed.membership.configs)
+    count = len(observed.membership.voters)
+    is_planned = planned and (count < 3 or count % 2 == 0)  # no plan stops writes otherwise: the voters have changed
+    holds = is_spare or is_planned or not _may_count(observed, target)
     hint = "" if holds else Advice("bring the other voters back first", see("doctor"))
     return finding("quorum-stays", holds, voters_up_without(observed, target), threshold, hint=hint)
 
@@ -161,18 +166,21 @@ def voters_have_quorum(observed: Observation, voters: Collection[int]) -> Findin
     """Writes go on after a change to these voters: a majority of them is up."""
     up = [node for node in sorted(voters) if observed.is_up(node)]
     measured = f"of the voters {listed(sorted(voters))}, {node_list(up, 'is', 'are') if up else 'none is'} up"
-    return finding("quorum-stays", 2 * len(up) > len(voters), measured, "a majority of the new voters is up")
+    return finding("quorum-stays", len(up) >= majority(len(voters)), measured, "a majority of the new voters is up")
 
 
-def blank_rules(observed: Observation, target: int, lock_holder: LockHolder | None, *, starts: bool) -> list[Finding]:
+def blank_rules(
+    observed: Observation, target: int, lock_holder: LockHolder | None, *, starts: bool, retires: bool = True
+) -> list[Finding]:
     """Return the rules of a rejoin with an empty data directory.
 
     Args:
         starts: the runbook starts the node, so it need not answer yet.
+        retires: the runbook sets an older copy of the directory aside, so it need not be empty yet.
     """
     return [
-        _blank_target(observed, target, starts=starts),
-        one_leader(observed),
+        _blank_target(observed, target, starts=starts, retires=retires),
+        one_leader(observed if observed.is_up(target) else observed.without(target)),  # a fenced node knows no leader
         config_settled(observed, target),
         others_healthy(observed, target),
         no_other_recovering(observed, target, may_be_blank=True),
@@ -183,8 +191,8 @@ def blank_rules(observed: Observation, target: int, lock_holder: LockHolder | No
     ]
 
 
-def _blank_target(observed: Observation, target: int, *, starts: bool) -> Finding:
-    """The data directory of the node is new: the configuration does not name its incarnation."""
+def _blank_target(observed: Observation, target: int, *, starts: bool, retires: bool) -> Finding:
+    """The data directory of the node is new and empty, or is an older copy that the run sets aside."""
     status = observed.status(target)
     is_voter = target in observed.membership.voters
     incarnations = observed.membership.incarnations.get(target, ())
@@ -200,7 +208,21 @@ def _blank_target(observed: Observation, target: int, *, starts: bool) -> Findin
     measured = f"incarnation {status.incarnation[:8]}, {status.bootstrap_state}; expected: {expected}"
     same_cluster = observed.view is not None and status.cluster == observed.view.cluster
     is_blank = bool(incarnations) and status.incarnation not in incarnations
-    hint = _advice_for_known_incarnation(observed, status) if not is_blank and is_voter else ""
+    if must_retire(observed, status):
+        if is_blank and observed.has_caught_up(target, math.inf):
+            text = f"{measured}; the leader replicates to another process as node {target}"
+            return finding("blank-target", False, text, threshold, hint="stop the process that has the old data directory")
+        if not has_quorum_without(observed, target):
+            return finding(
+                "blank-target",
+                False,
+                f"{measured}; the directory is an older copy",
+                threshold,
+                hint=for_older_copy(observed, target),
+            )
+        is_blank = retires
+        measured += "; the directory is an older copy" + (", and is set aside first" if retires else "")
+    hint = _advice_for_known_incarnation(observed, status) if not is_blank and is_voter else Advice()
     if is_blank and not is_voter:
         hint = Advice("a learner has no vote to lose", Command("allow-next-revert", to=target))
     return finding("blank-target", is_voter and same_cluster and is_blank, measured, threshold, hint=hint)
@@ -212,9 +234,9 @@ def _advice_for_known_incarnation(observed: Observation, status: NodeStatus) -> 
     """
     if status.directory_gone:
         return for_missing_directory(observed, status.node_id)
-    if is_older_copy(observed, status):
+    if must_retire(observed, status):
         return for_older_copy(observed, status.node_id)
-    return Advice("it still has its data and its vote, so use", Command("rejoin-node", status.node_id))
+    return Advice("it has its data and its vote; to rebuild it", Command("rejoin-node", status.node_id))
 
 
 def _blank_space(observed: Observation, target: int, *, starts: bool) -> Finding:

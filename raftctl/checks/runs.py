@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from typing import Final
 
+import msgspec
+
 from raft_engine.common.alarm_codes import STEP_ALARMS
 from raft_engine.common.run_record import CLOCK_SKEW_S, LOCK_KEY, TTL_S, RunSummary
+from raftctl.advice import Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
 from raftctl.cluster.models import Alarm, NodeStatus
 from raftctl.cluster.observation import Absence, Observation
-from raftctl.text import human_seconds, node_list
+from raftctl.command_table import COMMANDS
+from raftctl.text import human_seconds, node_list, printable
 
 _OF_ITS_NODES: Final = frozenset(
     {"answers", "engine", "life", "links", "recovering", "lag", "needs-snapshot", "applying", "armed", "timers"}
@@ -18,9 +23,48 @@ _OF_ITS_NODES: Final = frozenset(
 )
 _OF_THE_CLUSTER: Final = frozenset({"tolerance", "config-settled", "term-churn", "odd-voters", "stale-leader"})
 """Rules of `doctor` that the steps of a run break for a while."""
+_FINISHED_ALONE: Final = frozenset({"rejoin-node", "rolling-restart", "drain"})
 _RULE: Final = "unfinished-runs"
 _LOCK_S_MAX: Final = TTL_S + 2 * CLOCK_SKEW_S
 """One skew is added to every lock; the other is that between its writer and its reader."""
+
+
+def command_of(recorded: str) -> Command | str:
+    """Decode the command that the cluster's lock names for finishing its run.
+
+    The lock holds a command line for a shell. It is returned as text if it is none of ours, or if an
+    earlier version has written words after it.
+    """
+    text = printable(recorded)
+    try:
+        program, *words = shlex.split(text)
+    except ValueError:
+        return text
+    size = next((size for size in (2, 1) if " ".join(words[:size]) in COMMANDS), 0)
+    if program != "raftctl" or not size or words[-1] == "--set":
+        return text
+    arguments: list[object] = []
+    options: dict[str, object] = {}
+    rest = words[size:]
+    for before, word in zip(["", *rest], rest, strict=False):
+        if word.startswith("--"):
+            options.setdefault(word[2:], True)
+        elif before.startswith("--"):
+            given = options[before[2:]]
+            options[before[2:]] = word if given is True else [*(given if isinstance(given, list) else [given]), word]
+        else:
+            arguments.append(int(word) if word.isascii() and word.isdecimal() and len(word) < 20 else word)
+    return Command(" ".join(words[:size]), *arguments, **options).taking_over()
+
+
+def finishes_alone(command: Command) -> bool:
+    """Whether `doctor --fix` may finish a run of this command. It changes no members, restores
+    nothing, runs no file, and asks no person.
+    """
+    is_plain = {*command.options} <= {"blank", "only", "driver"} | {
+        name for name, value in command.options.items() if not value
+    }
+    return command.path in _FINISHED_ALONE and is_plain and command.options.get("driver") not in ("manual", "kubeadm")
 
 
 def run_line(run: RunSummary, observed: Observation) -> str:
@@ -46,34 +90,48 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
     run = facts.run
     if run is None:
         return list(found)
-    own = [one for one in found if _is_step(facts, run, one) or (one.rule == _RULE and run.id in one.evidence)]
+    own = [one for one in found if _is_step(facts, run, one) or (one.rule == _RULE and one.about == run.id)]
     commands = facts.unfinished_runs.get(run.id)
     others = [one for one in found if one not in own]
     line = run_line(run, facts.now)
     if run.running and commands is None:
         finding = _at_work(run, line, facts.lock_left_s)
+        others = [
+            msgspec.structs.replace(one, fix=one.advice.with_commands(Command.by_hand)) for one in others
+        ]  # it may need them so
     else:
         severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
         evidence = f"{line}; its process has ended" if run.running else line
-        fix = ", or: ".join(commands or [run.command])
+        fix = commands or Advice(_to_take_over(run))
         if not commands and facts.now.quorum.is_lost and not facts.now.absences.keys() <= {*run.nodes}:
-            fix = f"once there is a quorum: {fix}"  # without one, only a run that alone took it away is taken over
+            fix = fix.under("once there is a quorum")  # without one, only a run that alone took it away is taken over
             return [*others, Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)]
         if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
-            fix += f"; if the run's driver cannot, start {node_list(silent)} first"
-            if not facts.now.is_etcd:
-                fix += "; if its machine is gone for good, start the node on a new one, empty"
+            new = "" if facts.now.is_etcd else "if its machine is gone for good, start the node on a new one, empty"
+            fix = Advice(fix, f"if the run's driver cannot, start {node_list(silent)} first", new)
         elif not commands and severity is Severity.WARN and not facts.now.is_etcd:
-            fix += f"; if that is refused by now, or not wanted, give the run up: raftctl kv delete {LOCK_KEY.decode()}"
+            give_up = Advice(
+                "if that is refused by now, or not wanted, give the run up", Command("kv delete", LOCK_KEY.decode())
+            )
+            fix = Advice(fix, give_up)
         finding = Diagnosis(rule=_RULE, severity=severity, evidence=evidence, fix=fix)
     return [finding, *others]
+
+
+def _to_take_over(run: RunSummary) -> Command | str:
+    command = command_of(run.command)
+    return command.automatic() if isinstance(command, Command) and finishes_alone(command) else command
 
 
 def _at_work(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
     """Return the finding about a run whose lock lasts another `left_s`."""
     if left_s is not None and left_s > _LOCK_S_MAX:
         evidence = f"{line}; its lock was dated by a wrong clock, and lasts another {human_seconds(left_s)}"
-        fix = f"wait for the run; only if its process is gone: {run.command} --override no-lock"
+        command = command_of(run.command)
+        forced = (
+            command.with_options(override="no-lock") if isinstance(command, Command) else f"{command} --override no-lock"
+        )
+        fix = Advice("wait for the run", "only if its process is gone", forced)
         return Diagnosis(rule=_RULE, severity=Severity.WARN, evidence=evidence, fix=fix)
     when = "when its lock expires" if left_s is None else f"within about {TTL_S / 60:g} minutes"
     evidence = f"{line}; nothing to do, unless it was killed: that shows {when}"
@@ -90,4 +148,4 @@ def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
     status = facts.now.status(one.node or 0)
     if one.node not in run.nodes or (status is not None and status.fatal is not None):
         return False
-    return one.rule in _OF_ITS_NODES or (one.rule == "alarms" and one.evidence.partition(":")[0] in STEP_ALARMS)
+    return one.rule in _OF_ITS_NODES or (one.rule == "alarms" and one.about in STEP_ALARMS)

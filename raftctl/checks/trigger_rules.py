@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raft_engine.common.limits import LAG_MAX
-from raftctl.advice import Advice, Command, Hint, see
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, Verdict, finding
 from raftctl.checks.member_rules import no_other_recovering
 from raftctl.checks.recovery_advice import no_leader
@@ -124,6 +124,32 @@ def elect_rules(observed: Observation, node: int) -> list[Finding]:
     return findings + quorum_warning(observed)
 
 
+def how_to_elect(leader: int, node: int) -> Advice:
+    """Return how another node becomes the leader while there is one."""
+    return Advice(
+        f"node {leader} is the leader",
+        "to replace it",
+        Command("transfer-leader", to=node),
+        "to force an election, as openraft's elect does",
+        Command("elect", node=node, force=True),
+    )
+
+
+def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bool) -> list[Finding]:
+    """Return why a node is certain to refuse a trigger. `pre_vote`: the trigger is an election with one."""
+    node, leader = status.node_id, observed.leader
+    if status.stopped or status.fatal is not None:
+        return [
+            finding("target-runs", False, f"the engine of node {node} does not run", "a running engine", hint=see("doctor"))
+        ]
+    followers = [one for one in observed.statuses if leader is not None and one.leader == leader.node_id]
+    has_quorum = len({one.node_id for one in followers} & {*observed.membership.voters}) >= observed.quorum.needed
+    if not pre_vote or leader is None or leader.node_id == node or not has_quorum:
+        return []
+    measured = f"a quorum follows node {leader.node_id}, and would refuse the pre-vote"
+    return [finding("can-win", False, measured, "no working leader", hint=how_to_elect(leader.node_id, node))]
+
+
 def quorum_warning(observed: Observation) -> list[Finding]:
     """Warn of a leader without a quorum; one whose timers are off does not step down."""
     quorum = observed.quorum
@@ -140,15 +166,17 @@ def purge_rules(status: NodeStatus, upto: int, *, strict: bool, everywhere: bool
     if upto <= purged:
         return [finding("snapshot-covers", True, f"already purged up to {purged}", "nothing to do")]
     runs = not status.stopped and status.fatal is None
-    snapshot = Command("snapshot", all=everywhere, node=None if everywhere else status.node_id)
-    hint: Hint = snapshot if runs else Advice("its engine does not run", "for the fix", Command("doctor"))
+    take = Command("snapshot", all=everywhere, node=None if everywhere else status.node_id)
+    hint = Advice("add --snapshot, or first", take) if runs else Advice("its engine does not run", see("doctor"))
     measured = f"the snapshot of node {status.node_id} ends at {end}" if end else f"node {status.node_id} has no snapshot"
     if strict:
         applied = index_of(status.applied)
         if upto > applied:
-            hint = f"node {status.node_id} has applied {applied} entries, and no snapshot can cover more; omit --strict"
+            hint = Advice(
+                f"node {status.node_id} has applied {applied} entries, and no snapshot can cover more; omit --strict"
+            )
         elif end > purged and runs:
-            hint = Advice(snapshot, "then repeat this command", f"without --strict it purges up to {end}")
+            hint = Advice(hint, f"without --strict it purges up to {end}")
         needs = f"a snapshot up to {upto} (--strict)"
         return [finding("snapshot-covers", upto <= end, measured, needs, hint=hint)]
     return [finding("snapshot-covers", end > 0, measured, "a snapshot", hint=hint)]
@@ -163,6 +191,11 @@ def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding
         leads = observed.leader.node_id == to
         findings.append(
             finding("target-not-leader", not leads, f"node {observed.leader.node_id} leads", f"node {to} does not lead")
+        )
+    if allow and observed.is_up(to) and not observed.leads(to):
+        measured = f"node {to} runs, so the permission ends as soon as it acknowledges the next write; stop it first"
+        findings.append(
+            Finding(rule="target-stopped", verdict=Verdict.WARN, measured=measured, threshold=f"node {to} is stopped")
         )
     alone = no_other_recovering(observed, to)
     if allow and alone.verdict.refuses:

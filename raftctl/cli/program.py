@@ -49,7 +49,7 @@ def _run_line(arguments: Sequence[str]) -> int:
     if instruction := os.environ.get(completion.VARIABLE):
         return completion.complete(instruction)
     with streams.guarded():
-        current = Invocation()
+        current = Invocation(_dispatch)
         try:
             return _run_reporting_errors(current, arguments)
         finally:

@@ -50,6 +50,12 @@ _JSON: Final = {"content-type": "application/json"}
 _JSON_KEYS_MAX: Final = 1000
 _PART_WITHIN_S: Final = 60.0
 """A part of a backup may be large and the way to the node slow."""
+_READ_THAT_NEEDS: Final = {
+    "write": "/v1/settings/may-write",
+    "operate": "/v1/history?limit=1",
+    "admin": "/v1/settings/compare",
+}
+"""For each role, a request that changes nothing and is refused to every lower role."""
 _DISK_WAIT_S: Final = 5.0
 """A wipe waits for several directories to be on disk."""
 
@@ -87,6 +93,10 @@ class HttpClusterClient:
         if tokens_tag:
             return self._get_each(nodes, "/v1/settings/compare", models.NodeSettings, {"if-match": f'"{tokens_tag}"'})
         return self._get_each(nodes, "/v1/settings", models.NodeSettings)
+
+    def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:
+        replies = self._get_each(nodes, _READ_THAT_NEEDS[role], bytes)
+        return {node: one for node, one in replies.items() if isinstance(one, CtlError) and one.code == "forbidden"}
 
     def audit_lines(self, nodes: Sequence[int]) -> Mapping[int, models.AuditLines | CtlError]:
         return self._get_each(nodes, "/v1/history?limit=10000", models.AuditLines)
@@ -215,6 +225,10 @@ class HttpClusterClient:
     def restore(self, node: int, *, cluster: str, retired: str) -> models.RestoreReply:
         body = {"confirm_node": node, "confirm_cluster": cluster, "retired": retired}
         return self._call(node, "POST", "/v1/node/restore", models.RestoreReply, body, wait_s=_DISK_WAIT_S)
+
+    def retire(self, node: int, *, cluster: str, incarnation: str) -> models.ActionReply:
+        body = {"confirm_node": node, "confirm_cluster": cluster, "incarnation": incarnation}
+        return self._call(node, "POST", "/v1/node/retire", models.ActionReply, body, wait_s=_DISK_WAIT_S)
 
     def remove_retired(self, node: int, *, cluster: str, retired: str) -> models.ActionReply:
         body = {"confirm_node": node, "confirm_cluster": cluster, "retired": retired}

@@ -97,6 +97,9 @@ class ClusterClient(Protocol):
             tokens_tag: for an admin; a node with other tokens has the error `precondition_failed`.
         """
 
+    def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:
+        """Return the refusal of each node that denies the caller this role. It only reads."""
+
     def audit_lines(self, nodes: Sequence[int]) -> Mapping[int, AuditLines | CtlError]:
         """Return the end of the audit log of each node, or its error."""
 
@@ -128,6 +131,9 @@ class ClusterClient(Protocol):
 
     def restore(self, node: int, *, cluster: str, retired: str) -> RestoreReply:
         """Undo a wipe, as long as the node has not received new entries."""
+
+    def retire(self, node: int, *, cluster: str, incarnation: str) -> ActionReply:
+        """Have a node set its whole data directory aside and start empty, if it still has this incarnation."""
 
     def remove_retired(self, node: int, *, cluster: str, retired: str) -> ActionReply: ...
 

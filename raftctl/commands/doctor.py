@@ -7,9 +7,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
+import typer
 
 from raft_engine.common.certificates import utc
 from raft_engine.common.tls import read_credentials
@@ -19,7 +20,7 @@ from raftctl.actions import backup_save
 from raftctl.actions.etcd.vitals import vitals_of
 from raftctl.actions.new_cluster import init_rule
 from raftctl.actions.node_reports import Reports
-from raftctl.advice import Labelled
+from raftctl.advice import Advice, Labelled
 from raftctl.checks.backup_rules import age_check, dated_ahead
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
@@ -34,15 +35,17 @@ from raftctl.cluster.history import revoked_names
 from raftctl.cluster.models import Certificate, Client, NodeSettings
 from raftctl.cluster.observation import Observation
 from raftctl.commands.all_contexts import show_all
+from raftctl.commands.doctor_fix import heal, healing_view
 from raftctl.commands.options import AllContextsOption
+from raftctl.config.durations import parse_duration
 from raftctl.config.known_clusters import recall
 from raftctl.credentials.renewal import folder_of
 from raftctl.credentials.tokens import TOKENS_FILE, read_lines
 from raftctl.deadline import poll
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, usage
 from raftctl.output.render import Part
 from raftctl.output.tables import Tone
-from raftctl.runbook.journal import unfinished_runs
+from raftctl.runbook.past_runs import open_runs
 from raftctl.runbook.takeover import current_run, visible_lock
 from raftctl.session import Session
 from raftctl.text import printable
@@ -55,21 +58,42 @@ noticed.
 """
 
 
-def doctor(session: Session, all_contexts: AllContextsOption = False) -> None:
+def doctor(
+    session: Session,
+    all_contexts: AllContextsOption = False,
+    fix: Annotated[
+        bool, typer.Option("--fix", help="Carry out the fixes that are safe without a person, each as if it were typed.")
+    ] = False,
+    rebuild_interval: Annotated[
+        str,
+        typer.Option(
+            "--rebuild-interval",
+            metavar="TIME",
+            help="With --fix: a node that needed a rebuild more recently is left to a person.",
+        ),
+    ] = "24h",
+) -> None:
     """Find problems, and print the command that fixes each.
 
-    Exit code: 0 none found, 10 problems, 11 no quorum, 4 no node answers.
+    Exit code: 0 none found, 10 problems, 11 no quorum, 4 no node answers. With --fix it is that of
+    the diagnosis after the last fix.
     """
+    interval_s = parse_duration(rebuild_interval, "--rebuild-interval", may_be_zero=True)
+    if fix and (all_contexts or session.flags.override):
+        raise usage(f"--fix cannot be used with {'--all-contexts' if all_contexts else '--override'}")
     if all_contexts:
         show_all(session, _judge, timeout="5s")
         return
-    facts = _gather(session)
+    healing = heal(session, lambda twice: _gather(session, twice=twice), interval_s) if fix else None
+    facts = _gather(session) if healing is None else healing.facts
     report = examine(facts)
-    data = _data(facts, report)
+    data: dict[str, Any] = _data(facts, report) | (
+        {} if healing is None else {"fixes": healing.fixes, "stopped": healing.stopped}
+    )
     session.output.show(
         "diagnosis",
         data,
-        _view(session, facts, report),
+        [*_view(session, facts, report), *(() if healing is None else healing_view(session, healing))],
         items=data["findings"],
         names=list(dict.fromkeys(one.rule for one in report.found)),
     )
@@ -102,12 +126,12 @@ def _judge(session: Session) -> tuple[Observation, Health]:
     return facts.now, Health(condition, tuple(Check(title_of(one.rule), condition, one.evidence) for one in problems))
 
 
-def _gather(session: Session, *, only_judged: bool = False) -> DoctorInput:
+def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) -> DoctorInput:
     session.warns_of_credentials = False
     before = session.client.observe()
     clocks = session.client.clocks([node.node_id for node in before.nodes if node.status is not None and node.node_id])
     path, mode = _token_file(session)
-    again = _second_poll(session)
+    again = _second_poll(session) if twice else None
     now = before if again is None else again
     settings = _settings(session, now)
     entry = session.settings.context_or_none
@@ -257,9 +281,13 @@ def _authorities(session: Session) -> Sequence[Certificate]:
     ]
 
 
-def _unfinished(session: Session, observed: Observation) -> dict[str, list[str]]:
-    runs = unfinished_runs(observed.cluster or session.settings.context_name or "", observed.lasting_id)
-    return {run.run_id: run.next_commands for run in runs}
+def _unfinished(session: Session, observed: Observation) -> dict[str, Advice]:
+    runs = open_runs(session, observed)
+    if not runs:
+        return {}
+    from raftctl.runbook.resume_advice import how_to_end  # noqa: PLC0415 (it loads every runbook)
+
+    return {run.run_id: how_to_end(session, observed, run) for run in runs}
 
 
 def _item(one: Diagnosis) -> dict[str, object]:

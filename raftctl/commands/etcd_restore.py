@@ -29,7 +29,7 @@ from raftctl.runbook.etcd.driver import member_driver
 from raftctl.runbook.etcd.etcdutl import Etcdutl, find_etcdutl
 from raftctl.runbook.etcd.restore import EtcdRestore, EtcdRestoreParams, SnapshotFile
 from raftctl.runbook.etcd.static_pod import manifest_of, own_manifest
-from raftctl.runbook.journal import naming_unfinished
+from raftctl.runbook.journal import naming_unfinished, unfinished_runs
 from raftctl.runbook.runner import start
 from raftctl.session import Session, no_answer_error
 from raftctl.text import for_shell
@@ -62,7 +62,7 @@ def restore_etcd(
             raise error
         if snapshot is None:
             error = CtlError(error.code, f"there is no survivor to save: {error.message}", hint=FROM_A_DATABASE)
-            raise naming_unfinished(error, session.settings.context_name or "")
+            raise naming_unfinished(error, unfinished_runs(session.settings.context_name or "", ""))
     numbers = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
     listed = client.listed_members()
     numbering = Numbering(numbers | {member.name: number for number, member in listed.items()}, lambda _new: None)

@@ -1,4 +1,6 @@
-"""drain, rolling-restart, replace-node: runbooks that take one node away at a time."""
+"""drain, rolling-restart, replace-node: runbooks that take one node away at a time. member start
+brings back an engine that was left stopped.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +8,7 @@ from typing import Annotated, Final
 
 import typer
 
+from raftctl.actions import triggers
 from raftctl.actions.etcd import members as etcd_members
 from raftctl.actions.perform import perform
 from raftctl.commands.completers import complete_nodes
@@ -21,7 +24,9 @@ from raftctl.runbook.drivers.selection import driver_name
 from raftctl.runbook.etcd.driver import member_driver
 from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
 from raftctl.runbook.etcd.restart import EtcdRestart
+from raftctl.runbook.outcome import reporting
 from raftctl.runbook.runner import start
+from raftctl.runbook.takeover import current_run
 from raftctl.session import Session
 
 _CATCH_UP_S: Final = 900.0
@@ -48,6 +53,12 @@ def drain(
     start(session, Drain(DrainParams(node=node, undo=undo)))
 
 
+def start_engine(session: Session, node: NodeArgument) -> None:
+    """Start the engine of a node whose process runs and whose engine is stopped."""
+    observed = session.observe(full_timeout_for=[node])
+    perform(session, [triggers.start_engine(session, observed, node, current_run(session, observed))])
+
+
 @timeout_means(_BACK_S, "Time for planning, and for each node to return")
 def rolling_restart(
     session: Session,
@@ -70,6 +81,11 @@ def rolling_restart(
     The next node is restarted once the previous one is back. Changes to node.toml are applied;
     for a new version the processes must be restarted: see --driver.
     """
+    with reporting(session):
+        _restart(session, only, driver)
+
+
+def _restart(session: Session, only: list[str] | None, driver: str | None) -> None:
     if session.settings.engine is Engine.ETCD:
         chosen = [session.node_id(text) for text in only or []]
         drivers = {
@@ -101,5 +117,6 @@ def replace_node(
     if session.settings.engine is Engine.ETCD:
         start(session, EtcdReplace(EtcdReplaceParams(old=old, new=new, timeout_s=session.timeout_s)))
         return
-    node, address = ask_member(session, new)
+    with reporting(session):
+        node, address = ask_member(session, new)
     start(session, ReplaceNode(ReplaceParams(old=old, new=node, address=address, timeout_s=session.timeout_s)))

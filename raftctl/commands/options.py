@@ -137,6 +137,9 @@ def _common(
     verbose: Annotated[
         bool, typer.Option("--verbose", "-v", help="Print every request, and every rule of a plan, on stderr.")
     ] = False,
+    progress: Annotated[
+        bool, typer.Option("--progress", help="With -o json: print each step of a run on stderr, as a line of JSON.")
+    ] = False,
 ) -> Flags:
     return Flags(
         context=context,
@@ -160,6 +163,7 @@ def _common(
         color=color,
         quiet=quiet,
         verbose=verbose,
+        progress=progress,
     )
 
 

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 import typer
 
 from raftctl.actions.etcd.snapshot import snapshot_path
+from raftctl.advice import FILE, NAME, URL, Advice, Command
 from raftctl.cluster.observation import Observation
 from raftctl.commands.options import NodeArgument
 from raftctl.config.settings import Engine
@@ -17,6 +18,7 @@ from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
 from raftctl.runbook.drivers.selection import driver_name
 from raftctl.runbook.etcd.driver import member_driver
 from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
+from raftctl.runbook.outcome import reporting
 from raftctl.runbook.runner import start
 from raftctl.session import Session
 from raftctl.text import are
@@ -49,12 +51,19 @@ def rejoin_node(
     """Wipe a node's data and rebuild it from the other nodes.
 
     The node keeps its vote. At the end the data of the node and of the leader is compared.
+    A script may repeat the command whatever happened: it finishes a run that was killed.
+    It needs the role admin.
     """
+    with reporting(session):
+        _rejoin(session, node, driver, backup, blank=blank)
+
+
+def _rejoin(session: Session, node: int, driver: str | None, backup: str | None, *, blank: bool) -> None:
     if session.settings.engine is Engine.ETCD:
         _rejoin_member_of_etcd(session, node, driver, backup)
         return
     if backup is not None:
-        raise usage("--backup is for members of etcd", "to save a backup: raftctl backup save FILE")
+        raise usage("--backup is for members of etcd", Advice("to save a backup", Command("backup save", FILE)))
     _check_known(session.observe(), node)
     params = RejoinParams(
         node=node,
@@ -68,7 +77,7 @@ def rejoin_node(
 def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, backup: str | None) -> None:
     """Raises: CtlError: config, there is no context: the numbers of the members are kept there."""
     if session.settings.context is None:
-        hint = "raftctl context add NAME --engine etcd --endpoint URL"
+        hint = Command("context add", NAME, engine="etcd", endpoint=URL)
         raise CtlError("config", "rebuilding a member of etcd needs a context, which keeps its number", hint=hint)
     session.observe()  # numbers the members
     name = member_driver(session, node, driver, wipes=True)

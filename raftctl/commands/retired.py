@@ -18,8 +18,8 @@ from raftctl.commands.options import OnlyNodeOption
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.tables import Column, Table
-from raftctl.runbook.journal import unfinished_run
 from raftctl.runbook.lock import is_over, read_lock
+from raftctl.runbook.past_runs import open_run
 from raftctl.session import Session
 from raftctl.text import by_count, human_bytes, printable
 
@@ -91,11 +91,7 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
         held = read_lock(session.client)  # also if it has expired: that run may be resumed
     except CtlError as error:
         return [up, unknown("no-run", error.message, "no unfinished run")]
-    run = (
-        held.holder.run
-        if held is not None and not is_over(held.holder.run)
-        else unfinished_run(observed.cluster, observed.cluster_id)
-    )
+    run = held.holder.run if held is not None and not is_over(held.holder.run) else open_run(session, observed)
     hint = held.advice() if held is not None and held.left_s > 0 else Advice("finish it first", see("doctor"))
     measured = f"run {printable(run)} is not over" if run else "there is none"
     return [up, finding("no-run", run is None, measured, "no unfinished run", hint=hint)]

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 import typer
 
+from raftctl.advice import Command
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
 from raftctl.deadline import timeout_means
@@ -28,7 +29,9 @@ _FileArgument = Annotated[str, typer.Argument(metavar="FILE", help="TOML file, o
 
 def list_runbooks(session: Session) -> None:
     """List the built-in runbooks, and those in the runbook directory."""
-    rows: list[dict[str, str]] = [{"name": name, "kind": "command", "about": f"raftctl {name} --help"} for name in _BUILT_IN]
+    rows: list[dict[str, str]] = [
+        {"name": name, "kind": "command", "about": str(Command(name, help=True))} for name in _BUILT_IN
+    ]
     for path in sorted(_directory().glob("*.toml")):
         try:
             about = parse(read_text(path), str(path)).about

@@ -5,12 +5,12 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
-from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
+from raftctl.advice import Labelled
 from raftctl.commands.options import RunArgument, RunOrFileArgument
 from raftctl.config.file import read_config
 from raftctl.config.paths import path_of
@@ -19,9 +19,11 @@ from raftctl.config.settings import OutputFormat
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
+from raftctl.output.render import Part
 from raftctl.output.tables import Cell, Column, Table, Tone
 from raftctl.runbook import runner
 from raftctl.runbook.journal import RESUMABLE, Record, RunFile, find_run, import_journal, read_copy, read_runs, write_durably
+from raftctl.runbook.outcome import reporting
 from raftctl.runbook.receipt import check_receipt
 from raftctl.runbook.registry import runbook_of
 from raftctl.session import Session
@@ -102,7 +104,7 @@ def show(session: Session, run: RunArgument) -> None:
     )
     if receipt is not None and receipt["matches"]:
         end += f" The receipt {receipt['path']} matches it."
-    lines = [end, *(f"next: {command}" for command in found.next_commands)]
+    lines: list[Part] = [end, *(Labelled("next: ", command) for command in found.next_commands)]
     session.output.show(
         "run", data, [printable(head), "", table, "", *lines], items=list(found.records), names=[found.run_id]
     )
@@ -117,13 +119,13 @@ def _what(record: Record) -> str:
 @timeout_means(_SETTLE_S, "Time for each step to find a leader or reach a node")
 def resume(session: Session, run: RunOrFileArgument) -> None:
     """Continue a run that was interrupted, or that needs attention."""
-    _go_on(session, run, runner.resume)
+    _go_on(session, run, undo=False)
 
 
 @timeout_means(_SETTLE_S, "Time for each step to find a leader or reach a node")
 def abort(session: Session, run: RunOrFileArgument) -> None:
     """Undo an unfinished run, as far as that is possible."""
-    _go_on(session, run, runner.abort)
+    _go_on(session, run, undo=True)
 
 
 def export(
@@ -179,17 +181,24 @@ def _path(run: str) -> Path:
     return path_of(run, "RUN", code="usage")
 
 
-def _go_on(session: Session, run: str, how: Callable[[Session, str], None]) -> None:
-    if session.flags.dry_run:
-        _show_next(session, read_copy(_path(run)) if _is_file(run) else find_run(run))
-        return
-    run_id = import_journal(_path(run), lambda copy: _confirm_foreign(session, copy)) if _is_file(run) else run
-    its = _its_session(session, run_id)
+def _go_on(session: Session, run: str, *, undo: bool) -> None:
+    with reporting(session):
+        if not _is_file(run):
+            file = find_run(run)
+        elif session.flags.dry_run:
+            file = read_copy(_path(run))
+        else:
+            file = find_run(import_journal(_path(run), lambda copy: _confirm_foreign(session, copy)))
+    its = _its_session(session, file)
     try:
-        how(its, run_id)
+        if session.flags.dry_run:
+            with reporting(its):
+                file.check_intact()
+                its.changes.run = file.run_id
+                runner.rehearse(its, file, undo=undo)
+        else:
+            (runner.abort if undo else runner.resume)(its, file.run_id)
         session.exit_code = its.exit_code
-    except KeyboardInterrupt as interrupt:
-        raise its.changes.interrupted() from interrupt
     finally:
         if its is not session:
             its.close()
@@ -216,32 +225,12 @@ def _commands_in(run: RunFile) -> list[str]:
         return []
 
 
-def _show_next(session: Session, found: RunFile) -> None:
-    """Show what would be done, from the journal alone."""
-    begun = [str(record["step"]) for record in found.records if record["event"] == "step_begun"]
-    done = [str(record["step"]) for record in found.records if record["event"] == "step_done"]
-    data = {
-        "run": found.run_id,
-        "outcome": found.outcome,
-        "steps_begun": begun,
-        "steps_done": done,
-        "next": found.next_commands,
-    }
-    view = [
-        f"{found.run_id}: {found.outcome}; steps done: {', '.join(done) or 'none'}",
-        *(f"  it runs: {printable(command)}" for command in _commands_in(found)),
-        "Nothing was done: --dry-run.",
-    ]
-    session.output.show("plan", data, view, names=[found.run_id])
-
-
-def _its_session(session: Session, run_id: str) -> Session:
+def _its_session(session: Session, file: RunFile) -> Session:
     """Return a session for the cluster of the run: the context it began with, unless another
     context or endpoint is named.
     """
-
-    context = find_run(run_id).began.get("context")
+    context = file.began.get("context")
     flags = session.flags
-    if flags.context or flags.endpoint or context not in read_config().contexts:
+    if flags.context or flags.endpoint or context not in read_config().contexts or context == session.settings.context_name:
         return session
     return Session(flags.but(context=str(context)))

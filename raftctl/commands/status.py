@@ -21,7 +21,8 @@ from raftctl.config.settings import OutputFormat
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
 from raftctl.output.tables import Table
-from raftctl.runbook.journal import naming_unfinished, unfinished_run
+from raftctl.runbook.journal import naming_unfinished
+from raftctl.runbook.past_runs import open_run, open_runs
 from raftctl.runbook.takeover import current_run
 from raftctl.session import CREDENTIALS_HINT, Session, no_answer_error
 from raftctl.views import cluster
@@ -45,7 +46,7 @@ def status(
         observed = session.client.observe()
         _show_status(session, observed)
         if not observed.statuses:
-            raise naming_unfinished(no_answer_error(observed), session.settings.context_name or "")
+            raise naming_unfinished(no_answer_error(observed), open_runs(session, observed))
         return
     if session.settings.output is OutputFormat.JSON:
         raise usage("-o json writes one document, and --watch does not end", "use -o jsonl: one document per line")
@@ -88,8 +89,8 @@ def _show_status(session: Session, observed: Observation) -> None:
     view: list[Part] = []
     if output.for_people and not all(node.is_denied for node in observed.nodes):  # the error says that once
         if observed.statuses:
-            runs = cluster.run_lines(run, observed, unfinished_run(observed.cluster, observed.lasting_id))
-            view += [*map(output.prose, [cluster.headline(observed), *runs]), ""]
+            runs = cluster.run_lines(run, observed, open_run(session, observed))
+            view += [output.prose(cluster.headline(observed)), *runs, ""]
         view += [cluster.status_table(observed, wide=output.wide), *cluster.alarm_lines(observed, run)]
     output.show(
         "status", data, view, items=data["nodes"] if not observed.statuses else [data], names=cluster.node_names(observed)

@@ -16,7 +16,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import ExitCode
-from raftctl.runbook.journal import unfinished_run
+from raftctl.runbook.past_runs import open_run
 from raftctl.runbook.takeover import current_run
 from raftctl.session import Session, no_answer_error
 from raftctl.views.cluster import run_lines
@@ -69,7 +69,8 @@ def _show(
 ) -> None:
     output = session.output
     run = current_run(session, observed)
-    runs = run_lines(run, observed, unfinished_run(observed.cluster, observed.lasting_id)) if observed.statuses else []
+    advice = run_lines(run, observed, open_run(session, observed)) if observed.statuses else []
+    runs = [str(session.output.aim(one)) for one in advice]
     if screen is None:
         data = msgspec.to_builtins(sample) | {"run": msgspec.to_builtins(run)}
         line = "; ".join([plain_line(sample), *runs])

@@ -9,7 +9,7 @@ import typer
 
 from raftctl.actions import triggers
 from raftctl.actions.perform import by_default, perform
-from raftctl.advice import Command, see
+from raftctl.advice import Command, N, see
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.options import AllOption, NodeOption, ToOption, node_option, parse_number
 from raftctl.config.durations import parse_duration
@@ -29,12 +29,16 @@ def elect(
             help="Campaign only if the node can win. --no-pre-vote disturbs a working leader.",
         ),
     ] = True,
+    force: Annotated[bool, typer.Option("--force", help="The same as --no-pre-vote.")] = False,
 ) -> None:
     """Make a node start an election."""
+    pre_vote = pre_vote and not force
     observed = session.observe(full_timeout_for=[node] if node else ())
     chosen = node or by_default(session, observed, _leader_or_best(observed))
-    if not pre_vote and observed.leads(chosen):
-        session.output.warn(f"no election is started, as node {chosen} leads already; --node N names the candidate")
+    if observed.leads(chosen):
+        other = next(iter(observed.up_without(chosen)), N)
+        why = f"no election is started, as node {chosen} leads already; to start one on another voter"
+        session.output.warn(why, Command("elect", node=other, force=True))
     perform(session, [triggers.elect(session, observed, chosen, pre_vote=pre_vote)])
 
 
@@ -72,14 +76,20 @@ def purge_log(
     node: NodeOption = None,
     everywhere: AllOption = False,
     strict: Annotated[bool, typer.Option("--strict", help="Fail instead of deleting fewer entries.")] = False,
+    snapshots: Annotated[
+        bool, typer.Option("--snapshot", help="Take a snapshot first where the last one ends too early.")
+    ] = False,
 ) -> None:
     """Delete log entries that a snapshot covers."""
     observed = _observe_chosen(session, node, everywhere=everywhere)
     chosen = _chosen(session, observed, node, everywhere=everywhere)
-    later = Command("purge-log", upto=upto or "snapshot", strict=strict, yes=True)
+    later = Command("purge-log", upto=upto or "snapshot", strict=strict, snapshot=snapshots, yes=True)
     perform(
         session,
-        [triggers.purge_log(session, observed, one, upto, strict=strict, everywhere=everywhere) for one in chosen],
+        [
+            triggers.purge_log(session, observed, one, upto, strict=strict, everywhere=everywhere, snapshots=snapshots)
+            for one in chosen
+        ],
         triggers.left_out(observed, later) if everywhere else (),
     )
 
@@ -98,7 +108,8 @@ def allow_next_revert(
 ) -> None:
     """Let a node that lost data rejoin, once.
 
-    Normally use rejoin-node, which does this for you.
+    Normally use rejoin-node, which does this for you. Stop the node first: the permission ends when
+    the node acknowledges a new entry, when it is used, after --ttl, or when the leader changes.
     """
     action = triggers.allow_next_revert(
         session, session.observe_with_leader(), to, allow=allow, ttl_s=parse_duration(ttl, "--ttl", may_be_zero=True)

@@ -78,6 +78,9 @@ class Flags(NamedTuple):
     color: ColorChoice | None = None
     quiet: bool = False
     verbose: bool = False
+    progress: bool = False
+    is_fix: bool = False
+    """`doctor --fix` runs the command. No option sets this."""
     engine: Engine | None = None
     user: str | None = None
     password_file: Path | None = None

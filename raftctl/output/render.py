@@ -81,6 +81,8 @@ class Output:
         """
         if self.acted:
             signals.block_interrupts()  # the outcome is known: Ctrl-C must not change the exit code
+        if self._settings.flags.is_fix and not self.for_people:
+            return  # the one result is that of doctor
         match self._settings.output:
             case OutputFormat.JSON:
                 self._write_documents(kind, [data], indent=2)
@@ -246,6 +248,12 @@ class Output:
         if self.for_people and not self._settings.flags.quiet:
             _write_stderr(self._drawn(part, sys.stderr))
 
+    def event(self, kind: str, data: object) -> None:
+        """With `--progress`, print a document on one line of stderr. People get notes instead."""
+        if self._settings.flags.progress and not self.for_people:
+            whole = document.document(kind, self._settings.context_name, data, (), document.now())
+            _write_stderr(document.as_text(whole, indent=None))
+
     def progress(self, title: str = "catching up") -> ProgressBar:
         """Return a progress bar, which is shown where notes are."""
         return ProgressBar(quiet=self._settings.flags.quiet or not self.for_people, color=self.colors_stderr, title=title)
@@ -272,11 +280,14 @@ class Output:
         hint = Advice(*(Step(aimed(text, self._settings), command) for text, command in self.aim(error.hint).steps))
         output = self._settings.output_of_errors
         if output in {OutputFormat.JSON, OutputFormat.JSONL}:
-            indent = 2 if output is OutputFormat.JSON else None
+            indent = 2 if output is OutputFormat.JSON and not self._settings.flags.progress else None
             context = self._settings.flags.context or (
                 None if self._settings.context_or_none is None else self._settings.context_name
             )
-            _write_stderr(document.as_text(document.error_document(error, hint, context, document.now()), indent=indent))
+            whole = document.error_document(error, hint, context, document.now()) | document.with_advice(
+                error.fields, self.aim
+            )
+            _write_stderr(document.as_text(whole, indent=indent))
             return
         _write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(error.message)}", sys.stderr, "  "))
         if hint:

@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from raftctl.actions.explain import Meaning, cases_without, explanation_of, full_transfer, show_explanations
+from raftctl.advice import RUN, Advice, Command
 from raftctl.checks.findings import Finding
 from raftctl.cluster.observation import Observation
 from raftctl.runbook.framework import Plan
@@ -44,7 +45,7 @@ def _rejoin(observed: Observation, node: int | None) -> Meaning:
     return msgspec.structs.replace(
         away,
         data_to_send=[] if node is None else [full_transfer(observed, node, "it returns empty")],
-        undo="a failure or Ctrl-C undoes it as far as the plan says; otherwise: raftctl runs resume RUN",
+        undo=Advice("a failure or Ctrl-C undoes it as far as the plan says; otherwise", Command("runs resume", RUN)),
     )
 
 

@@ -7,7 +7,7 @@ How to write one (`runbook/builtin/rejoin.py` is an example):
         name = "drain"         # the command; add it to `runbook/registry.py`
         params: DrainParams    # a msgspec.Struct with all parameters, kept in the journal
         state_type = DrainState  # what it must remember after a crash: see `runbook/state.py`
-        command = "raftctl drain 3"  # what to type to finish it without its journal
+        command = Command("drain", 3)  # what to type to finish it without its journal
 
         def plan(self, session, observed, lock_holder):  # only reads: rules, sentences, danger tier
             return Plan(cluster=observed.cluster, what="draining node 3", findings=[…], steps=["…"],
@@ -60,12 +60,14 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress, Stage
 from raftctl import signals
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, refusal, with_overrides
 from raftctl.client.interface import ClusterClient
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import TRANSIENT_S, Deadline, poll
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
+from raftctl.output.render import Part
 from raftctl.output.tables import Tone
 from raftctl.runbook.journal import Journal
 from raftctl.runbook.lock import ClusterLock
@@ -155,8 +157,14 @@ class Runbook(abc.ABC):
     """What the run knows so far. `Run` sets it."""
     node: int | None = None
     """The node that the whole run works on."""
-    command: str = "the same command"
-    """What to type to finish the run without its journal."""
+    command: Command | str = "the same command"
+    """What to type to finish the run without its journal; a sentence if no single command does."""
+    role: str = "admin"
+    """The least role that its requests need."""
+    rebuilds: ClassVar[bool] = False
+    """Whether it rebuilds the data of its node. The cluster remembers that for a faulty node."""
+    happens_once: ClassVar[bool] = False
+    """Whether the same command has nothing to do after a run that is done, while `still_holds`."""
 
     @property
     def title(self) -> str:
@@ -174,6 +182,17 @@ class Runbook(abc.ABC):
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (overrides need them)
         """Return the progress with which to go on from a run whose journal is gone; None: start anew."""
         return progress
+
+    def still_holds(self, observed: Observation) -> bool:
+        """Return whether the result of a finished run is still so, so that nothing needs to be done."""
+        status = observed.status(self.node) if self.rebuilds and self.node is not None else None
+        if status is None or status.is_damaged or (observed.is_etcd and status.alarms):
+            return False
+        return status.leader is not None and observed.is_up(status.node_id)
+
+    def why_needless(self, run: Run, observed: Observation) -> str:  # noqa: ARG002 (overrides need them)
+        """Return what shows that an unfinished run's work was done in another way; empty if nothing does."""
+        return ""
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (as above)
         """Return the rules of the plan that need not hold any more, because of the steps so far."""
@@ -208,17 +227,17 @@ class Runbook(abc.ABC):
         stopped node.
         """
 
-    def attention_hint(self, run: Run, *, way_back: bool) -> str:
+    def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
         """Return what the operator should do when the run needs attention. `way_back`: the run can
         still be undone.
         """
-        return f"check with raftctl status; once the cause is fixed, {run.how_to_continue(self, way_back=way_back)}"
+        return Advice(see("status"), run.how_to_continue(self, way_back=way_back, when="once the cause is fixed"))
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (overrides need the run)
         """Return the results of a finished run; by default its state."""
-        return facts_of(self.state)
+        return {name: value for name, value in facts_of(self.state).items() if name not in {"took_over", "repairs"}}
 
-    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+    def receipt_lines(self, data: Mapping[str, Any]) -> Sequence[Part]:
         """Return the receipt for people."""
         return [f"{data['command']} is done."]
 
@@ -236,7 +255,7 @@ class Run:
         overrides: Sequence[str] = (),
     ) -> None:
         self._runbook = runbook
-        self._cluster_id = session.seen.cluster_id if session.seen is not None else ""
+        self.cluster_id = session.seen.cluster_id if session.seen is not None else ""
         self.session = session
         self.client: ClusterClient = session.client
         self.output = session.output
@@ -287,9 +306,9 @@ class Run:
         steps = runbook.steps(self)
         current = next((step for step in reversed(steps) if step.name in progress.begun), steps[0])
         stage = Stage(
-            cluster_id=self._cluster_id,
+            cluster_id=self.cluster_id,
             what=runbook.title,
-            command=runbook.command,
+            command=str(runbook.command),
             goal=runbook.goal,
             titles={step.name: step.title for step in steps},
             drivers={step.name: step.driver for step in steps if step.driver},
@@ -318,7 +337,8 @@ class Run:
 
     def note(self, message: str) -> None:
         """Write a remark to the journal, and show it."""
-        self.write("note", step=self._step, message=message)
+        if self._journal is not None:  # the rules of a run that is only planned may make a remark
+            self.write("note", step=self._step, message=message)
         self.output.note(f"      {message}")
 
     # -- waiting -----------------------------------------------------------------------------------
@@ -357,11 +377,14 @@ class Run:
         """
         again, is_first = self.poll(TRANSIENT_S, every_s=0.2), True
         while True:
-            found = rules(self, self.client.observe(full_timeout_for=() if is_first else ALL_NODES))
-            found = with_overrides(found, [one.rule for one in found if one.overridable and one.rule in self.overrides])
+            found = self.overridden(rules(self, self.client.observe(full_timeout_for=() if is_first else ALL_NODES)))
             if not any(one.verdict.refuses for one in found) or not (is_first or again()):
                 return found
             is_first = False
+
+    def overridden(self, findings: Sequence[Finding]) -> list[Finding]:
+        """Return findings after the `--override` of the run, which may name rules of other steps."""
+        return with_overrides(findings, [one.rule for one in findings if one.overridable and one.rule in self.overrides])
 
     def guard(self) -> None:
         """Check the rules of the present step or undo. Call it before each dangerous action.
@@ -437,6 +460,7 @@ class Run:
         self.write("step_begun", step=step.name)
         self._lock.keep()
         self.output.note(self.output.tone(title, Tone.STRONG))  # only now, so that `status` is never behind
+        self.output.event("step", {"run": self.run_id, "step": step.name, "title": title, "undo": False})
         self.session.changes.has_changed |= step.driver not in {"", "http"}  # no request shows what it does
         result = step.do(self)
         step.verify(self)
@@ -504,6 +528,7 @@ class Run:
             assert step.undo is not None
             self.output.note(f"undoing: {step.title}")
             self.write("undo_begun", step=step.name)
+            self.output.event("step", {"run": self.run_id, "step": step.name, "title": step.title, "undo": True})
             try:
                 self._lock.keep()
                 self._enter(step, undo=True)
@@ -557,19 +582,20 @@ class Run:
 
     # -- the end -----------------------------------------------------------------------------------
 
-    def how_to_continue(self, runbook: Runbook, *, way_back: bool) -> str:
-        """Return the commands that continue the run, and what each would do."""
-        resume, abort = f"raftctl runs resume {self.run_id}", f"raftctl runs abort {self.run_id}"
+    def how_to_continue(self, runbook: Runbook, *, way_back: bool, when: str = "") -> Advice:
+        """Return the commands that continue the run, and what each would do. `when`: their condition."""
+        to = f"{when}, to" if when else "to"
+        resume, abort = Command("runs resume", self.run_id), Command("runs abort", self.run_id)
         if self.progress.undoing:
-            return f"{resume} finishes the undo, as does {abort}"
+            return Advice(f"{to} finish the undo", resume)
         left = [step.title for step in runbook.steps(self) if step.name not in self.progress.done]
-        text = f"{resume} continues with '{left[0]}'" if left else f"{resume} writes the receipt"
-        return f"{text}, {abort} undoes the run" if way_back else text
+        forward = Advice(f"{to} continue with '{left[0]}'" if left else f"{to} write the receipt", resume)
+        return Advice(forward, "to undo the run", abort) if way_back else forward
 
     def needs_attention(self, runbook: Runbook, error: CtlError, *, way_back: bool = True) -> CtlError:
         hint = error.hint or runbook.attention_hint(self, way_back=way_back)
-        if self.run_id not in hint:
-            hint = f"{hint}; then {self.how_to_continue(runbook, way_back=way_back)}"
+        if Command("runs resume", self.run_id) not in hint.commands:
+            hint = Advice(hint, self.how_to_continue(runbook, way_back=way_back))
         self.ended(CtlError("needs_attention", error.message))
         return CtlError("needs_attention", error.message, hint=hint, rule_ids=error.rule_ids, measured=error.measured)
 

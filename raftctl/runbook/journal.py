@@ -13,6 +13,7 @@ Source: docs/decisions/0013-a-run-is-its-journal.md; write-ahead logging.
 
 from __future__ import annotations
 
+import copy
 import datetime as dt
 import fcntl
 import hashlib
@@ -20,13 +21,15 @@ import json
 import os
 import re
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from raft_engine.common.durable import sync_directory
+from raft_engine.common.run_record import RunProgress
+from raftctl.advice import NO_ADVICE, RUN, Advice, Command, see
 from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import state_path
 from raftctl.config.reading import decoded
@@ -123,7 +126,7 @@ class Journal:
             os.fsync(self._handle)
         except OSError as error:
             message = f"the journal {self.path} cannot be written: {error}; the run stopped here"
-            hint = f"free disk space, then: raftctl runs resume {self.run_id}"
+            hint = Advice("free disk space, then", Command("runs resume", self.run_id))
             raise CtlError("needs_attention", message, hint=hint) from error
         self._previous = own
         self._sequence += 1
@@ -149,7 +152,7 @@ def _lock(handle: int, run_id: str) -> None:
     try:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
-        hint = f"wait for it; see: raftctl runs show {run_id}"
+        hint = Advice("wait for it", see("runs show", run_id))
         raise CtlError("locked", f"another process of this machine is running {run_id}", hint=hint) from error
 
 
@@ -184,20 +187,30 @@ class RunFile(msgspec.Struct, frozen=True, kw_only=True):
         return str(last.get("outcome", "unfinished"))
 
     @property
-    def next_commands(self) -> list[str]:
+    def progress(self) -> RunProgress:
+        """What the run has done, as a new value."""
+        progress = RunProgress()
+        for record in self.records:
+            progress.take(copy.deepcopy(record))
+        return progress
+
+    @property
+    def next_commands(self) -> list[Command]:
         """The commands that continue the run; none if it has ended or its journal is damaged."""
         if self.outcome not in RESUMABLE or self.broken_at is not None or not self.records:
             return []
-        resume, abort = f"raftctl runs resume {self.run_id}", f"raftctl runs abort {self.run_id}"
+        resume, abort = Command("runs resume", self.run_id), Command("runs abort", self.run_id)
         point_of_no_return = any(record["event"] == "no_way_back" for record in self.records)
         return [resume] if point_of_no_return else [resume, abort]
 
     def check_intact(self) -> None:
         """Raises: CtlError: `journal_damaged`, naming the line."""
         if self.broken_at is not None:
-            hint = f"check with: raftctl runs show {self.run_id}; repair the cluster yourself, or copy the journal again"
+            hint = Advice(
+                "check with", Command("runs show", self.run_id), "repair the cluster yourself, or copy the journal again"
+            )
             if self.path.parent != runs_path():
-                hint = "export it again on the other machine, with raftctl runs export"
+                hint = Advice("export it again on the other machine", Command("runs export", RUN))
             raise CtlError(
                 "journal_damaged",
                 f"line {self.broken_at} of {self.path} was changed, or a line before it; the run cannot be continued",
@@ -227,35 +240,37 @@ def _began_at(run: RunFile) -> str:
     return digits.ljust(len("20261126115027834"), "0")
 
 
-def unfinished_runs(cluster: str, cluster_id: str) -> list[RunFile]:
+def unfinished_runs(cluster: str | None, cluster_id: str) -> list[RunFile]:
     """Return the unfinished runs of this machine on this cluster that no process is running, the
     latest first. Those of a cluster that this one has replaced cannot go on.
 
     Args:
-        cluster_id: empty: any cluster of that name.
+        cluster: Its name; None: any cluster.
+        cluster_id: Empty: any cluster of that name.
     """
-    runs = [run for run in read_runs() if run.began.get("cluster") == cluster and run.outcome in RESUMABLE]
+    runs = [run for run in read_runs() if cluster in {None, run.began.get("cluster")} and run.outcome in RESUMABLE]
     runs = [run for run in runs if not cluster_id or run.began.get("cluster_id", "") in {"", cluster_id}]
     return [run for run in runs if not is_running(run.path)]
 
 
-def unfinished_run(cluster: str, cluster_id: str) -> str | None:
-    """Return the latest of `unfinished_runs` that can go on."""
-    return next((run.run_id for run in unfinished_runs(cluster, cluster_id) if run.next_commands), None)
-
-
-def naming_unfinished(error: CtlError, cluster: str, cluster_id: str = "", stopped: str = "") -> CtlError:
+def naming_unfinished(error: CtlError, runs: Sequence[RunFile], stopped: Advice = NO_ADVICE) -> CtlError:
     """Put an unfinished run first in the hint of an error, as its steps may be the cause.
 
     Args:
-        stopped: what to say of a run that only the cluster knows of.
+        runs: The unfinished runs of this machine, the latest first.
+        stopped: What to say of a run that only the cluster knows of.
     """
-    run = next((run for run in unfinished_runs(cluster, cluster_id) if run.next_commands), None)
-    hint = stopped if run is None else f"run {run.run_id} is unfinished: {', or '.join(run.next_commands)}"
-    if not hint or (run is not None and run.run_id in error.hint):
+    run = next((run for run in runs if run.next_commands), None)
+    hint = stopped if run is None else either(f"run {run.run_id} is unfinished", run.next_commands)
+    if not hint or {*hint.commands} & {*error.hint.commands}:
         return error
-    whole = f"{hint}; otherwise: {error.hint}" if error.hint else hint
+    whole = Advice(hint, error.hint.under("otherwise"))
     return CtlError(error.code, error.message, hint=whole, rule_ids=error.rule_ids, measured=error.measured)
+
+
+def either(words: str, commands: Sequence[Command]) -> Advice:
+    """Return the commands that continue a run, after some words."""
+    return Advice(words, *commands[:1], *(part for command in commands[1:] for part in ("or, to undo it", command)))
 
 
 def is_running(path: Path) -> bool:
@@ -321,7 +336,7 @@ def has_journal(run_id: str) -> bool:
 
 def _path_of(run_id: str) -> Path:
     if not has_journal(run_id):
-        hint = "see: raftctl runs list; if its journal is gone, raftctl doctor names the command that finishes it"
+        hint = Advice(see("runs list"), "if its journal is gone, for the command that finishes it", Command("doctor"))
         raise CtlError("not_found_here", f"there is no run {run_id!r} in {runs_path()}", hint=hint)
     return runs_path() / f"{run_id}.jsonl"
 
@@ -355,7 +370,9 @@ def _copied_run(source: Path, data: bytes) -> RunFile:
     run_id = str(run.began.get("run", ""))
     if _RUN_ID.fullmatch(run_id) is None:
         raise CtlError(
-            "journal_damaged", f"{source} contains no run id", hint="copy the file that raftctl runs export wrote"
+            "journal_damaged",
+            f"{source} contains no run id",
+            hint=Advice("copy the file that this command writes", Command("runs export", RUN)),
         )
     return msgspec.structs.replace(run, run_id=run_id)
 
@@ -377,7 +394,7 @@ def import_journal(source: Path, confirm: Callable[[RunFile], None] = lambda _ru
         return run_id
     if not data.startswith(here):
         message = f"run {run_id} exists on this machine, and {source} is not a continuation of its journal"
-        raise CtlError("config", message, hint=f"compare it with: raftctl runs show {run_id}")
+        raise CtlError("config", message, hint=Advice("compare it with", Command("runs show", run_id)))
     if not here:
         confirm(run)
     with exclusive(path):

@@ -23,19 +23,20 @@ import secrets
 import socket
 import statistics
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from raft_engine.common.run_record import LOCK_KEY, TTL_S, Holder, Stage, decode_holder
-from raftctl.checks.advice import TO_FINISH
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import LockHolder
+from raftctl.checks.runs import command_of
 from raftctl.client.interface import ClusterClient
 from raftctl.client.unconfirmed_changes import operator
 from raftctl.errors import CtlError
-from raftctl.runbook.journal import RESUMABLE, find_run, has_journal, now_text
+from raftctl.runbook.journal import RESUMABLE, either, find_run, has_journal, is_running, now_text
 from raftctl.text import human_seconds, printable
 
 _RENEW_AFTER_S: Final = TTL_S / 4
@@ -76,16 +77,21 @@ class HeldLock(msgspec.Struct, frozen=True):
             return None
         return LockHolder(str(self), self.advice())
 
-    def advice(self) -> str:
+    def advice(self) -> Advice:
         """Return what to do about a lock that has not expired."""
         run, stage = printable(self.holder.run), self.holder.stage
-        if has_journal(self.holder.run) or stage is None:
-            where = "" if self.holder.host == socket.gethostname() else ", run on that machine"
-            return f"wait for it; if its process is gone{where}: raftctl runs resume {run}, or raftctl runs abort {run}"
-        left = human_seconds(max(0.0, self.left_s))
-        return (
-            f"wait for it; if its process is gone, the lock expires in {left}; then {TO_FINISH} {printable(stage.command)}"
-        )
+        if has_journal(self.holder.run) and not is_running((file := find_run(self.holder.run)).path):
+            return either("its process is gone; to finish it", file.next_commands)
+        if has_journal(self.holder.run):
+            return Advice("wait for it: a process of this machine is running it")
+        if stage is None:
+            return Advice("wait for it", either("if its process is gone, on its machine", _continuing(run)))
+        later = f"if its process is gone, the lock expires in {human_seconds(max(0.0, self.left_s))}; then finish it"
+        return Advice("wait for it", later, command_of(stage.command))
+
+
+def _continuing(run_id: str) -> list[Command]:
+    return [Command("runs resume", run_id), Command("runs abort", run_id)]
 
 
 class ClusterClock:
@@ -141,9 +147,13 @@ class ClusterLock:
 
     Args:
         finishes: the run that this one goes on from. Only its lock is taken, and only as it was.
+        dead: runs of this machine whose process is gone, and whose work this one does. Their locks
+            are taken at once.
     """
 
-    def __init__(self, client: ClusterClient, run_id: str, command: str, finishes: Holder | None = None) -> None:
+    def __init__(
+        self, client: ClusterClient, run_id: str, command: str, finishes: Holder | None = None, dead: Collection[str] = ()
+    ) -> None:
         self._client = client
         self._clock = ClusterClock(client)
         self._run_id = run_id
@@ -153,6 +163,7 @@ class ClusterLock:
         self._revision: int | None = None
         self._renewed_at = 0.0
         self._finishes = finishes
+        self._dead = dead
         self._stage: Stage | None = None
         self._is_news = False
         self.is_taken = False
@@ -195,7 +206,7 @@ class ClusterLock:
             if self._finishes is not None:
                 if held is None or held.holder != self._finishes:
                     message = f"run {printable(self._finishes.run)} has gone on since the plan was made; nothing was changed"
-                    raise CtlError("locked", message, hint="see: raftctl status", rule_ids=["no-lock"])
+                    raise CtlError("locked", message, hint=see("status"), rule_ids=["no-lock"])
             elif held is not None and not force and not self._may_replace(held, resuming=resuming):
                 raise self._locked(held)
             if self._put(held.revision if held is not None else None):
@@ -213,10 +224,14 @@ class ClusterLock:
         this run.
         """
         cluster_id = self._stage.cluster_id if self._stage is not None else ""
-        return held.blocking(cluster_id) is None or (resuming and self._is_leftover(held.holder))
+        return (
+            held.blocking(cluster_id) is None
+            or held.holder.run in self._dead
+            or (resuming and self._is_leftover(held.holder))
+        )
 
     def _locked(self, held: HeldLock) -> CtlError:
-        hint = f"{held.advice()}; to take the lock now: --override no-lock"
+        hint = Advice(held.advice(), "to take the lock now: --override no-lock")
         measured = msgspec.to_builtins(held.holder)
         del measured["stage"]
         return CtlError(
@@ -286,7 +301,7 @@ class ClusterLock:
             self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9  # try again in a moment
             return
         who = f"held by {held}" if held is not None else "held by an unknown run"
-        hint = f"when that run has ended: raftctl runs resume {self._run_id}, or raftctl runs abort {self._run_id}"
+        hint = either("when that run has ended", _continuing(self._run_id))
         raise CtlError("lock_lost", f"this run lost the cluster lock, which is {who}", hint=hint, rule_ids=["no-lock"])
 
     def _take_over(self) -> bool:

@@ -60,7 +60,7 @@ def check_receipt(run: RunFile) -> dict[str, Any] | None:
 
 def show_receipt(session: Session, runbook: Runbook, data: dict[str, Any], path: Path | None) -> None:
     """Print the receipt. `path`: its file, None if it could not be written."""
-    lines = [printable(line) for line in runbook.receipt_lines(data)]
+    lines = [printable(line) if isinstance(line, str) else line for line in runbook.receipt_lines(data)]
     kept: dict[str, str | None] = {"path": None, "sha256": None}
     if path is not None:
         kept = {"path": str(path), "sha256": hashlib.sha256(path.read_bytes()).hexdigest()}

@@ -2,39 +2,55 @@
 
 The journal exists before the lock is taken, so the holder of a lock always has a run. To resume a
 run, the completed steps are read from the journal, and the runbook runs or undoes the others.
+
+A script may repeat its command whatever happened to the last attempt. So `start` first looks for
+an unfinished run with the same goal:
+
+- Its journal is on this machine, and its process is gone: the run is resumed at once.
+- Another run has finished it (`past_runs.py`): its journal is closed, and nothing is changed.
+- Only the cluster's lock knows of it: see `takeover.py`.
+
 Source: docs/runbooks.md.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import NamedTuple
+from contextlib import contextmanager, suppress
+from typing import Final
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress, RunSummary
 from raftctl import __version__, signals
-from raftctl.actions.perform import show_rules, warn_of
-from raftctl.checks.advice import TO_FINISH
+from raftctl.actions.perform import warn_of
+from raftctl.actions.roles import check_role
+from raftctl.advice import NO_ADVICE, Advice, Command, see
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, refusal
+from raftctl.checks.runs import command_of
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import STARTED_WITHIN_S, TRANSIENT_S, poll
 from raftctl.errors import CtlError, ExitCode
-from raftctl.output.tables import Table, Tone
+from raftctl.output.prompt import Tier
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import Plan, Run, Runbook
-from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, naming_unfinished
-from raftctl.runbook.lock import ClusterLock, NoLock
+from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, find_run, naming_unfinished, unfinished_runs
+from raftctl.runbook.lock import ClusterClock, ClusterLock, NoLock
+from raftctl.runbook.outcome import fields_of_result, reporting
+from raftctl.runbook.past_runs import PastRun, open_runs, remember, successor_of, visible_past_runs
+from raftctl.runbook.plans import announce_plan, rest_of, sentences, show_plan, steps_left
 from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, write_receipt
 from raftctl.runbook.registry import runbook_of
 from raftctl.runbook.state import facts_of
-from raftctl.runbook.takeover import Takeover, current_run, plan_run
+from raftctl.runbook.takeover import Planned, Takeover, current_run, plan_run
 from raftctl.session import Session
 from raftctl.text import listed, printable
-from raftctl.views.findings import rules_table
+
+_FINISHED_ELSEWHERE: Final = "finished_elsewhere"
+_TAKEN_OVER: Final = "taken_over"
+"""Outcomes of a run whose work another run has done, or has gone on with."""
 
 # -- start -----------------------------------------------------------------------------------------
 
@@ -42,32 +58,110 @@ from raftctl.views.findings import rules_table
 def start(session: Session, runbook: Runbook) -> None:
     """Plan, confirm and run; with `--dry-run` only plan.
 
-    Raises: CtlError: `refused` before any change, or how the run ended.
+    Raises:
+        CtlError: `refused` before any change, or how the run ended.
     """
-    observed, plan, findings, earlier = _planned(session, runbook)
+    with reporting(session, runbook):
+        own = [] if session.explains else _with_goal_of(runbook, unfinished_runs(None, ""))
+        if own or (runbook.happens_once and not session.explains):
+            observed = session.seen or session.client.observe()
+            own = [file for file in own if _is_of_cluster(session, file, observed, by_name=runbook.replaces_cluster)]
+            past = visible_past_runs(session, observed) if observed.statuses else []
+            if _is_done_already(session, runbook, observed, own, past):
+                return
+            own = [file for file in own if successor_of(file.run_id, past) is None]
+            if own and _can_be_resumed_by(session, runbook, observed, own[0]):
+                _go_on(session, own[0].run_id, undo=False, typed=runbook)
+                return
+        _start(session, runbook, [] if runbook.replaces_cluster else own)  # its own rules judge an unfinished one
+
+
+def _with_goal_of(runbook: Runbook, files: Sequence[RunFile]) -> list[RunFile]:
+    found = []
+    for file in files:
+        with suppress(CtlError):  # a runbook of another version
+            if file.next_commands and runbook_of(file.began).goal == runbook.goal:
+                found.append(file)
+    return found
+
+
+def _is_of_cluster(session: Session, file: RunFile, observed: Observation, *, by_name: bool) -> bool:
+    """`by_name`: the run changes the id of the cluster, so the name of the context must do."""
+    if by_name and session.settings.context_name == file.began.get("cluster"):
+        return True
+    return (observed.cluster, observed.cluster_id) == (file.began.get("cluster"), file.began.get("cluster_id", ""))
+
+
+def _is_done_already(
+    session: Session, runbook: Runbook, observed: Observation, own: Sequence[RunFile], past: Sequence[PastRun]
+) -> bool:
+    """Close the runs of this machine that others have taken over. Report and return whether the command has nothing to do."""
+    taken = {file.run_id: successor for file in own if (successor := successor_of(file.run_id, past)) is not None}
+    done = [(one, one.what_became_of(run_id)) for run_id, one in taken.items() if one.outcome == "done"]
+    if runbook.happens_once and len(taken) == len(own):
+        done += [
+            (one, f"{runbook.title} was done by {one}")
+            for one in past[::-1]
+            if (one.goal, one.outcome) == (runbook.goal, "done")
+        ]
+    session.check_name(observed.cluster or session.settings.context_name or "")
+    for run_id, successor in () if session.flags.dry_run else taken.items():
+        _close(run_id, _FINISHED_ELSEWHERE if successor.outcome == "done" else _TAKEN_OVER, successor.what_became_of(run_id))
+    if not done or not runbook.still_holds(observed):
+        return False
+    _show_unchanged(session, runbook, observed.cluster, done[0][0].run, done[0][1])
+    return True
+
+
+def _can_be_resumed_by(session: Session, runbook: Runbook, observed: Observation, file: RunFile) -> bool:
+    """Return whether the typed command is that of a run, with the same means, and keeps its steps so far."""
+    progress, means = file.progress, msgspec.to_builtins(runbook.params, str_keys=True) | {"timeout_s": None}
+    if not progress.begun or msgspec.json.decode(msgspec.json.encode(means)) != file.began["params"] | {"timeout_s": None}:
+        return False
+    kept = runbook.inherit(session, observed, file.progress)
+    return kept is not None and kept.done == progress.done
+
+
+def _start(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> None:
+    """Begin a new run. `own`: dead runs of this machine with the same goal, which it replaces."""
+    observed, plan, findings, earlier, took_over = planned = _planned(session, runbook, own)
     if session.explains:
         explain_runbook(session, observed, runbook.name, runbook.params, plan, findings)
         return
-    stopped = _stopped_run(session, observed) if earlier is None else None
+    other = current_run(session, observed) if earlier is None else None
+    stopped = None if other is None or other.running or other.id in took_over else other
     error = refusal(findings, plan.what)
     if error is None and stopped is not None:
         session.output.warn(printable(f"{stopped.text}; this run takes its place in the cluster's record"))
     if session.flags.dry_run:
-        _show_plan(session, runbook, plan, findings)
-    else:
-        _announce_plan(session, plan, findings)
+        show_plan(session, runbook, plan, findings)
+    _check_role(session, runbook, observed, plan.what)
+    if not session.flags.dry_run:
+        announce_plan(session, plan, findings)
     if error is not None:
-        raise naming_unfinished(_brief_refusal(session, error, plan), plan.cluster, observed.lasting_id, _to_finish(stopped))
+        error = naming_unfinished(_brief_refusal(session, error, plan), open_runs(session, observed), _to_finish(stopped))
+        other_run = earlier.lock.holder.run if earlier is not None else other and other.id
+        error.fields = {"other_run": other_run} if other_run else {}
+        raise error
     if session.flags.dry_run:
         return
     warn_of(session, findings)
     session.confirm(plan.tier, plan.what, plan.cluster)
+    _begin(session, runbook, planned, [file.run_id for file in own])
+
+
+def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[str]) -> None:
+    """Carry out a confirmed plan. `dead`: the runs whose lock it may take at once."""
+    observed, plan, findings, earlier, took_over = planned
     session.deadline.lift()
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
     session.changes.run = journal.run_id
     try:
-        lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name, earlier.lock.holder if earlier else None)
+        finishes = earlier.lock.holder if earlier else None
+        lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name, finishes, dead)
         facts = plan.facts | (facts_of(plan.state) if plan.state is not None else {})
+        facts |= {"took_over": took_over} if took_over else {}
+        facts |= {"repairs": True} if _is_repair(session, runbook, observed) else {}
         run = Run(session, runbook, journal, lock, RunProgress(dict(facts)), session.flags.override)
         began = _began(session, runbook, plan, findings) | {"cluster_id": observed.cluster_id, "run": journal.run_id}
         run.write("run_begun", **began, facts=facts, steps=[step.name for step in runbook.steps(run)])
@@ -84,21 +178,36 @@ def start(session: Session, runbook: Runbook) -> None:
             run.note(
                 "no write is accepted, so the cluster is not locked: make sure that no other operator changes its members"
             )
+        _take_over(runbook, run, lock)
         if run.progress.undoing:
-            _undo(session, runbook, run, lock, journal, why=f"to start anew: {runbook.command}")
+            _undo(session, runbook, run, lock, journal, why="the run that it has taken over had begun to undo")
         else:
             _execute(session, runbook, run, journal, lock)
     finally:
         journal.close()
 
 
-def _stopped_run(session: Session, observed: Observation) -> RunSummary | None:
-    run = current_run(session, observed)
-    return None if run is None or run.running else run
+def _check_role(session: Session, runbook: Runbook, observed: Observation, what: str) -> None:
+    nodes = [status.node_id for status in observed.of_members]
+    if runbook.node is not None:
+        nodes = [node for node in nodes if node == runbook.node or observed.leads(node)]
+    check_role(session, runbook.role, nodes, what)
 
 
-def _to_finish(stopped: RunSummary | None) -> str:
-    return "" if stopped is None else printable(f"{stopped.text}; to {TO_FINISH} {stopped.command}")
+def _is_repair(session: Session, runbook: Runbook, observed: Observation) -> bool:
+    """Return whether the run rebuilds a node because that node is faulty."""
+    if not runbook.rebuilds or runbook.node is None:
+        return False
+    status = observed.status(runbook.node)
+    return session.flags.is_fix or status is None or status.is_damaged or not observed.is_up(runbook.node)
+
+
+def _to_finish(stopped: RunSummary | None) -> Advice:
+    return (
+        NO_ADVICE
+        if stopped is None
+        else Advice(printable(stopped.text), Advice("to finish it", command_of(stopped.command)))
+    )
 
 
 def _inherit(run: Run, earlier: Takeover) -> None:
@@ -110,19 +219,47 @@ def _inherit(run: Run, earlier: Takeover) -> None:
             run.write("step_done", step=step, facts={}, summary=by)
     if earlier.progress.undoing:
         run.write("undoing", why=f"begun {by}")
+    run.is_resumed = True
     run.show_progress()
 
 
-class _Planned(NamedTuple):
-    """An observation, and what `plan_run` returns for it."""
+def _take_over(runbook: Runbook, run: Run, lock: ClusterLock) -> None:
+    """Keep the runs that this one goes on from, here and on other machines, from being resumed."""
+    for run_id in runbook.state.took_over:
+        _close(run_id, _TAKEN_OVER, f"run {run_id} was taken over by run {run.run_id}")
+    if runbook.state.took_over and lock.is_held and not runbook.has_stopped_writes(run):
+        _remember(runbook, run, "unfinished")
 
-    observed: Observation
-    plan: Plan
-    findings: Sequence[Finding]
-    earlier: Takeover | None
+
+def _close(run_id: str, outcome: str, message: str) -> None:
+    """End the journal of a run, if it is on this machine, unfinished, and not in use."""
+    with suppress(CtlError):
+        journal, file = Journal.reopen(run_id)
+        try:
+            if file.outcome in RESUMABLE:
+                journal.write("run_ended", outcome=outcome, exit_code=0, message=message)
+        finally:
+            journal.close()
 
 
-def _planned(session: Session, runbook: Runbook) -> _Planned:
+def _remember(runbook: Runbook, run: Run, outcome: str) -> None:
+    state = runbook.state
+    has_rebuilt = state.repairs and outcome in {"done", "digest_mismatch"}
+    if (state.took_over or has_rebuilt) and not runbook.replaces_cluster:
+        entry = PastRun(
+            run=run.run_id,
+            cluster_id=run.cluster_id,
+            goal=runbook.goal,
+            operator=operator_and_host(),
+            outcome=outcome,
+            at=ClusterClock(run.client).now(),
+            took_over=state.took_over,
+            repaired=runbook.node if has_rebuilt else None,
+        )
+        remember(run.session, entry)
+
+
+def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Planned:
     """Plan; again while only transient rules fail, or for longer rules that the runbook awaits.
 
     Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken
@@ -132,7 +269,7 @@ def _planned(session: Session, runbook: Runbook) -> _Planned:
     is_noted = False
     with_full_timeout = False
     seen = session.seen  # the command has just polled
-    last: _Planned | None = None
+    last: Planned | None = None
     while True:
         try:
             observed = seen or _observe(session, runbook, last.observed if last else None, fully=with_full_timeout)
@@ -142,7 +279,7 @@ def _planned(session: Session, runbook: Runbook) -> _Planned:
                 raise
             continue
         seen = None
-        planned = _round(session, runbook, observed, last)
+        planned = _round(session, runbook, observed, last, own)
         if planned is last:
             return planned
         last = planned
@@ -168,26 +305,32 @@ def _planned(session: Session, runbook: Runbook) -> _Planned:
 
 
 def _observe(session: Session, runbook: Runbook, last: Observation | None, *, fully: bool) -> Observation:
-    """Raises: CtlError: no node answers, and the runbook needs one."""
+    """Poll all nodes.
+
+    Raises:
+        CtlError: No node answers, and the runbook needs one.
+    """
     slow = ALL_NODES if fully else ()
     if runbook.replaces_cluster:
         return session.unless_cut_short(session.client.observe(full_timeout_for=slow), last)
     return session.observe(full_timeout_for=slow, last=last)
 
 
-def _round(session: Session, runbook: Runbook, observed: Observation, last: _Planned | None) -> _Planned:
+def _round(
+    session: Session, runbook: Runbook, observed: Observation, last: Planned | None, own: Sequence[RunFile]
+) -> Planned:
     """Plan once. Return `last` if the deadline cut short the poll, or the requests of a plan that fails."""
     if last is not None and observed is last.observed:
         return last
     session.check_name(observed.cluster or session.settings.context_name or "")
     try:
-        planned = _Planned(observed, *plan_run(session, runbook, observed))
+        planned = plan_run(session, runbook, observed, own)
     except CtlError as error:
         if last is not None and session.deadline.is_over:
             return last
-        stopped = _stopped_run(session, observed)
-        other = "" if stopped is None or stopped.command == runbook.command else _to_finish(stopped)
-        raise naming_unfinished(error, observed.cluster, observed.lasting_id, other) from error
+        run = current_run(session, observed)
+        other = None if run is None or run.running or run.command == str(runbook.command) else run
+        raise naming_unfinished(error, open_runs(session, observed), _to_finish(other)) from error
     is_refused = any(item.verdict.refuses for item in planned.findings)
     return last if last is not None and is_refused and session.deadline.is_over else planned
 
@@ -216,6 +359,7 @@ def _began(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Fi
         "endpoints": list(session.settings.endpoints),
         "members": _member_urls(session.seen),
         "node": plan.node,
+        "tier": plan.tier,
         "reason": session.flags.reason,
         "overrides": list(session.flags.override),
         "operator": operator_and_host(),
@@ -228,12 +372,29 @@ def _member_urls(observed: Observation | None) -> list[str]:
     return [node.management for node in observed.nodes if node.status is not None] if observed is not None else []
 
 
+def _try_tools(runbook: Runbook, run: Run) -> None:
+    """Try the tools of all remaining steps before the first change.
+
+    Raises:
+        CtlError: `refused`.
+    """
+    for step in () if run.progress.undoing else steps_left(runbook, run, undo=False):
+        try:
+            step.try_tools(run)
+        except CtlError as error:
+            if error.exit_code is not ExitCode.ATTENTION:
+                raise
+            message = f"the step '{step.title}' would fail, so nothing was changed: {error.message}"
+            raise CtlError("refused", message, hint=error.hint, rule_ids=["tools-work"]) from error
+
+
 def _execute(session: Session, runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) -> None:
     """Run the remaining steps, then write the receipt."""
-    with _releasing(session, journal, lock):
+    with _releasing(runbook, run, journal, lock):
         signals.interrupt_on_sigterm()
         run.forward(runbook)
         signals.ignore_all()
+        _remember(runbook, run, "done")
         run.write("run_ended", outcome="done", exit_code=0, receipt=runbook.receipt(run))
     _finish(session, runbook, journal)
 
@@ -243,24 +404,30 @@ def _finish(session: Session, runbook: Runbook, journal: Journal) -> None:
     try:
         path = write_receipt(journal, data)
     except OSError as error:
-        again = f"once there is space, run raftctl runs resume {journal.run_id}"
-        session.output.warn(
-            f"the run is done, but its receipt cannot be written next to {journal.path}: {error.strerror}; {again}"
-        )
+        problem = f"the run is done, but its receipt cannot be written next to {journal.path}: {error.strerror}"
+        session.output.warn(problem, "once there is space", Command("runs resume", journal.run_id))
         path = None
-    show_receipt(session, runbook, data, path)
+    show_receipt(session, runbook, data | fields_of_result(journal.run_id) | {"outcome": "done", "changed": True}, path)
+
+
+def _show_unchanged(session: Session, runbook: Runbook, cluster: str, run_id: str, why: str) -> None:
+    """Print the result of a command whose work another run has done."""
+    data = {"command": runbook.name, "cluster": cluster, "node": runbook.node, "outcome": "done", "changed": False}
+    view = [printable(f"{why[:1].upper()}{why[1:]}; nothing is done now.")]
+    session.output.show("receipt", data | fields_of_result(run_id) | {"message": why}, view, names=[run_id])
 
 
 @contextmanager
-def _releasing(session: Session, journal: Journal, lock: ClusterLock) -> Iterator[None]:
+def _releasing(runbook: Runbook, run: Run, journal: Journal, lock: ClusterLock) -> Iterator[None]:
     """Release the lock when the run ends, and print the path of the journal if it failed."""
     try:
         yield
     except CtlError as error:
-        session.output.note(f"journal: {journal.path}")
+        run.output.note(f"journal: {journal.path}")
         if error.code == "needs_attention":
             lock.leave()
         else:
+            _remember(runbook, run, error.code)
             lock.release()
         raise
     lock.release()
@@ -272,47 +439,102 @@ def _releasing(session: Session, journal: Journal, lock: ClusterLock) -> Iterato
 def resume(session: Session, run_id: str) -> None:
     """Continue a run where its journal ends: with the next step, or with the undo that had started.
 
-    Raises: CtlError: the run has ended, another process is running it, or its journal was changed;
-    or how it ended, including `undone` if only its undo was finished.
+    Raises:
+        CtlError: The run has ended, another process is running it, its journal was changed, or a
+            rule of its next step fails; or how it ended, including `undone` if only its undo was
+            finished.
     """
-    _go_on(session, run_id, undo=False)
+    with reporting(session):
+        _go_on(session, run_id, undo=False)
 
 
 def abort(session: Session, run_id: str) -> None:
-    """Undo a run, if that is still possible. Raises: as `resume`; CtlError: `needs_attention`, it
-    is not.
+    """Undo a run, if that is still possible.
+
+    Raises:
+        CtlError: As `resume`; `needs_attention`, an undo is not possible.
     """
-    _go_on(session, run_id, undo=True)
+    with reporting(session):
+        _go_on(session, run_id, undo=True)
 
 
-def _go_on(session: Session, run_id: str, *, undo: bool) -> None:
+def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | None = None) -> None:
+    """Show the remaining steps of a run and their rules, and change nothing.
+
+    Raises:
+        CtlError: The run would be refused now.
+    """
+    runbook, progress = typed or runbook_of(file.began), file.progress
+    run = Run(session, runbook, None, NoLock(session.client, "", runbook.name), progress, _overrides(session, file))
+    run.run_id, undo = file.run_id, undo or progress.undoing
+    what, cluster = _what(runbook, file, undo=undo), str(file.began.get("cluster"))
+    left = sentences(steps_left(runbook, run, undo=undo), undo=undo) if file.next_commands else []
+    plan, observed = Plan(cluster=cluster, what=what, findings=[], steps=left, tier=_tier(file), node=runbook.node), None
+    notes = [f"{file.run_id}: {file.outcome}; steps done: {', '.join(progress.done) or 'none'}"]
+    try:
+        if file.next_commands:
+            observed = _check_cluster(session, file, by_name=runbook.replaces_cluster)
+            if ending := _ending_elsewhere(session, runbook, run, observed):
+                plan, observed = msgspec.structs.replace(plan, steps=[f"close the run, as {ending[1]}"]), None
+            else:
+                plan = rest_of(runbook, run, what, plan.tier, undo=undo)
+    except CtlError as error:
+        if error.exit_code is not ExitCode.UNREACHABLE:
+            raise
+        session.output.warn(f"the rules of the steps cannot be checked: {error.message}")
+    notes += [printable(f"it runs: {command}") for command in runbook.commands(cluster)]
+    steps = {
+        f"steps_{end}": [one["step"] for one in file.records if one["event"] == f"step_{end}"] for end in ("begun", "done")
+    }
+    more = {"run": file.run_id, "outcome": file.outcome, **steps}
+    plan = msgspec.structs.replace(plan, notes=[*notes, *plan.notes])
+    show_plan(session, runbook, plan, plan.findings, more | {"next": file.next_commands})
+    if observed is not None:
+        _check_role(session, runbook, observed, what)
+        _check_rest(runbook, run, plan)
+
+
+def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None = None) -> None:
+    """Resume or abort a run. `typed`: its own command was typed again, and needs its confirmation."""
     session.deadline.lift()
-    session.changes.check_with = f"raftctl runs show {run_id}"
-    journal, file = Journal.reopen(run_id)
+    session.changes.check_with = Command("runs show", run_id)
     session.changes.run = run_id
+    if typed is not None and session.flags.dry_run:
+        rehearse(session, find_run(run_id), undo=False, typed=typed)
+        return
+    journal, file = Journal.reopen(run_id)
     session.changes.reason = session.flags.reason or str(file.began.get("reason") or "")
     try:
-        runbook = runbook_of(file.began)
+        runbook = typed or runbook_of(file.began)
         _check_receipt(file)
         if file.outcome not in RESUMABLE:
             _lock_type(runbook)(session.client, journal.run_id, runbook.name).release_leftover()
             _is_over(session, runbook, journal, file, undo=undo)
             return
-        _check_cluster(session, file, by_name=runbook.replaces_cluster)
-        progress = RunProgress()
-        for record in file.records:
-            progress.take(record)
-        overrides = [*file.began.get("overrides", []), *session.flags.override]
-        lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name)
-        run = Run(session, runbook, journal, lock, progress, overrides)
+        observed = _check_cluster(session, file, by_name=runbook.replaces_cluster)
+        progress = file.progress
+        lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name, None, progress.facts.get("took_over", ()))
+        run = Run(session, runbook, journal, lock, progress, _overrides(session, file))
         _check_steps(runbook, run, file)
-        if not undo and not progress.undoing:
-            _check_next_step(runbook, run)
+        if ending := _ending_elsewhere(session, runbook, run, observed):
+            journal.write("run_ended", outcome=ending[0], exit_code=0, message=ending[1])
+            lock.release_leftover()
+            _is_over(session, runbook, journal, find_run(run_id), undo=undo)
+            return
+        goes_back = undo or progress.undoing
+        plan = rest_of(runbook, run, _what(runbook, file, undo=goes_back), _tier(file), undo=goes_back)
+        _check_role(session, runbook, observed, plan.what)
+        announce_plan(session, plan, plan.findings)
+        _check_rest(runbook, run, plan)
+        if typed is not None:
+            session.confirm(plan.tier, plan.what, plan.cluster)
+        if not goes_back:
             _try_tools(runbook, run)
         run.show_progress()
         lock.take(force="no-lock" in session.flags.override, resuming=True)
-        run.write("run_resumed", operator=operator_and_host(), version=__version__, undo=undo or progress.undoing)
-        if undo or progress.undoing:
+        run.write("run_resumed", operator=operator_and_host(), version=__version__, undo=goes_back)
+        _take_over(runbook, run, lock)
+        if goes_back:
             _undo(session, runbook, run, lock, journal, why=None if undo else _why_undone(file))
         else:
             _execute(session, runbook, run, journal, lock)
@@ -320,84 +542,88 @@ def _go_on(session: Session, run_id: str, *, undo: bool) -> None:
         journal.close()
 
 
-def _check_next_step(runbook: Runbook, run: Run) -> None:
-    """Refuse to resume a run whose next step would be refused, so that it can be resumed later.
+def _overrides(session: Session, file: RunFile) -> list[str]:
+    return [*file.began.get("overrides", []), *session.flags.override]
 
-    A run that keeps a node stopped is not left so: it is resumed, and the refusal undoes it.
+
+def _tier(file: RunFile) -> Tier:
+    return next((tier for tier in Tier if tier.value == file.began.get("tier")), Tier.SEVERE)
+
+
+def _what(runbook: Runbook, file: RunFile, *, undo: bool) -> str:
+    verb = "undoing" if undo else "resuming"
+    return printable(f"{verb} {runbook.title} on cluster {file.began.get('cluster')} (run {file.run_id})")
+
+
+def _ending_elsewhere(session: Session, runbook: Runbook, run: Run, observed: Observation) -> tuple[str, str] | None:
+    """Return the outcome of a run whose work another one has taken over, and a sentence on it."""
+    successor = successor_of(run.run_id, visible_past_runs(session, observed) if observed.statuses else [])
+    if successor is not None:
+        return _FINISHED_ELSEWHERE if successor.outcome == "done" else _TAKEN_OVER, successor.what_became_of(run.run_id)
+    why = runbook.why_needless(run, observed)
+    return (_FINISHED_ELSEWHERE, f"{why} since run {run.run_id} began") if why else None
+
+
+def _check_rest(runbook: Runbook, run: Run, plan: Plan) -> None:
+    """Refuse to resume a run whose next step would be refused. It can be resumed later.
 
     Raises:
         CtlError: `refused`.
     """
-    step = next((step for step in runbook.steps(run) if step.name not in run.progress.done), None)
-    if step is None or step.rules is None:
-        return
-    observed = run.client.observe()
-    nodes = [*step.nodes, *([] if runbook.node is None else [runbook.node])]
-    if run.progress.begun and not all(map(observed.runs, nodes)):
-        return
-    if (error := refusal(run.judge(step.rules), f"resuming run {run.run_id}")) is not None:
-        error.hint = f"once the rules hold, {run.how_to_continue(runbook, way_back=True)}"
-        raise error
-
-
-def _try_tools(runbook: Runbook, run: Run) -> None:
-    """Try the tools of all remaining steps before the first change.
-
-    Raises:
-        CtlError: `refused`.
-    """
-    for step in runbook.steps(run):
-        try:
-            if step.name not in run.progress.done and not run.progress.undoing:
-                step.try_tools(run)
-        except CtlError as error:
-            if error.exit_code is not ExitCode.ATTENTION:
-                raise
-            message = f"the step '{step.title}' would fail, so nothing was changed: {error.message}"
-            raise CtlError("refused", message, hint=error.hint, rule_ids=["tools-work"]) from error
+    if (error := refusal(plan.findings, plan.what)) is not None:
+        error.add_hint(run.how_to_continue(runbook, way_back=True, when="once the rules hold"))
+        raise _brief_refusal(run.session, error, plan)
 
 
 def _is_over(session: Session, runbook: Runbook, journal: Journal, file: RunFile, *, undo: bool) -> None:
     """Report that the run has ended. Write its receipt if a crash prevented that."""
+    message = str(file.records[-1].get("message"))
     if file.outcome == "done" and not undo:
         session.output.note(f"run {file.run_id} was done before; nothing is done now, and this is its result:")
         _finish(session, runbook, journal)
-        return
-    if undo and file.outcome != "done":
+    elif file.outcome == _FINISHED_ELSEWHERE and not undo:
+        _show_unchanged(session, runbook, str(file.began.get("cluster")), file.run_id, message)
+    elif file.outcome in {_FINISHED_ELSEWHERE, _TAKEN_OVER}:
+        raise CtlError("refused", f"{message}; nothing was done", hint=see("doctor"), rule_ids=["run-open"])
+    elif undo and file.outcome != "done":
         _show_undone(session, journal, f"run {file.run_id} ended as {file.outcome}: there is nothing to undo")
-        return
-    hint = f"see: raftctl runs show {file.run_id}"
-    raise CtlError("refused", f"run {file.run_id} has ended: {file.outcome}", hint=hint, rule_ids=["run-open"])
+    else:
+        hint = see("runs show", file.run_id)
+        raise CtlError("refused", f"run {file.run_id} has ended: {file.outcome}", hint=hint, rule_ids=["run-open"])
 
 
 def _check_receipt(file: RunFile) -> None:
-    """A receipt is written last, so its journal must be complete. Raises: CtlError:
-    `journal_damaged`.
+    """A receipt is written last, so its journal must be complete.
+
+    Raises:
+        CtlError: `journal_damaged`.
     """
     receipt = check_receipt(file)
     if receipt is not None and not receipt["matches"]:
         message = (
             f"{receipt['path']} does not match {file.path}: lines are missing at its end, or one of the files was changed"
         )
-        raise CtlError("journal_damaged", message, hint=f"check with: raftctl runs show {file.run_id}")
+        raise CtlError("journal_damaged", message, hint=Advice("check with", Command("runs show", file.run_id)))
 
 
-def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> None:
-    """Raises: CtlError: this is not the cluster of the run, or not the one named by `--confirm`.
+def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> Observation:
+    """Poll the cluster of a run.
 
     Args:
-        by_name: the run changes the id, so the name of the context must do.
+        by_name: The run changes the id, so the name of the context must do, and no node need answer.
+
+    Raises:
+        CtlError: This is not the cluster of the run, or not the one named by `--confirm`.
     """
     if by_name and session.settings.context_name == file.began.get("cluster"):
         session.check_name(str(file.began["cluster"]))
-        return
+        return Observation(nodes=())
     if isinstance(session.client, EtcdClient):  # the run may have stopped the only endpoint
         session.client.identity.resume(file.began.get("cluster_id", ""), file.began.get("members", []))
     observed = session.observe()
     session.check_name(observed.cluster)
     wanted = str(file.began.get("cluster"))
-    is_same_id = observed.cluster_id == file.began.get("cluster_id", "")
-    if observed.cluster != wanted or not is_same_id:
+    if not _is_of_cluster(session, file, observed, by_name=False):
         raise CtlError(
             "refused",
             f"run {file.run_id} belongs to cluster {wanted!r}, but this is "
@@ -405,10 +631,15 @@ def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> None:
             hint=f"choose the right one: -c NAME, or -e {' -e '.join(file.began.get('endpoints', []))}",
             rule_ids=["same-cluster"],
         )
+    return observed
 
 
 def _check_steps(runbook: Runbook, run: Run, file: RunFile) -> None:
-    """Raises: CtlError: another version of raftctl wrote the journal, with other steps."""
+    """Check that this version has the steps of the journal.
+
+    Raises:
+        CtlError: Another version of raftctl wrote the journal, with other steps.
+    """
     begun, known = file.began.get("steps"), [step.name for step in runbook.steps(run)]
     if begun != known:
         message = (
@@ -430,46 +661,17 @@ def _undo(session: Session, runbook: Runbook, run: Run, lock: ClusterLock, journ
     what, cause = (
         ("the run was aborted", "as requested") if why is None else ("the run had failed, and its undo is finished", why)
     )
-    with _releasing(session, journal, lock):
+    with _releasing(runbook, run, journal, lock):
         signals.ignore_all()
         ended = run.back(runbook, what, CtlError("aborted", cause))
+        if ended.code == "undone" and why is not None:
+            ended.add_hint("to start anew", runbook.command)
         if ended.code != "undone" or why is not None:
             raise ended
+        _remember(runbook, run, "undone")
     _show_undone(session, journal, ended.message)
 
 
 def _show_undone(session: Session, journal: Journal, message: str) -> None:
-    data = {"run": journal.run_id, "outcome": "undone", "message": message}
+    data = fields_of_result(journal.run_id) | {"outcome": "undone", "message": message}
     session.output.show("run-undone", data, [message], names=[journal.run_id])
-
-
-# -- the plan --------------------------------------------------------------------------------------
-
-
-def _announce_plan(session: Session, plan: Plan, findings: Sequence[Finding]) -> None:
-    """Print the plan on stderr; stdout gets the receipt."""
-    output = session.output
-    output.note(output.tone(f"Plan: {plan.what}", Tone.STRONG))
-    if session.flags.verbose or not any(item.verdict.refuses for item in findings):
-        for line in _plan_lines(plan):
-            output.note(line)
-    show_rules(session, findings)
-
-
-def _plan_lines(plan: Plan) -> list[str]:
-    steps = [f"  {number}. {step}" for number, step in enumerate(plan.steps, start=1)]
-    return [*steps, *(f"  Note: {note}" for note in plan.notes)]
-
-
-def _show_plan(session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Finding]) -> None:
-    data = {
-        "action": runbook.name.replace("-", "_"),
-        "cluster": plan.cluster,
-        "node": plan.node,
-        "tier": plan.tier.value,
-        "steps": [*plan.steps, *plan.notes],  # as released: one list for both
-        "rules": list(findings),
-    }
-    title = session.output.line(f"Plan: {plan.what}", Tone.STRONG)
-    view: list[Table | str] = [title, *_plan_lines(plan), "", rules_table(findings), "", "Nothing was done: --dry-run."]
-    session.output.show("plan", data, view, names=[] if plan.node is None else [plan.node])

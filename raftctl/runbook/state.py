@@ -31,9 +31,13 @@ class State(msgspec.Struct, kw_only=True):
 
     Attributes:
         cluster: The name of the cluster.
+        took_over: The unfinished runs whose work this one has taken over. The runner sets it.
+        repairs: Whether the run rebuilds its node because the node is faulty. The runner sets it.
     """
 
     cluster: str = ""
+    took_over: list[str] = []
+    repairs: bool = False
 
 
 S = TypeVar("S", bound=State)

@@ -11,27 +11,30 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress, RunSummary, Stage
-from raftctl.checks.advice import TO_FINISH
+from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, Verdict, finding, unknown, with_overrides
 from raftctl.checks.member_rules import no_lock
+from raftctl.checks.runs import command_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
-from raftctl.runbook.journal import has_journal
+from raftctl.runbook.journal import RunFile, has_journal
 from raftctl.runbook.lock import HeldLock, NoLock, is_over, read_lock
-from raftctl.runbook.state import shared
+from raftctl.runbook.plans import sentences, steps_left
+from raftctl.runbook.state import State, shared, state_of
 from raftctl.session import Session
 from raftctl.text import printable
 
 _OF_A_CHANGED_MEMBER: Final = frozenset({"node_not_found", "refused"})
 """Errors of planning for a member that a run has removed, or has added and not started."""
+_TAKEN_OVER_MAX: Final = 10
 _NEED_A_QUORUM: Final = frozenset({"one-leader", "config-settled", "others-healthy", "snapshot-or-log"})
 
 
@@ -64,11 +67,36 @@ class Takeover(msgspec.Struct, frozen=True):
     progress: RunProgress
 
 
-def plan_run(session: Session, runbook: Runbook, observed: Observation) -> tuple[Plan, Sequence[Finding], Takeover | None]:
-    """Return the plan, its rules after `--override`, and the run that it finishes, if any."""
+class Planned(NamedTuple):
+    """A plan for one poll.
+
+    Attributes:
+        findings: The rules of the plan after `--override`.
+        earlier: The run whose steps it goes on from, if any.
+        took_over: The unfinished runs with the same goal, also if the plan starts anew.
+    """
+
+    observed: Observation
+    plan: Plan
+    findings: Sequence[Finding]
+    earlier: Takeover | None
+    took_over: list[str]
+
+
+def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Sequence[RunFile] = ()) -> Planned:
+    """Plan a new run. `own`: dead runs of this machine with the same goal, whose locks do not count."""
     held = visible_lock(session, observed)
-    holder = held.blocking(observed.cluster_id) if held is not None and observed.quorum.reached else None
-    earlier = _earlier(session, runbook, observed, held)
+    dead = next((file for file in own if held is not None and file.run_id == held.holder.run), None)
+    holder = held.blocking(observed.cluster_id) if held is not None and dead is None and observed.quorum.reached else None
+    took_over = [run_id for file in own for run_id in (*state_of(file.progress.facts, State).took_over, file.run_id)]
+    earlier, stage = None, held.holder.stage if held is not None else None
+    is_same = stage is not None and (stage.cluster_id, stage.goal) == (observed.cluster_id, runbook.goal)
+    if held is not None and stage is not None and is_same and (dead is not None or not has_journal(held.holder.run)):
+        so_far = shared(stage.progress) if dead is None else dead.progress  # a command in the lock would be forged
+        took_over += [*state_of(so_far.facts, State).took_over, held.holder.run]
+        progress = runbook.inherit(session, observed, so_far)
+        earlier = None if progress is None else Takeover(held, progress)
+    took_over = list(dict.fromkeys(took_over))[-_TAKEN_OVER_MAX:]
     fresh = None
     try:
         fresh = runbook.plan(session, observed, holder)
@@ -79,26 +107,16 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation) -> tuple
         findings = with_overrides(fresh.findings, session.flags.override)
         is_forced = any((item.rule, item.verdict) == ("no-lock", Verdict.OVERRIDDEN) for item in findings)
         if earlier is None or not (is_forced or any(item.verdict.refuses for item in findings)):
-            return fresh, findings, None
+            return Planned(observed, fresh, findings, None, took_over)
     assert earlier is not None
     lock = no_lock(observed, 0, holder)
-    if not observed.quorum.reached:
+    if not observed.quorum.reached and dead is None:
         why = f"without a quorum it cannot be seen whether run {printable(earlier.lock.holder.run)} is still at work"
         lock = unknown(lock.rule, why, lock.threshold, hint="if its process is gone: --override no-lock", overridable=True)
     plan = _finishing(session, runbook, observed, earlier, fresh, lock)
     rules = {item.rule for item in plan.findings}
-    return plan, with_overrides(plan.findings, [rule for rule in session.flags.override if rule in rules]), earlier
-
-
-def _earlier(session: Session, runbook: Runbook, observed: Observation, held: HeldLock | None) -> Takeover | None:
-    """Return the run of the same command that holds the lock, unless `runs resume` can continue it."""
-    stage = held.holder.stage if held is not None else None
-    if held is None or stage is None or (stage.cluster_id, stage.goal) != (observed.cluster_id, runbook.goal):
-        return None
-    if has_journal(held.holder.run):
-        return None
-    progress = runbook.inherit(session, observed, shared(stage.progress))  # a command in it would be forged
-    return None if progress is None else Takeover(held, progress)
+    findings = with_overrides(plan.findings, [rule for rule in session.flags.override if rule in rules])
+    return Planned(observed, plan, findings, earlier, took_over)
 
 
 def _finishing(
@@ -111,17 +129,14 @@ def _finishing(
     broken = {lock.rule, *runbook.broken_rules(observed, progress)}
     if not observed.quorum.reached and observed.absences.keys() <= {*stage.nodes}:
         broken |= _NEED_A_QUORUM
-    steps = runbook.steps(Run(session, runbook, None, NoLock(session.client, "", runbook.name), progress))
-    left = [step for step in steps if step.name not in progress.done]
-    if progress.undoing:
-        left = [step for step in reversed(steps) if step.name in progress.begun and step.undo is not None]
-    titles = ["undo: " * progress.undoing + step.title for step in left]
+    run = Run(session, runbook, None, NoLock(session.client, "", runbook.name), progress)
+    left = steps_left(runbook, run, undo=progress.undoing)
     kept = [item for item in (fresh.findings if fresh else ()) if item.rule not in broken]
     return Plan(
         cluster=observed.cluster,
         what=printable(f"finishing {'the undo of ' * progress.undoing}{stage.what} on cluster {observed.cluster}"),
         findings=[*kept, *_same_driver(runbook, observed, stage, left), lock],
-        steps=[printable(title[:1].lower() + title[1:]) for title in titles],
+        steps=sentences(left, undo=progress.undoing),
         notes=[printable(f"{holder.operator} began it on {holder.host} at {holder.since}, as run {holder.run}")],
         tier=fresh.tier if fresh is not None else Tier.SEVERE,
         node=runbook.node,
@@ -146,17 +161,15 @@ def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Se
         elif was == "http" and status is not None and status.stopped and (stage.progress.undoing or not step.stops):
             why = ", which cannot go on while the engine is stopped inside its process"
         measured = f"the run began with the driver {was} for node {node}, and this one has {step.driver}{why}"
-        hint = f"{TO_FINISH} {_command_with(runbook, stage, node, was)}"
+        hint = _with_driver(runbook, stage, node, was)
         found.append(finding("same-driver", not why, measured, "the driver that began the run", hint=hint))
     refused = [item for item in found if item.verdict.refuses]
     return refused[:1] or [msgspec.structs.replace(item, verdict=Verdict.WARN) for item in found[:1]]
 
 
-def _command_with(runbook: Runbook, stage: Stage, node: int, driver: str) -> str:
+def _with_driver(runbook: Runbook, stage: Stage, node: int, driver: str) -> Advice:
     """Return what to type to finish a run with its driver, whichever one the context has."""
-    command = printable(stage.command)
-    if command.endswith(f" --driver {driver}"):
-        return command
-    if runbook.node is not None:
-        return f"{command} --driver {driver}"
-    return f"{command}, in a context that gives node {node} the driver {driver}"
+    command = command_of(stage.command)
+    if isinstance(command, Command) and (runbook.node is not None or command.options.get("driver") == driver):
+        return Advice("finish it", command.with_options(driver=driver))
+    return Advice(f"finish it in a context that gives node {node} the driver {driver}", command)

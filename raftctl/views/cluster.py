@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from raft_engine.common.run_record import RunSummary
-from raftctl.advice import Labelled
+from raftctl.advice import Advice, Command, Labelled
 from raftctl.checks.advice import workable
 from raftctl.checks.health import Check, Health
-from raftctl.checks.runs import is_planned, run_line
+from raftctl.checks.runs import command_of, is_planned, run_line
 from raftctl.cluster.models import LogId, NodeStatus, Replication
 from raftctl.cluster.node_hosts import host_of, is_loopback
 from raftctl.cluster.observation import NodeReport, Observation, Quorum
@@ -210,13 +210,15 @@ def _tolerance(quorum: Quorum) -> str:
     return f"{spare} ({not_asked})" if quorum.unknown else spare
 
 
-def run_lines(run: RunSummary | None, observed: Observation, own: str | None = None) -> list[str]:
-    """One line if a runbook is at work or has stopped. `own`: an unfinished run of this machine."""
-    resume = f"raftctl runs resume {own}"
+def run_lines(run: RunSummary | None, observed: Observation, own: str | None = None) -> list[Advice]:
+    """Say if a runbook is at work or has stopped. `own`: a run of this machine whose process is gone."""
+    resume = Command("runs resume", own)
     if run is None:
-        return [f"a run of this machine is unfinished; to finish it: {resume}"] if own else []
-    command = resume if run.id == own else run.command
-    return [printable(run_line(run, observed) + ("" if run.running else f"; to finish it: {command}"))]
+        return [Advice("a run of this machine is unfinished; to finish it", resume)] if own else []
+    line = Advice(printable(run_line(run, observed)))
+    if run.id == own:
+        return [Advice(line, "its process has ended; to finish it", resume)]
+    return [line if run.running else Advice(line, "to finish it", command_of(run.command))]
 
 
 def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Part]:

@@ -21,6 +21,6 @@ def commands_of(heading: str) -> list[str]:
 
 
 def manifest(kind: str) -> dict:
-    documents = [each for file in MANIFESTS.iterdir() for each in yaml.safe_load_all(file.read_text())]
+    documents = [each for file in MANIFESTS.glob("*.yaml") for each in yaml.safe_load_all(file.read_text())]
     (found,) = [each for each in documents if each["kind"] == kind]
     return found

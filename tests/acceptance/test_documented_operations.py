@@ -127,7 +127,7 @@ def test_every_section_with_commands_is_followed(page):
 def test_triggers_and_drain(site: Site, cluster: LivedIn):
     site.lead(3)
     with reading(cluster, "operating.md", "elect") as page:
-        forced = re.search(r"raftctl elect [^\n;]*--no-pre-vote", page.next(code=5).stderr)[0]
+        forced = re.search(r"raftctl elect [^\n;]*--force", page.next(code=5).stderr)[0]
         assert cluster.leader().node_id == 3
         term = cluster[3].status()["term"]
         assert page.type(forced, code=None).code in {0, 7}  # under writes, a node with a longer log may win

@@ -95,6 +95,7 @@ def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(clus
     away = journal.rename(cluster.folder / journal.name)
     cluster.done("rejoin-node", "2", *YES, "--override", "no-lock")
     away.rename(journal)
+    cluster.etcdctl("del", "raftctl/runs", everywhere=True)  # as if an earlier version had finished the run
     assert cluster.raftctl("runs", "resume", journal.stem).returncode == 9
     assert cluster.data("verify", "digest")["equal"] is True
     journal.unlink()

@@ -72,6 +72,10 @@ class World(RejoinCluster):
         self.lead(1, 3)
         return self.done(node, "init", "the cluster has a leader")
 
+    def _retire(self, node: int, _body: object) -> httpx.Response:
+        self.starts_empty(node)
+        return self.done(node, "retire")
+
     def _snapshot(self, node: int, _body: object) -> httpx.Response:
         self.nodes[node]["snapshot"] = self.nodes[node]["applied"]
         return self.done(node, "snapshot", upto=self.nodes[node]["applied"]["index"])
@@ -152,11 +156,6 @@ class Operator:
 
     def start(self, node: int, found: re.Match[str]) -> bool:
         self.world.starts_again(*(map(int, re.findall(r"\d+", found[0])) if re.search(r"\d", found[0]) else [node]))
-        return True
-
-    def restart(self, node: int, _found: re.Match[str]) -> bool:
-        self.world.lead(1, self.world.nodes[1]["term"])
-        self.world.starts_again(node)
         return True
 
     def stop(self, node: int, _found: re.Match[str]) -> bool:
@@ -267,7 +266,6 @@ BY_HAND = {
     "raft-engine set-address": Operator.tell_all_nodes,
     r"^start nodes? [\d, and]+ with|^bring back nodes? [\d, and]+": Operator.start,
     "^start its process": Operator.start,
-    "^restart its process, unless": Operator.restart,
     "^stop its process": Operator.stop,
     "^remove the cause|^free disk space|check (its|the) (disk|links?)": Operator.repair,
     "^synchronise": Operator.set_clocks,

@@ -16,6 +16,7 @@ from unittest import mock
 
 import httpx
 
+from raft_engine.common.run_record import LOCK_KEY
 from raftctl.runbook import runner
 from tests.raftctl.fake_cluster import DIGEST, FakeCluster, Json, log_id, problem
 
@@ -202,8 +203,15 @@ class RejoinCluster(FakeCluster):
         status |= {"last_log": None, "applied": None, "committed": None, "recovering": {"until": until, "reason": "wiped"}}
         return httpx.Response(200, json={"retired_to": name})
 
+    def _retire(self, node: int, body: Json) -> httpx.Response:
+        is_named = body["incarnation"] == self.nodes[node]["incarnation"]
+        if is_named:
+            self.retired[node]["retired-20260101T120000Z"] = {"last_log": None, "until": None, "reason": "older copy"}
+            self.lose(node)
+        return self.done(node, "retire", "the old data is kept", changed=is_named)
+
     def _retired(self, node: int, _body: Json) -> httpx.Response:
-        items = [{"name": name, "reason": held["reason"]} for name, held in self.retired[node].items()]
+        items = [{"name": name, "reason": held["reason"]} for name, held in self.retired.get(node, {}).items()]
         return httpx.Response(200, json={"items": items})
 
     def _restore(self, node: int, body: Json) -> httpx.Response:
@@ -303,7 +311,7 @@ class RejoinCluster(FakeCluster):
             "recovering": status["recovering"],
             "fenced": target["state"] == "reverted",
             "armed": target["revert_armed"],
-            "locked": self.keys != {},
+            "locked": LOCK_KEY in self.keys,
             "sins": self.sins,
         }
 

@@ -70,7 +70,7 @@ CASES = {
         "allow-next-revert --to 3 --no-allow",
     ),
     "recovering": (lambda c: c.nodes[3].update(recovering={"until": log_id(90), "reason": "wiped"}), "health --wait"),
-    "engine": (lambda c: c.nodes[3].update(state="shutdown"), "restart its process"),
+    "engine": (lambda c: c.nodes[3].update(state="shutdown"), "raftctl member start 3"),
     "alarms": (
         lambda c: c.nodes[1].update(alarms=[{"code": "x", "detail": "d", "hint": "raftctl y", "node": 3}]),
         "raftctl y",
@@ -168,7 +168,7 @@ def test_a_node_that_hangs_is_to_be_restarted(cluster, raftctl):
 
 def test_a_voter_that_came_back_with_less_is_sent_to_begin_afresh(cluster, raftctl):
     cluster.target(3).update(state="reverted")
-    assert found(raftctl, code=None)["lag"]["fix"].endswith("with an empty one; then: raftctl rejoin-node 3 --blank")
+    assert found(raftctl, code=None)["lag"]["fix"] == "raftctl rejoin-node 3 --blank"
 
 
 def test_without_a_leader_the_node_that_could_win_is_named_and_it_exits_with_11(cluster, raftctl):
@@ -416,7 +416,7 @@ def test_a_permission_that_a_rejoin_needs_is_not_to_be_taken_from_it(cluster, ra
     assert "afterwards: raftctl allow-next-revert --to 3 --no-allow" in found(raftctl)["armed"]["fix"]
     run_id = unfinished_rejoin()
     resume, abort = f"raftctl runs resume {run_id}", f"raftctl runs abort {run_id}"
-    assert f"run {run_id} granted it: {resume}, or: {abort}" == found(raftctl)["armed"]["fix"]
+    assert f"run {run_id} granted it: {resume}; or, to undo it: {abort}" == found(raftctl)["armed"]["fix"]
 
 
 def test_no_abort_is_offered_for_a_run_that_has_no_way_back(cluster, raftctl):

@@ -40,7 +40,7 @@ def test_leadership_goes_to_a_drained_node_when_there_is_no_other(cluster, raftc
 def test_the_drain_of_a_silent_node_sends_to_a_doctor_that_can_be_called(cluster, raftctl):
     cluster.down[3] = httpx.ReadTimeout("paused")
     hint = raftctl("drain 3 --yes -o json", code=5).error["hint"]
-    assert "or restart it if it hangs; raftctl doctor shows" in hint
+    assert "or restart it if it hangs; for its problems: raftctl doctor" in hint
     assert "doctor --node" not in hint
 
 

@@ -212,7 +212,7 @@ def test_an_undo_that_fails_asks_for_attention_and_can_be_repeated(cluster, raft
     cluster.answers("/v1/node/start-raft", broken, broken)
     error = raftctl(f"{LINE} -o json", code=9).error
     assert "undoing 'Stop the engine of node 3" in error["message"]
-    assert "runs abort" in error["hint"]
+    assert "to finish the undo: raftctl runs resume" in error["hint"]
     (run,) = read_runs()
     assert run.outcome == "needs_attention"
     ended = raftctl(f"runs resume {run.run_id} -o json", code=8)
@@ -249,7 +249,7 @@ def test_a_failure_when_the_node_holds_more_than_the_barrier_goes_forward(cluste
     assert cluster.wipes == 1
     assert cluster.restores == 0
     assert (
-        f"once it answers, raftctl runs resume {run.run_id} continues with 'Compare the data with the leader'; "
+        f"once it answers, to continue with 'Compare the data with the leader': raftctl runs resume {run.run_id}; "
         in error["hint"]
     )
     raftctl(f"runs resume {run.run_id}")
@@ -471,21 +471,28 @@ def test_with_two_voters_way_b_is_refused_and_says_what_is_left(cluster: RejoinC
     assert "as it was when the node stopped" in error["hint"]
 
 
-@pytest.mark.parametrize("line", [LINE, BLANK])
 @pytest.mark.parametrize(
     "copy",
     [
         lambda c: c.target(3).update(state="reverted"),
         lambda c: c.nodes[3].update(alarms=[{"code": "older_copy", "detail": "d", "hint": "h", "node": 3}]),
+        lambda c: c.nodes[3].update(incarnation="e" * 32),
     ],
 )
-def test_an_older_copy_is_refused_either_way_and_sent_to_begin_afresh(cluster: RejoinCluster, raftctl, line, copy):
+def test_an_older_copy_is_set_aside_before_the_node_is_admitted(cluster: RejoinCluster, raftctl, copy):
     copy(cluster)
-    hint = raftctl(f"{line} -o json", code=5).error["hint"]
-    assert hint.startswith(
-        "stop node 3, move its data directory away, start it with an empty one; then: raftctl rejoin-node 3"
-    )
+    cluster.target(3).update(state="reverted" if cluster.target(3)["state"] == "reverted" else "unreachable")
+    cluster.nodes[3].update(leader=None, term=1)
+    assert raftctl(f"{LINE} -o json", code=5).error["hint"].startswith("raftctl rejoin-node 3 --blank")
     assert [] == cluster.mutations
+    raftctl(BLANK)
+    assert (["b" * 32], 1) == (cluster.incarnations[3], len(cluster.retired[3]))
+
+
+def test_a_node_that_cannot_retire_its_directory_is_to_be_emptied_by_hand(cluster: RejoinCluster, raftctl):
+    cluster.target(3).update(state="reverted")
+    cluster.answers("/v1/node/retire", problem(404, "not_found"))
+    assert "move its data directory away" in raftctl(f"{BLANK} -o json", code=5).error["hint"]
 
 
 @pytest.mark.parametrize("line", [LINE, BLANK])
@@ -613,8 +620,7 @@ def test_after_an_undo_that_failed_the_hint_says_what_going_on_would_do(cluster,
     raftctl(LINE, code=9)
     (run,) = read_runs()
     hint = raftctl(f"runs {verb} {run.run_id} -o json", code=9).error["hint"]
-    resume, abort = f"raftctl runs resume {run.run_id}", f"raftctl runs abort {run.run_id}"
-    assert f"once the cause is fixed, {resume} finishes the undo, as does {abort}" in hint
+    assert f"once the cause is fixed, to finish the undo: raftctl runs resume {run.run_id}" in hint
     raftctl(f"runs {verb} {run.run_id}", code=code)
 
 

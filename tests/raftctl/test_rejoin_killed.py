@@ -96,7 +96,7 @@ def test_a_node_started_by_another_operator_is_stopped_again_or_left_as_it_is(
 # -- the directory is lost -------------------------------------------------------------------------
 
 BLANK = "rejoin-node 3 --blank --yes --confirm demo"
-BLANK_POINTS = 64
+BLANK_POINTS = 68
 
 
 @pytest.mark.sampled(13)

@@ -98,7 +98,8 @@ def person(cluster: RejoinCluster, monkeypatch: pytest.MonkeyPatch) -> list[str]
     """An operator who does at once what they are asked; return what that was."""
     asked: list[str] = []
 
-    def act(_output: Output, text: str) -> None:
+    def act(_output: Output, advice: object) -> None:
+        text = str(advice)
         if not text.startswith("please "):
             return
         asked.append(text.split(";", maxsplit=1)[0])

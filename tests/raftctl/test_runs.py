@@ -92,10 +92,12 @@ def test_of_two_runs_of_one_second_the_later_one_is_listed_first_and_old_names_a
     assert ["empty", "drain", "rejoin", "snapshot"] == words
 
 
-@pytest.mark.parametrize("line", [LINE, "drain 2 --yes", "rolling-restart --yes"])
+@pytest.mark.parametrize("line", ["rejoin-node 2 --yes --confirm demo", "drain 2 --yes", "rolling-restart --yes"])
 def test_a_refusal_names_the_run_that_did_not_end(cluster, raftctl, stuck, line):
     hint = raftctl(f"{line} -o json", code=5).error["hint"]
-    assert hint.startswith(f"run {stuck} is unfinished: raftctl runs resume {stuck}, or raftctl runs abort {stuck}")
+    assert hint.startswith(
+        f"run {stuck} is unfinished: raftctl runs resume {stuck}; or, to undo it: raftctl runs abort {stuck}"
+    )
 
 
 def test_a_refusal_does_not_name_a_run_of_another_cluster(cluster, raftctl):
@@ -112,15 +114,15 @@ def test_a_run_that_a_process_works_on_is_not_reported_as_ended(cluster, raftctl
     file.close()
 
 
-@pytest.mark.parametrize(("host", "where"), [(socket.gethostname(), "gone: "), ("another", "gone, run on that machine: ")])
-def test_the_holder_of_the_lock_is_named_with_the_run_to_resume(cluster, raftctl, host, where):
+@pytest.mark.parametrize("host", [socket.gethostname(), "another"])
+def test_the_holder_of_the_lock_is_named_with_the_run_to_resume(cluster, raftctl, host):
     holder = Holder(
         run="one", command="drain", operator="o", host=host, pid=1, since="s", expires_at="2999-01-01T00:00:00Z", token="t"
     )
     cluster.keys[b"raftctl/lock"] = (msgspec.json.encode(holder), 7)
     error = raftctl(f"{LINE} -o json", code=5).error
     assert ["no-lock"] == error["rule_ids"]
-    assert f"{where}raftctl runs resume one, or raftctl runs abort one" in error["hint"]
+    assert "gone, on its machine: raftctl runs resume one; or, to undo it: raftctl runs abort one" in error["hint"]
 
 
 def test_a_run_is_shown_with_what_can_be_done_next(raftctl, stuck):
@@ -158,7 +160,7 @@ def test_a_receipt_that_cannot_be_kept_makes_a_run_no_less_done(cluster, raftctl
         ended = raftctl(LINE)
     (run,) = read_runs()
     assert "the run is done, but its receipt cannot be written next to" in ended.err
-    assert f"No space left on device; once there is space, run raftctl runs resume {run.run_id}" in ended.err
+    assert f"No space left on device once there is space: raftctl runs resume {run.run_id}" in " ".join(ended.err.split())
     raftctl(f"runs resume {run.run_id}")
     assert raftctl(f"runs show {run.run_id} -o json").data["receipt"]["matches"]
 
@@ -291,7 +293,7 @@ def test_a_damaged_copy_is_to_be_copied_again_and_no_run_is_named_that_is_not_he
     monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path / "elsewhere"))
     error = raftctl("runs resume -o json", str(target), code=9).error
     assert "journal_damaged" == error["code"]
-    assert "export it again on the other machine, with raftctl runs export" == error["hint"]
+    assert "export it again on the other machine: raftctl runs export RUN" == error["hint"]
 
 
 def test_the_commands_in_a_journal_from_elsewhere_are_shown_before_it_is_taken_in(cluster, raftctl, tmp_path, monkeypatch):

@@ -21,7 +21,7 @@ from tests.screens import NOTATION, assert_fits
 
 CLUSTER = OperationsCluster
 CHANGES = [
-    "elect 2",
+    "elect 2 --force",
     "elect 2 --no-pre-vote",
     "purge-log --upto snapshot --all",
     "transfer-leader 2",

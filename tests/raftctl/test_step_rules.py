@@ -128,7 +128,7 @@ def test_a_request_to_a_person_is_withdrawn_when_another_voter_dies(cluster, raf
     said = []
 
     def say(_output, text):
-        said.append(text)
+        said.append(str(text))
         dies(cluster, 2)
 
     monkeypatch.setattr(Output, "say", say)

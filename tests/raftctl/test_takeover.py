@@ -191,7 +191,7 @@ def test_an_undo_is_finished_and_says_how_to_start_anew(cluster, raftctl, killer
     cluster.answers("/v1/node/wipe", problem(409, "refused"))
     assert dies(killer, REJOIN, "before trigger/allow-next-revert#2")
     expire(cluster)
-    assert "to start anew: raftctl rejoin-node 3" in raftctl(f"{REJOIN} -o json", code=8).error["message"]
+    assert "to start anew: raftctl rejoin-node 3" in raftctl(f"{REJOIN} -o json", code=8).error["hint"]
     assert (is_rebuilt(cluster), cluster.wipes) == (True, 0)
 
 
@@ -229,7 +229,7 @@ def dies_with_the_process_down(cluster, killer, monkeypatch, line: str) -> None:
     [
         ("rolling-restart --only 3", " --driver command"),
         ("rejoin-node 3", " --driver command"),
-        ("runbook run BOOK --set password=x", " with the same --set, in a context that gives node 3 the driver command"),
+        ("runbook run BOOK --set password=x", " --set password=VALUE"),
     ],
 )
 def test_http_does_not_take_over_a_process_that_is_down(cluster, raftctl, killer, monkeypatch, tmp_path, line, more):

@@ -140,6 +140,8 @@ def test_a_421_that_names_a_stranger_is_not_followed(cluster, raftctl):
 
 @pytest.mark.parametrize("name", ["elect", "purge-log", "transfer-leader"])
 def test_a_moderate_trigger_needs_yes_without_a_terminal(cluster, raftctl, name):
+    if name == "elect":
+        cluster.lead(None)  # a pre-vote against a leader is refused without a question
     result = raftctl(LINES[name].replace(" --yes", ""), code=2)
     assert "--yes" in result.err
     assert [] == cluster.mutations
@@ -168,7 +170,7 @@ def test_a_name_that_is_given_is_checked_whatever_the_tier(cluster, raftctl, lin
     assert [] == cluster.mutations
 
 
-@pytest.mark.parametrize("line", ["purge-log --upto 40 --all", "transfer-leader --to 2", "elect --node 2 --quiet"])
+@pytest.mark.parametrize("line", ["purge-log --upto 40 --all", "transfer-leader --to 2", "transfer-leader --to 2 --quiet"])
 def test_a_missing_yes_is_one_document_with_json_and_a_list_of_steps_without(cluster, raftctl, line):
     assert "confirmation_needed" == raftctl(f"{line} -o json", code=2).error["code"]
     assert raftctl(line, code=2).err.startswith("Plan: ")
@@ -217,7 +219,7 @@ def test_a_purge_without_a_snapshot_is_refused_by_its_rule(cluster, raftctl):
 @pytest.mark.parametrize(
     ("upto", "hint"),
     [
-        (70, "raftctl snapshot --node 1; then repeat this command; without --strict it purges up to 50"),
+        (70, "add --snapshot, or first: raftctl snapshot --node 1; without --strict it purges up to 50"),
         (1000, "node 1 has applied 100 entries, and no snapshot can cover more; omit --strict"),
     ],
 )
@@ -384,7 +386,7 @@ def test_an_unknown_rule_cannot_be_overridden(cluster, raftctl):
 def test_a_purge_without_a_snapshot_sends_to_one_only_where_it_can_be_made(cluster, raftctl, stopped):
     cluster.nodes[2].update(snapshot=None, **({"state": "shutdown", "fatal": "ENOSPC"} if stopped else {}))
     hint = raftctl("purge-log --upto 5 --node 2 --yes -o json", code=5).error["hint"]
-    assert ("raftctl snapshot --node 2" == hint) is not stopped
+    assert ("add --snapshot, or first: raftctl snapshot --node 2" == hint) is not stopped
     assert ("raftctl doctor" in hint) is stopped
 
 
@@ -411,7 +413,7 @@ def test_a_refused_pre_vote_suggests_a_transfer_if_there_is_a_leader(cluster, ra
     cluster.lead(leader)
     cluster.answers("/v1/trigger/elect", problem(409, "pre_vote_refused"))
     said = " ".join(raftctl(LINES["elect"], code=5).err.split())
-    assert ("transfer-leader --to 2" in said) == ("elect --node 2 --no-pre-vote" in said) == (leader is not None)
+    assert ("transfer-leader --to 2" in said) == ("elect --node 2 --force" in said) == (leader is not None)
 
 
 @pytest.mark.parametrize(("command", "prefix"), [("elect", ""), ("transfer-leader", "leadership transferred: ")])
@@ -456,3 +458,47 @@ def test_a_transfer_needs_another_voter(cluster, raftctl):
     cluster.voters, cluster.learners = [1], [2, 3]
     cluster.lead(1)
     assert "no other voter" in raftctl("transfer-leader --yes", code=5).err
+
+
+def test_force_is_an_election_without_a_pre_vote(cluster, raftctl):
+    raftctl("trigger elect --node 2 --force --yes", code=2)
+    raftctl("trigger elect --node 2 --force --yes --confirm demo")
+    assert [body["pre_vote"] for *_, body in cluster.mutations] == [False]
+
+
+def test_an_election_that_starts_nothing_says_how_to_start_one(cluster, raftctl):
+    assert "raftctl elect --node 2 --force" in raftctl("trigger elect -o json").document["warnings"][0]
+
+
+@pytest.mark.parametrize(
+    ("line", "rule"),
+    [("elect --node 2", "can-win"), ("elect --node 3", "target-runs"), ("purge-log --upto 5 --node 3", "target-runs")],
+)
+def test_no_question_is_asked_for_a_request_that_will_be_refused(cluster, raftctl, line, rule):
+    cluster.nodes[3]["state"] = "shutdown"
+    assert raftctl(f"{line} -o json", code=5).error["rule_ids"] == [rule]
+    assert cluster.mutations == []
+
+
+@pytest.mark.parametrize(
+    ("upto", "taken", "purged"), [("40", False, 40), ("70", True, 70), ("snapshot", True, 100), ("999", True, 100)]
+)
+def test_a_purge_takes_the_snapshot_that_it_needs(cluster, raftctl, upto, taken, purged):
+    raftctl(f"purge-log --upto {upto} --snapshot --dry-run")
+    assert cluster.mutations == []
+    raftctl(f"purge-log --upto {upto} --snapshot --yes")
+    assert cluster.paths == ["/v1/trigger/snapshot"] * taken + ["/v1/trigger/purge-log"]
+    assert cluster.mutations[-1][3]["upto"] == purged
+
+
+@pytest.mark.parametrize("runs", [True, False])
+def test_a_permission_for_a_running_node_is_said_to_end_with_the_next_write(cluster, raftctl, runs):
+    cluster.nodes[3]["state"] = "follower" if runs else "shutdown"
+    said = raftctl("allow-next-revert --to 3 --yes --confirm demo").err
+    assert ("ends as soon as it acknowledges" in said) is runs
+
+
+def test_a_stopped_engine_is_started(cluster, raftctl):
+    cluster.nodes[3]["state"] = "shutdown"
+    raftctl("member start 3 --yes")
+    assert cluster.all_run()

@@ -136,7 +136,7 @@ def test_every_alert_is_documented():
     assert {rule["alert"] for group in groups for rule in group["rules"]} == set(documented)
 
 
-@pytest.mark.parametrize("file", ["raft.yaml", "raftctl.yaml"])
+@pytest.mark.parametrize("file", ["raft.yaml", "raftctl.yaml", "optional/doctor-fix.yaml"])
 def test_kubernetes_takes_the_manifests(file):
     for document in yaml.safe_load_all((ROOT / "deploy/kubernetes" / file).read_text()):
         kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)

@@ -14,12 +14,14 @@ from typing import Any
 
 import msgspec
 
+from raftctl.advice import Command, Labelled
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.rejoin_rules import quorum_stays
 from raftctl.checks.trigger_rules import check_member
 from raftctl.cluster.observation import Observation
 from raftctl.output.prompt import Tier
+from raftctl.output.render import Part
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.goal import reach
@@ -54,7 +56,7 @@ class Drain(Runbook):
     def __init__(self, params: DrainParams) -> None:
         self.params: DrainParams = params
         self.node = self._node = params.node
-        self.command = f"raftctl drain {params.node}{' --undo' * params.undo}"
+        self.command = Command("drain", params.node, undo=params.undo)
 
     def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._node
@@ -121,14 +123,14 @@ class Drain(Runbook):
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         return {"undo": self.params.undo, "handed_to": self.state.handed_to}
 
-    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         node = data["node"]
         if data["undo"]:
             return [f"Node {node} of cluster {data['cluster']} campaigns again."]
-        to = f"node {data['handed_to']} leads" if data["handed_to"] else "it did not lead"
+        leader = f" Node {data['handed_to']} is the leader." if data["handed_to"] else ""
         return [
-            f"Node {node} of cluster {data['cluster']} is drained: {to}; it does not campaign until it is started again.",
-            f"  undo:      raftctl drain {node} --undo",
+            f"Node {node} of cluster {data['cluster']} is drained, and will not become leader until it restarts.{leader}",
+            Labelled("  undo:      ", Command("drain", node, undo=True)),
         ]
 
 

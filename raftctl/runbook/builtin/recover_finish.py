@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from raftctl.advice import Advice, Command, EngineCommand, Labelled, Placeholder
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding
 from raftctl.checks.member_rules import no_lock, one_leader
 from raftctl.checks.rejoin_rules import voters_have_quorum
@@ -22,6 +23,7 @@ from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
+from raftctl.output.render import Part
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
@@ -59,7 +61,7 @@ class FinishRecovery(Runbook):
     state_type = GrowState
     state: GrowState
     awaits = frozenset({"all-running", "one-leader"})
-    command = "the same raftctl recover finish, or raftctl backup restore"
+    command = "repeat the command that began it, recover finish or backup restore"
 
     def __init__(self, params: GrowParams) -> None:
         self.params: GrowParams = params
@@ -135,9 +137,9 @@ class FinishRecovery(Runbook):
         silent = [node for node, status in sorted(statuses.items()) if status is None and node not in strangers]
         emptied = [node for node, status in statuses.items() if status is not None and observed.is_new_incarnation(status)]
         text = "; ".join(strangers[node] for node in sorted(strangers))
-        remedy = f"stop it, then on its machine: raft-engine new-cluster --config node.toml --join {wanted}"
+        remedy = Advice("stop it, then on its machine", EngineCommand("new-cluster", config="node.toml", join=wanted))
         if self.params.first in strangers:  # it holds the data to go on with
-            remedy = f"keep the data of node {self.params.first}; is this the plan that was carried out there?"
+            remedy = Advice(f"keep the data of node {self.params.first}; is this the plan that was carried out there?")
         return [
             finding(
                 "all-prepared",
@@ -158,7 +160,7 @@ class FinishRecovery(Runbook):
                 not emptied,
                 f"{node_list(emptied)} returned without data" if emptied else "every member has its data",
                 "no member came back with another data directory",
-                hint=f"raftctl rejoin-node {emptied[0]} --blank" if emptied else "",
+                hint=Command("rejoin-node", emptied[0], blank=True) if emptied else "",
             ),
         ]
 
@@ -240,7 +242,7 @@ class FinishRecovery(Runbook):
             "proofs": self.state.proofs,
         }
 
-    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         proof = next(iter(data["proofs"].values()), None)
         return [
             f"Cluster {data['cluster']} ({data['cluster_id'][:8]}) has {len(data['voters'])} voters: {node_list(data['voters'])}.",
@@ -249,5 +251,5 @@ class FinishRecovery(Runbook):
                 if proof is not None
                 else []
             ),
-            "  next:      take a backup: raftctl backup save DIR/",
+            Labelled("  next:      ", Advice("take a backup", Command("backup save", Placeholder("DIR/")))),
         ]

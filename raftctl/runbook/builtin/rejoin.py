@@ -23,6 +23,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, Verdict
 from raftctl.checks.member_rules import tolerance_left
 from raftctl.checks.rejoin_rules import quorum_stays, rejoin_rules, wipe_rules
@@ -93,16 +94,37 @@ class Rejoin(Runbook):
     """The runbook for one node."""
 
     name = "rejoin-node"
+    rebuilds = True
     state_type = RejoinState
     state: RejoinState
 
     def __init__(self, params: RejoinParams) -> None:
         self.params: RejoinParams = params
         self.node = self._target = params.node
-        self.command = with_driver(f"raftctl rejoin-node {params.node}", [params.driver])
+        self.command = with_driver(Command("rejoin-node", params.node), [params.driver])
 
-    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the context is sufficient)
-        return with_own_driver(session, self.params, progress)
+    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
+        """A run that has not stopped its node, or whose rebuilt node is damaged again, is not worth finishing."""
+        status = observed.status(self._target)
+        is_damaged = status is not None and status.is_damaged and status.recovering is None and "start" in progress.done
+        return None if is_damaged or "stop" not in progress.begun else with_own_driver(session, self.params, progress)
+
+    def why_needless(self, run: Run, observed: Observation) -> str:
+        """Retired data that is newer than the run shows that another run has wiped the node."""
+        node, state = self._target, self.state
+        if (
+            state.wipe_order is not None
+            or state.retired_before is None
+            or run.progress.undoing
+            or not self.still_holds(observed)
+        ):
+            return ""
+        listing = run.client.retired([node])[node]
+        return (
+            f"node {node} has been rebuilt"
+            if isinstance(listing, RetiredList) and wipe.retired_since(state, listing)
+            else ""
+        )
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         if "stop" not in progress.begun:
@@ -208,12 +230,14 @@ class Rejoin(Runbook):
     def has_stopped_writes(self, run: Run) -> bool:
         return self.state.stops_writes and "stop" in run.progress.done and "start" not in run.progress.done
 
-    def attention_hint(self, run: Run, *, way_back: bool) -> str:
+    def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
         if run.progress.undoing:
             return super().attention_hint(run, way_back=way_back)
-        return (
-            f"node {self._target} recovers by itself while it runs; once it answers, {run.how_to_continue(self, way_back=way_back)}; "
-            f"what was done: raftctl runs show {run.run_id}"
+        return Advice(
+            f"node {self._target} recovers by itself while it runs",
+            run.how_to_continue(self, way_back=way_back, when="once it answers"),
+            "what was done",
+            Command("runs show", run.run_id),
         )
 
     def _why_gone(self, observed: Observation) -> str:

@@ -5,6 +5,9 @@ leader adds it as a learner, and once it has caught up, replaces the old incarna
 one in one joint change. This runbook grants the permission, again if the leader changes before it
 is used, waits, and compares the data. Undo: the permission is revoked, until the new incarnation is
 in the configuration. From then on every leader finishes the change.
+
+An older copy of the directory may lack votes, so it is as good as lost. The node sets it aside first,
+and starts empty. That is not undone: the copy can never be used again, and is kept.
 Source: docs/rejoin.md; docs/decisions/0009-incarnations-and-bootstrap.md.
 """
 
@@ -13,13 +16,16 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.member_rules import tolerance_left
+from raftctl.checks.recovery_advice import must_retire
 from raftctl.checks.rejoin_rules import blank_rules, quorum_stays
 from raftctl.cluster.models import Expect, index_of
 from raftctl.cluster.observation import Observation
@@ -32,11 +38,11 @@ from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, State, state_of
 from raftctl.runbook.steps.catch_up import LAG_SMALL, STALL_S, CatchUp, Watch, progress_text
 from raftctl.runbook.steps.digest_proof import Proof, prove_equal
-from raftctl.runbook.steps.goal import is_settled, retry_on_leader_change
+from raftctl.runbook.steps.goal import is_settled, reach, retry_on_leader_change
 from raftctl.runbook.steps.leadership import ARM_TTL_S, disarm, leader_without
 from raftctl.runbook.steps.node_outage import why_gone
 from raftctl.session import Session
-from raftctl.text import human_seconds
+from raftctl.text import human_seconds, printable
 from raftctl.views.catch_up import show_catch_up
 
 ADMIT_S: Final = 60.0
@@ -49,12 +55,14 @@ class BlankState(State, kw_only=True):
 
     Attributes:
         starts: Whether the node was down when the plan was made, so that the run starts it.
+        retires: Whether the plan allows the run to set an older copy of the directory aside.
         incarnation: The one that will be admitted; empty until it was seen.
         allowed_again: How often a new leader was granted the permission.
     """
 
     driver: str = ""
     starts: bool = False
+    retires: bool = False
     old_incarnations: list[str] = msgspec.field(default=[], name="old_lives")
     incarnation: str = ""
     allowed_again: int = 0
@@ -66,16 +74,21 @@ class RejoinBlank(Runbook):
     """The runbook for one node."""
 
     name = "rejoin-node"
+    rebuilds = True
+    happens_once = True
     state_type = BlankState
     state: BlankState
 
     def __init__(self, params: RejoinParams) -> None:
         self.params: RejoinParams = params
         self.node = self._target = params.node
-        self.command = with_driver(f"raftctl rejoin-node {params.node} --blank", [params.driver])
+        self.command = with_driver(Command("rejoin-node", params.node, blank=True), [params.driver])
 
-    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the context is sufficient)
-        return with_own_driver(session, self.params, progress)
+    def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
+        """A node whose directory has changed again needs a new run."""
+        status, known = observed.status(self._target), state_of(progress.facts, BlankState).incarnation
+        is_other = status is not None and known not in {"", status.incarnation}
+        return None if is_other else with_own_driver(session, self.params, progress)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         is_admitted = state_of(progress.facts, BlankState).incarnation in observed.membership.incarnations.get(
@@ -90,6 +103,12 @@ class RejoinBlank(Runbook):
         left = tolerance_left(observed, node)
         tolerance = f"{left} more may fail" if left > 0 else "no other voter may fail"
         first = [f"start the process of node {node} ({self.params.driver})"] if starts else []
+        retires = starts or (status is not None and must_retire(observed, status))
+        if retires:
+            which = (
+                "if its data directory is an older copy, set that" if starts else "set the older copy of its data directory"
+            )
+            first.append(f"{which} aside as retired data, and let it start empty; this is not undone")
         return Plan(
             cluster=observed.cluster,
             what=f"rejoin node {node} of cluster {observed.cluster} with a new incarnation",
@@ -109,6 +128,7 @@ class RejoinBlank(Runbook):
                 cluster=observed.cluster,
                 driver=self.params.driver,
                 starts=starts,
+                retires=retires,
                 old_incarnations=list(observed.membership.incarnations.get(node, ())),
             ),
         )
@@ -125,8 +145,12 @@ class RejoinBlank(Runbook):
             undo_rules=lambda _run, observed: [quorum_stays(observed, node)],
             why_gone=partial(why_gone, node),
         )
+        retire = Step(
+            name="retire", title=f"Set an older copy of the data of node {node} aside", rules=self._rules, do=self._retire
+        )
         return [
             *([first] if self.state.starts else []),
+            *([retire] if self.state.retires else []),
             Step(name="preflight", title="Check all rules again", rules=self._rules, do=self._preflight),
             Step(name="allow", title=f"Permit the leader to admit node {node}", do=self._allow, undo=self._take_back),
             Step(name="admit", title="Wait until it is a learner", do=self._admit),
@@ -135,12 +159,15 @@ class RejoinBlank(Runbook):
             Step(name="disarm", title="Revoke the permission if it was not used", do=self._disarm_if_unused),
         ]
 
-    def attention_hint(self, run: Run, *, way_back: bool) -> str:
+    def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
         if run.progress.undoing:
             return super().attention_hint(run, way_back=way_back)
-        return (
-            f"once node {self._target} is admitted, the leader continues by itself; to wait for it: "
-            f"raftctl runs resume {run.run_id}; what was done: raftctl runs show {run.run_id}"
+        return Advice(
+            f"once node {self._target} is admitted, the leader continues by itself",
+            "to wait for it",
+            Command("runs resume", run.run_id),
+            "what was done",
+            Command("runs show", run.run_id),
         )
 
     def _driver(self, run: Run) -> Driver:
@@ -151,7 +178,40 @@ class RejoinBlank(Runbook):
         return f"node {self._target} answers"
 
     def _rules(self, run: Run, observed: Observation) -> list[Finding]:
-        return blank_rules(observed, self._target, None, starts=self.state.starts and "start" not in run.progress.done)
+        done, state = run.progress.done, self.state
+        starts, retires = state.starts and "start" not in done, state.retires and "retire" not in done
+        found = blank_rules(observed, self._target, None, starts=starts, retires=retires)
+        return [
+            one for one in found if not (retires and one.rule == "no-lock")
+        ]  # the copy may be of a node that was recovering
+
+    def _retire(self, run: Run) -> str:
+        node = self._target
+
+        def is_empty(observed: Observation) -> bool:
+            status = observed.status(node)
+            return status is not None and observed.is_new_incarnation(status) and not must_retire(observed, status)
+
+        def retire(observed: Observation) -> None:
+            if (status := observed.status(node)) is None or not must_retire(observed, status):
+                return
+            run.guard()
+            try:
+                run.note(
+                    printable(run.client.retire(node, cluster=self.state.cluster, incarnation=status.incarnation).detail)
+                )
+            except CtlError as error:
+                if error.status != HTTPStatus.NOT_FOUND:
+                    raise
+                hint = Advice(
+                    f"stop node {node}, move its data directory away, start it with an empty one", "then", self.command
+                )
+                raise CtlError(
+                    "refused", f"node {node} is too old to retire its directory itself", hint=hint, rule_ids=["blank-target"]
+                ) from error
+
+        reach(run, is_empty, retire, f"the data directory of node {node} is not empty", told_by=(node,))
+        return f"node {node} runs with an empty data directory"
 
     def _preflight(self, run: Run) -> str:
         """Only the incarnation seen here will be admitted."""

@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.advice import Advice, Command, Labelled
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
     config_settled,
@@ -32,6 +33,7 @@ from raftctl.cluster.models import Address
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
+from raftctl.output.render import Part
 from raftctl.runbook.framework import Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
@@ -40,7 +42,7 @@ from raftctl.runbook.steps.goal import is_settled, reach, same_members
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner, hand_over
 from raftctl.runbook.steps.node_outage import preflight
 from raftctl.session import Session
-from raftctl.text import are, for_shell, human_bytes, human_seconds, listed, node_list
+from raftctl.text import are, human_bytes, human_seconds, listed, node_list
 
 
 class ReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,7 +73,10 @@ class ReplaceNode(Runbook):
         self.params: ReplaceParams = params
         self.node = params.old
         new = f"{params.new}={params.address.raft},{params.address.management}"
-        self.command = f"raftctl replace-node {params.old} --with {for_shell(new)}"
+        self.command = Command("replace-node", params.old, with_=new)
+
+    def still_holds(self, observed: Observation) -> bool:
+        return is_settled(observed) and (observed.role(self.params.new), observed.role(self.params.old)) == ("voter", "-")
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         is_changed = "replace" in progress.begun and self.params.new in observed.membership.voters
@@ -238,12 +243,12 @@ class ReplaceNode(Runbook):
             "proof": self.state.proof,
         }
 
-    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         proof = data["proof"]
         return [
             f"Node {data['new']} of cluster {data['cluster']} votes instead of node {data['node']}, and its data equals the leader's.",
             f"  proof:     {proof['algorithm']} {proof['digest']}",
             f"             at entry {proof['index']} on node {data['new']} and on leader {proof['leader']}",
             f"  left over: process and data directory of node {data['node']}; the cluster no longer uses them",
-            "  next:      raftctl context refresh, so that the context names the current members",
+            Labelled("  next:      ", Advice("to name the current members in the context", Command("context refresh"))),
         ]

@@ -18,6 +18,7 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.advice import FILE, Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import config_settled, no_lock, no_other_recovering, one_leader
 from raftctl.checks.rejoin_rules import quorum_stays
@@ -64,7 +65,7 @@ class RestartState(State, kw_only=True):
 
     def quorum_stays(self, observed: Observation, node: int) -> Finding:
         """Return the rule for stopping a node. Fewer than three voters have no quorum without one."""
-        is_planned = len(observed.membership.voters) < 3 if self.stops_writes is None else self.stops_writes
+        is_planned = len(observed.membership.voters) < 3 and self.stops_writes is not False
         return quorum_stays(observed, node, planned=is_planned)
 
 
@@ -78,6 +79,7 @@ class RollingRestart(Runbook):
     def __init__(self, params: RestartParams) -> None:
         self.params: RestartParams = params
         self.command = restart_command(params.only, params.drivers)
+        self.role = "admin" if "http" in params.drivers.values() else "operate"
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the progress is sufficient)
         return stopped_node_first(observed, progress, self.params.only)
@@ -145,7 +147,7 @@ class RollingRestart(Runbook):
                 not (refused := _with_alarm(observed, going, "settings_invalid")),
                 "; ".join(refused) or "no node reports a node.toml that it would refuse",
                 "every node can start with its node.toml",
-                hint="correct the file; raft-engine check-config --config FILE checks it",
+                hint=Advice("correct the file", "to check it", EngineCommand("check-config", config=FILE)),
             ),
             all_healthy(observed),
             no_other_recovering(observed, NO_NODE),
@@ -203,8 +205,8 @@ class RollingRestart(Runbook):
         if status is None or status.stopped:
             self._driver(run, node).start()
 
-    def attention_hint(self, run: Run, *, way_back: bool) -> str:
-        return f"check that every node runs (raftctl status); then {run.how_to_continue(self, way_back=way_back)}"
+    def attention_hint(self, run: Run, *, way_back: bool) -> Advice:
+        return Advice("check that every node runs", Command("status"), run.how_to_continue(self, way_back=way_back))
 
     def receipt(self, run: Run) -> Facts:
         order = self.state.order
@@ -229,8 +231,8 @@ def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
     return sorted(members, key=place)
 
 
-def restart_command(only: Sequence[int], drivers: Mapping[int, str]) -> str:
-    return with_driver(" ".join(["raftctl rolling-restart", *(f"--only {node}" for node in only)]), drivers.values())
+def restart_command(only: Sequence[int], drivers: Mapping[int, str]) -> Command | str:
+    return with_driver(Command("rolling-restart", only=[*only]), drivers.values())
 
 
 def stopped_node_first(observed: Observation, progress: RunProgress, only: Sequence[int]) -> RunProgress | None:

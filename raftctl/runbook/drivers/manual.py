@@ -8,16 +8,19 @@ Source: docs/runbooks.md.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable
+from pathlib import PurePosixPath
 from typing import Final
 
+from raftctl.advice import NAME, Advice, EngineCommand, Hint, Placeholder
 from raftctl.client.interface import ClusterClient
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.command import is_down, is_up
 from raftctl.runbook.drivers.interface import Poll, WipeOrder, status_if_up
 from raftctl.text import human_seconds
 
+_NODE_TOML: Final = Placeholder("NODE.toml")
+_UNNAMED: Final = "retired-… in its data directory, as the wipe printed"
 POLLS_UNTIL_DOWN: Final = 3
 """The node counts as stopped after this many polls without a reply, as a single reply may get
 lost.
@@ -36,7 +39,7 @@ class ManualDriver:
         client: ClusterClient,
         node: int,
         poll: Poll,
-        report: Callable[[str], None],
+        report: Callable[[Hint], None],
         limit_s: float,
         guarded_poll: Poll | None = None,
     ) -> None:
@@ -62,11 +65,9 @@ class ManualDriver:
         self._ask(f"stop the process of node {self._node}", seen, is_so=down())
 
     def wipe(self, order: WipeOrder) -> str:
-        boot = f" --expect-boot {order.engine_run.boot_count}" if order.engine_run is not None else ""
-        command = (
-            f"raft-engine wipe --config NODE.toml --recover-until {order.recover_until.as_argument}{boot} "
-            f"--reason {shlex.quote(order.reason)}"
-        )
+        boot = order.engine_run.boot_count if order.engine_run is not None else None
+        until = order.recover_until.as_argument
+        command = EngineCommand("wipe", config=_NODE_TOML, recover_until=until, expect_boot=boot, reason=order.reason)
 
         def seen() -> bool:
             status = status_if_up(self._client, self._node)
@@ -77,24 +78,33 @@ class ManualDriver:
                 return recovering.until >= order.recover_until
             return order.engine_run is not None and status.boot_count > order.engine_run.boot_count
 
-        self._ask(f"wipe node {self._node}, then start it: {command}", seen, is_so=seen())
-        return "retired-… in its data directory, as raft-engine wipe printed"
+        self._ask(f"wipe node {self._node}, then start it", seen, command, is_so=seen())
+        return _UNNAMED
 
     def restore(self, retired: str) -> None:
         def seen() -> bool:
             status = status_if_up(self._client, self._node)
             return status is not None and not status.stopped and status.recovering is None
 
-        command = "raft-engine restore --config NODE.toml --retired NAME"
-        self._ask(f"restore the data of node {self._node} ({retired}), then start it: {command}", seen)
+        name = PurePosixPath(retired).name
+        command = EngineCommand("restore", config=_NODE_TOML, retired=NAME if retired == _UNNAMED else name)
+        self._ask(f"restore the data of node {self._node} ({retired}), then start it", seen, command)
 
     def start(self) -> None:
         up = is_up(self._client, self._node)
         self._ask(f"start the process of node {self._node}", up, is_so=up(), is_harmless=True)
 
-    def _ask(self, what: str, seen: Callable[[], bool], *, is_so: bool = False, is_harmless: bool = False) -> None:
+    def _ask(
+        self,
+        what: str,
+        seen: Callable[[], bool],
+        command: EngineCommand | None = None,
+        *,
+        is_so: bool = False,
+        is_harmless: bool = False,
+    ) -> None:
         if not is_so:
-            self._report(f"please {what}; waiting for at most {human_seconds(self._limit_s)}")
+            self._report(Advice(f"please {what}", command, f"waiting for at most {human_seconds(self._limit_s)}"))
         again = (self._poll if is_harmless else self._guarded_poll)(self._limit_s)
         while not seen():
             if not again():

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
+from raftctl.advice import Command
 from raftctl.config.file import DRIVERS
 from raftctl.config.paths import config_path
 from raftctl.errors import CtlError, usage
@@ -67,12 +68,14 @@ def driver_name(session: Session, node: int, asked: str | None) -> str:
     return name
 
 
-def with_driver(command: str, names: Iterable[str]) -> str:
+def with_driver(command: Command | str, names: Iterable[str]) -> Command | str:
     """Return a command with its `--driver`: none for the default, or for several, which only a
     context can name.
     """
     name, *others = {*names} or {"http"}
-    return command if others or name == "http" else f"{command} --driver {name}"
+    if others or name == "http":
+        return command
+    return f"{command} --driver {name}" if isinstance(command, str) else command.with_options(driver=name)
 
 
 def check_driver(session: Session, node: int, name: str, *, wipes: bool = False) -> None:

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import Advice, Command
 from raftctl.cluster.models import LogId, Replication, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -130,7 +131,7 @@ def _check_incarnation(observed: Observation, target: int, incarnation: str) -> 
         raise CtlError(
             "needs_attention",
             f"node {target} returned with another incarnation, so its vote is lost",
-            hint="raftctl doctor shows the fix",
+            hint=Advice("for the fix", Command("doctor")),
         )
 
 

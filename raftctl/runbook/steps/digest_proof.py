@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import Advice, see
 from raftctl.cluster.models import DigestReply, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -105,7 +106,7 @@ def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) 
             f"at entry {ours.index} node {target} has the digest {theirs.digest[:16]}…, "
             f"but node {other} has {ours.digest[:16]}…"
         )
-        hint = f"keep clients away from node {target}, and keep its old data; see: raftctl status"
+        hint = Advice(f"keep clients away from node {target}, and keep its old data", see("status"))
         raise CtlError("digest_mismatch", message, hint=hint, measured={"leader": ours.digest, "target": theirs.digest})
     return Proof(ours.index, ours.digest, ours.algorithm, leader, other)
 

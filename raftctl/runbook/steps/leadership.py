@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from raftctl.checks.trigger_rules import best_successor
+from raftctl.cluster.majority import in_every_majority
 from raftctl.cluster.models import Address, BarrierReply, Expect, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -110,7 +111,7 @@ def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target:
     barrier = run.client.barrier([target], digest=False, expect=expect, wait_s=BARRIER_WAIT_S)
     voters = observed.membership.voters
     holders = {node_id for node_id in barrier.acked_by if node_id in voters and node_id != target}
-    needed = len(voters) - (len(voters) // 2 + 1) + 1  # n - q + 1: every later quorum includes one
+    needed = in_every_majority(len(voters))
     if len(holders) < needed or barrier.log_id.term != leader.term:
         message = (
             f"the barrier, {barrier.log_id}, is held by {node_list(sorted(holders))}; "

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
     config_settled,
@@ -58,7 +59,7 @@ def target_member(observed: Observation, node: int) -> Finding:
             if status is None
             else "its engine does not run, or its data directory is not the expected one"
         )
-        hint = f"start node {node} first, or restart it if it hangs; raftctl doctor shows its problems"
+        hint = Advice(f"start node {node} first, or restart it if it hangs", "for its problems", Command("doctor"))
         return finding("target-member", False, f"node {node}: {measured}", "the node runs", hint=hint)
     return finding("target-member", True, f"a {observed.role(node)}, {status.state}", f"node {node} is a member and runs")
 
@@ -113,5 +114,5 @@ def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
             raise CtlError(
                 "not_observed",
                 f"the cluster is not healthy after {human_seconds(timeout_s)}: {'; '.join(lacking)}",
-                hint="raftctl doctor shows the problems and their fixes",
+                hint=Advice("for the problems and their fixes", Command("doctor")),
             )

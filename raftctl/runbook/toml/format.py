@@ -19,6 +19,7 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
+from raftctl.advice import Advice, Command, see
 from raftctl.cluster.observation import Observation
 from raftctl.config.durations import parse_duration
 from raftctl.config.reading import decoded, parse_toml, read_bytes
@@ -91,7 +92,7 @@ class RunbookFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 def read_text(path: Path) -> str:
     """Raises: CtlError: `not_found_here`; config, it cannot be read."""
-    hint = "raftctl runbook list shows the available runbooks"
+    hint = Advice("for the available runbooks", Command("runbook list"))
     try:
         data = read_bytes(path)
     except FileNotFoundError as error:
@@ -297,7 +298,7 @@ def entry_of(step: StepEntry, values: Mapping[str, object], where: str) -> int:
     """Return the log entry that `upto` names. Raises: CtlError: config, it names none."""
     text = filled(str(step.upto), values).strip()
     if not text.isdecimal() or int(text) < 1:
-        hint = "write the index of the last entry to delete, as in upto = 1200; see: raftctl status"
+        hint = Advice("write the index of the last entry to delete, as in upto = 1200", see("status"))
         raise CtlError("config", f"{where}: upto = {text!r} is not the index of a log entry", hint=hint)
     return int(text)
 

@@ -17,6 +17,7 @@ import msgspec
 from raft_engine.common.run_record import RunProgress
 from raftctl.actions import triggers
 from raftctl.actions.action import Action
+from raftctl.advice import Command, Placeholder
 from raftctl.checks.findings import Finding, LockHolder, Verdict, refusal
 from raftctl.checks.member_rules import config_settled, no_lock, one_leader
 from raftctl.cluster.observation import Observation
@@ -35,7 +36,7 @@ from raftctl.runbook.steps.goal import retry_on_leader_change
 from raftctl.runbook.steps.node_outage import all_healthy, not_healthy, wait_until_healthy, why_gone
 from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, filled, nodes_of, parse, place_of
 from raftctl.session import Session
-from raftctl.text import for_shell, human_seconds, node_list
+from raftctl.text import human_seconds, node_list
 
 _TIMEOUT_S: Final = 120.0
 _TIER: Final[Mapping[str, Tier]] = {
@@ -73,7 +74,12 @@ class FileRunbook(Runbook):
     def __init__(self, params: FileParams) -> None:
         self.params: FileParams = params
         self._file: RunbookFile = parse(params.text, params.where)
-        self.command = f"raftctl runbook run {for_shell(params.where)}" + (" with the same --set" if params.values else "")
+        self.command = Command("runbook run", params.where, set=[Placeholder(f"{name}=VALUE") for name in params.values])
+        verbs = {step.do for step in self._file.steps if step.do != "restart" or self._may_use_http(step)}
+        self.role = "admin" if verbs & {"purge-log", "drain", "undrain", "restart"} else "operate"
+
+    def _may_use_http(self, step: StepEntry) -> bool:
+        return step.driver == "http" or (not step.driver and "http" in self.params.drivers.values())
 
     @property
     def title(self) -> str:

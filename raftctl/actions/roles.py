@@ -1,0 +1,39 @@
+"""The caller's role as a rule of every plan: it is checked before the first change, also in a dry run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from raftctl.config.settings import Engine
+from raftctl.errors import CtlError
+from raftctl.session import CREDENTIALS_HINT, Session
+
+ROLES: Final[Mapping[str, str]] = {
+    **dict.fromkeys(("delete_prefix", "import_keys", "restore_keys"), "write"),
+    **dict.fromkeys(("elect", "heartbeat", "snapshot", "transfer_leader", "save_backup"), "operate"),
+    **dict.fromkeys(("purge_log", "allow_next_revert", "runtime_config", "start_raft", "remove_retired"), "admin"),
+    **dict.fromkeys(("init", "restore", "add_learner", "set_address", "change_voters", "remove_member"), "admin"),
+}
+"""The least role that a plan needs, by its name. Runbooks have `Runbook.role`."""
+
+
+def check_role(session: Session, role: str, nodes: Sequence[int], what: str) -> None:
+    """Ask each node whether the caller has a role. Each node has a tokens file of its own.
+
+    A node that does not answer, or is too old to be asked, refuses the change itself. etcd has
+    other roles, which its client checks.
+
+    Raises:
+        CtlError: `forbidden`.
+    """
+    if session.settings.engine is Engine.ETCD or not nodes or session.deadline.is_over:
+        return
+    try:
+        refusals = session.client.lacks_role(nodes, role)
+    except CtlError:
+        return  # the last poll was cut short, and does not know the nodes
+    for node, error in refusals.items():
+        message = f"{what} is refused, nothing was changed: node {node} says: {error.message}"
+        hint = f"use credentials with the role {role}; {CREDENTIALS_HINT}"
+        raise CtlError("forbidden", message, hint=hint, rule_ids=["role"], measured={"role": {"threshold": role}})

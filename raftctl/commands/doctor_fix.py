@@ -1,0 +1,186 @@
+"""doctor --fix: carries out the fixes that are safe without a person.
+
+It is a loop, not a second implementation: diagnose, run the first command that a rule has marked
+as automatic as if it had been typed, and diagnose again. So each fix has the plan, the rules, the
+confirmation, the lock and the journal of its command. This module adds only the reasons to stop,
+which concern the cluster as a whole or its past.
+Source: docs/self-healing.md.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raftctl.advice import Advice, Command, Labelled
+from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
+from raftctl.checks.doctor import Report, examine, exit_code, title_of
+from raftctl.cluster.majority import majority
+from raftctl.cluster.observation import Observation
+from raftctl.deadline import Deadline
+from raftctl.errors import CtlError, ExitCode
+from raftctl.output.render import Part
+from raftctl.output.tables import Tone
+from raftctl.runbook.lock import ClusterClock
+from raftctl.runbook.past_runs import read_past_runs
+from raftctl.session import Session
+from raftctl.text import human_seconds, printable
+
+_SETTLE_S: Final = 10.0
+"""After a fix, for the leader to reach the node again and for its alarms to end."""
+_REASON_MAX: Final = 300
+
+
+class Fix(msgspec.Struct, kw_only=True):
+    """One command and the finding that it is for.
+
+    Attributes:
+        exit_code: That of the command; None in a dry run.
+        error: The message of its error.
+        run: The id of its run, if it is a runbook.
+    """
+
+    rule: str
+    node: int | None
+    evidence: str
+    command: Command
+    exit_code: int | None = None
+    error: str | None = None
+    run: str | None = None
+
+
+class Healing(NamedTuple):
+    """The last diagnosis, the fixes before it, and why problems with an automatic fix are left."""
+
+    facts: DoctorInput
+    report: Report
+    fixes: list[Fix]
+    stopped: list[str]
+
+
+def heal(session: Session, gather: Callable[[bool], DoctorInput], rebuild_interval_s: float) -> Healing:
+    """Fix problems until none with an automatic fix is left. A dry run only lists the fixes.
+
+    Args:
+        gather: Examines the cluster. Its argument says whether to poll twice, which only rules
+            without an automatic fix need.
+        rebuild_interval_s: A node that needed a rebuild more recently is left to a person.
+
+    Raises:
+        CtlError: The operator has interrupted a fix.
+    """
+    fixes: list[Fix] = []
+    is_thorough, settling = session.flags.dry_run, None
+    known: set[tuple[str, int | None]] | None = None
+    while True:
+        session.deadline.restart()
+        facts = gather(is_thorough)
+        report = examine(facts)
+        problems = {(one.rule, one.node) for one in report.found if one.severity is not Severity.INFO}
+        known = problems if known is None else known
+        stopped: list[str] = []
+        due = _due(session, facts.now, report, fixes, rebuild_interval_s, stopped)
+        if session.flags.dry_run:
+            fixes += due
+        elif (fix := next(due, None)) is not None:
+            fixes.append(fix)
+            _carry_out(session, fix)
+            is_thorough, settling = True, Deadline(_SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0)
+            continue
+        elif not is_thorough:
+            is_thorough = True
+            continue
+        may_pass = problems - known or any(node == fix.node for _rule, node in problems for fix in fixes)
+        if settling is None or not may_pass or not settling.again():
+            return Healing(facts, report, fixes, list(dict.fromkeys(stopped)))
+
+
+def _due(
+    session: Session, observed: Observation, report: Report, done: list[Fix], interval_s: float, stopped: list[str]
+) -> Iterator[Fix]:
+    """Yield the fixes that may run now, the worst finding first. Add to `stopped` why others may not."""
+    candidates: dict[Command, Diagnosis] = {}
+    for one in report.found:
+        automatic = [command for command in one.advice.commands if command.is_automatic]
+        tried = [fix for fix in done if fix.command in automatic]
+        if failed := next((fix for fix in tried if fix.error is not None), None):
+            stopped.append(f"the fix for {_named(one)} failed: {failed.error}")
+        elif automatic and len(tried) == len(automatic):
+            stopped.append(f"the fix for {_named(one)} did not remove it")
+        else:
+            candidates |= {
+                command: one for command in automatic if command not in {*candidates, *(fix.command for fix in tried)}
+            }
+    if candidates and (observed.leader is None or not observed.quorum.reached):
+        stopped.append("the cluster has no quorum, so a person must decide how to get one")
+    elif not stopped:
+        for command, one in candidates.items():
+            if why := _why_no_rebuild(session, observed, command, interval_s):
+                stopped.append(why)
+            else:
+                yield Fix(rule=one.rule, node=one.node, evidence=one.evidence, command=command)
+
+
+def _why_no_rebuild(session: Session, observed: Observation, command: Command, interval_s: float) -> str:
+    """Return why a command that rebuilds a node is left to a person; empty if it is not, or rebuilds none."""
+    node = command.arguments[0] if command.path == "rejoin-node" and not command.takes_over_run else None
+    if not isinstance(node, int):
+        return ""
+    driver = session.settings.node(node).driver
+    if not command.options.get("blank") and (driver == "manual" or (observed.is_etcd and driver in {"http", "kubeadm"})):
+        return f"the driver of node {node} needs a person"
+    others = [status for other in observed.up_without(node) if (status := observed.status(other)) and not status.is_damaged]
+    differ = any(alarm.code == "state_differs" for status in observed.statuses for alarm in status.alarms)
+    if differ or len(others) < majority(len(observed.membership.voters)):
+        return f"no majority of the voters is known to have equal data, so node {node} is not rebuilt from them"
+    try:
+        rebuilds = [one for one in read_past_runs(session, observed) if one.repaired == node] if interval_s else []
+    except CtlError as error:
+        return f"it is unknown when node {node} was last rebuilt: {error.message}"
+    if rebuilds and ClusterClock(session.client).now() - rebuilds[-1].at < dt.timedelta(seconds=interval_s):
+        within = human_seconds(interval_s)
+        return f"node {node} needed a rebuild less than {within} ago, by {rebuilds[-1]}, so its disk or memory is suspect"
+    return ""
+
+
+def _carry_out(session: Session, fix: Fix) -> None:
+    """Run the command of a fix, and note how it ended. The audit logs get the finding as its reason."""
+    finding = f"{_named(fix)}: {fix.evidence}"
+    session.output.note(session.output.tone(printable(f"Fixing {finding}"), Tone.STRONG))
+    session.output.note(Labelled("  with: ", fix.command))
+    reason = "; ".join(filter(None, (session.flags.reason, f"doctor --fix: {finding}")))[:_REASON_MAX]
+    nested, error = session.run_nested(fix.command, session.flags.but(reason=printable(reason), is_fix=True))
+    session.output.acted |= nested.output.acted
+    fix.exit_code, fix.run = int(nested.exit_code if error is None else error.exit_code), nested.changes.run or None
+    if error is not None:
+        if error.exit_code is ExitCode.INTERRUPTED:
+            raise error
+        fix.error = error.message
+        if session.output.for_people:
+            nested.show_error(error)
+    session.output.note("")
+
+
+def _named(one: Diagnosis | Fix) -> str:
+    return title_of(one.rule) + ("" if one.node is None else f" of node {one.node}")
+
+
+def healing_view(session: Session, healing: Healing) -> list[Part]:
+    """Return what was fixed, or would be, and what is left for a person."""
+    lines: list[Part] = []
+    for fix in healing.fixes:
+        label = {None: "would run: ", 0: "ran: "}.get(fix.exit_code, f"ran, with exit code {fix.exit_code}: ")
+        lines.append(Labelled(label, Advice(fix.command)))
+    lines += [printable(f"Stopped: {why}.") for why in healing.stopped]
+    planned = {fix.command for fix in healing.fixes if fix.exit_code is None}
+    left = [
+        one for one in healing.report.found if one.severity is not Severity.INFO and not planned & {*one.advice.commands}
+    ]
+    if left:
+        lines.append(printable(f"Left for a person: {', '.join(dict.fromkeys(map(_named, left)))}."))
+    elif not healing.fixes and exit_code(healing.facts, healing.report) is ExitCode.DONE:
+        lines.append("Nothing needs a fix.")
+    return [*lines, *(["Nothing was done: --dry-run."] if session.flags.dry_run else [])]

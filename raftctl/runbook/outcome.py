@@ -1,0 +1,66 @@
+"""The fields of a run's result or error that a script branches on, so that it never reads a sentence.
+
+    run      the id of the run; null if none began
+    step     the step at which it ended; null if it is done or began none
+    retry    whether the same command may succeed later without a change to it or to its settings
+    next     the command to type next; `next_commands` has it as a list of arguments
+
+Source: docs/runbooks.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from raftctl.advice import Advice, Command
+from raftctl.checks.findings import TRANSIENT_RULES
+from raftctl.errors import EXIT_CODES, CtlError, ExitCode
+from raftctl.runbook.framework import Runbook
+from raftctl.runbook.journal import RunFile, find_run
+from raftctl.session import Session
+
+_PASSING_RULES: Final = TRANSIENT_RULES | {
+    *("no-lock", "quorum-stays", "holders-without-target", "quorum-without-target", "no-other-recovering"),
+    *("snapshot-or-log", "all-running", "tools-work"),
+}
+"""Rules that hold again once another run has ended, or a node or its machine is back."""
+_LASTING: Final = frozenset(
+    {ExitCode.BUG, ExitCode.USAGE, ExitCode.CONFIG, ExitCode.AUTH, ExitCode.NOT_FOUND, ExitCode.MISMATCH, ExitCode.DECLINED}
+)
+
+
+def fields_of_result(run_id: str) -> dict[str, object]:
+    """Return the fields of a run that has left nothing to do."""
+    return {"run": run_id, "step": None, "retry": False, "next": None, "next_commands": []}
+
+
+@contextmanager
+def reporting(session: Session, runbook: Runbook | None = None) -> Iterator[None]:
+    """Give an error that ends the block the fields of the session's run, unless it has them."""
+    try:
+        try:
+            yield
+        except KeyboardInterrupt as interrupt:
+            raise session.changes.interrupted() from interrupt
+    except CtlError as error:
+        file = None
+        with suppress(CtlError, OSError):
+            file = find_run(session.changes.run)
+        error.fields = _fields_of(error, file, runbook) | error.fields
+        raise
+
+
+def _fields_of(error: CtlError, file: RunFile | None, runbook: Runbook | None) -> dict[str, object]:
+    steps = [record for record in (file.records if file else ()) if record["event"] in {"step_begun", "step_failed"}]
+    cause = EXIT_CODES.get(str(steps[-1].get("code"))) if steps and error.code == "undone" else None
+    retry = error.exit_code not in _LASTING and cause not in _LASTING and error.code != "journal_damaged"
+    if error.exit_code is ExitCode.REFUSED or (error.code == "undone" and error.rule_ids):
+        retry = bool(error.rule_ids) and {*error.rule_ids} <= _PASSING_RULES
+    commands = [*(file.next_commands if file is not None else ())]
+    if retry and runbook is not None and isinstance(runbook.command, Command):
+        commands.append(runbook.command)
+    commands += error.hint.commands
+    following: dict[str, object] = {"next": Advice(commands[0])} if commands else {"next": None, "next_commands": []}
+    return {"run": file.run_id if file else None, "step": steps[-1]["step"] if steps else None, "retry": retry, **following}

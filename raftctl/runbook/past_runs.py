@@ -1,0 +1,113 @@
+"""What the cluster remembers of runs after their lock is gone: the key `raftctl/runs`.
+
+A journal is on one machine, so it cannot answer three questions: has another operator finished this
+run, has this node already rejoined with a new directory, and did it need a rebuild yesterday, too?
+So a run that takes another one over, or that repairs a node, adds an entry to this key. Other runs
+write nothing. Only the holder of the lock writes, and no rule that protects data depends on an entry.
+Source: docs/runbooks.md.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import secrets
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError
+from raftctl.runbook.journal import RunFile, unfinished_runs
+from raftctl.session import Session
+from raftctl.text import printable
+
+PAST_RUNS_KEY: Final = b"raftctl/runs"
+_KEPT: Final = 50
+
+
+class PastRun(msgspec.Struct, frozen=True, kw_only=True):
+    """One entry.
+
+    Attributes:
+        goal: As `Runbook.goal`.
+        outcome: As that of its journal; `unfinished` until it ends.
+        at: When the entry was written, by the clocks of the cluster.
+        took_over: The unfinished runs whose work it has taken over.
+        repaired: The node that it rebuilt because that node was faulty.
+    """
+
+    run: str
+    cluster_id: str
+    goal: str
+    operator: str
+    outcome: str
+    at: dt.datetime
+    took_over: Sequence[str] = ()
+    repaired: int | None = None
+
+    def __str__(self) -> str:
+        return printable(f"run {self.run} ({self.operator})")
+
+    def what_became_of(self, run_id: str) -> str:
+        """Return a sentence on a run that this one has taken over."""
+        return f"run {run_id} was {'finished' if self.outcome == 'done' else 'taken over'} by {self}"
+
+
+def read_past_runs(session: Session, observed: Observation) -> list[PastRun]:
+    """Return the entries of this cluster, oldest first. A backup may have brought others along.
+
+    Raises:
+        CtlError: The cluster cannot answer.
+    """
+    entries = _read(session, "linearizable" if observed.quorum.reached and observed.leader is not None else "stale")
+    return [one for one in entries if one.cluster_id == observed.cluster_id]
+
+
+def visible_past_runs(session: Session, observed: Observation) -> list[PastRun]:
+    """Return the entries; none if the cluster cannot answer, which the rules of a plan report."""
+    try:
+        return [] if observed.is_etcd and not observed.quorum.reached else read_past_runs(session, observed)
+    except CtlError:
+        return []
+
+
+def successor_of(run_id: str, past: Sequence[PastRun]) -> PastRun | None:
+    """Return the last run that has taken over the work of this one."""
+    return next((one for one in reversed(past) if run_id in one.took_over), None)
+
+
+def open_runs(session: Session, observed: Observation) -> list[RunFile]:
+    """Return the runs of this machine that no process is running and no other run has taken over, the latest first."""
+    runs = unfinished_runs(observed.cluster or session.settings.context_name or "", observed.lasting_id)
+    past = visible_past_runs(session, observed) if runs and observed.statuses else []
+    return [run for run in runs if successor_of(run.run_id, past) is None]
+
+
+def open_run(session: Session, observed: Observation) -> str | None:
+    """Return the latest of `open_runs` that can be resumed."""
+    return next((run.run_id for run in open_runs(session, observed) if run.next_commands), None)
+
+
+def remember(session: Session, entry: PastRun) -> None:
+    """Add an entry, or replace the earlier one of its run. A failure is only a warning."""
+    try:
+        entries = [one for one in _read(session, "linearizable") if one.run != entry.run]
+        value = msgspec.json.encode([*entries, entry][-_KEPT:])
+        session.client.kv_put(PAST_RUNS_KEY, value, revision=None, create=False, request_id=secrets.token_hex(16))
+    except CtlError as error:
+        session.output.warn(f"other machines may not learn of run {entry.run}: {error.message}")
+
+
+def _read(session: Session, consistency: str) -> list[PastRun]:
+    try:
+        entries = msgspec.json.decode(
+            session.client.kv_get(PAST_RUNS_KEY, consistency=consistency).value, type=list[PastRun]
+        )
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return []  # any other value is no record
+    except CtlError as error:
+        if error.code != "key_not_found":
+            raise
+        return []
+    return [one for one in entries if one.at.tzinfo is not None]

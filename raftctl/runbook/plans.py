@@ -1,0 +1,108 @@
+"""The plan of a run that has begun, and how plans are shown."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from raftctl.actions.perform import show_rules
+from raftctl.checks.findings import Finding, Verdict
+from raftctl.cluster.observation import Observation
+from raftctl.errors import CtlError
+from raftctl.output.prompt import Tier
+from raftctl.output.render import Part
+from raftctl.output.tables import Tone
+from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.session import Session
+from raftctl.text import printable
+from raftctl.views.findings import rules_table
+
+
+def steps_left(runbook: Runbook, run: Run, *, undo: bool) -> list[Step]:
+    """Return the steps that a run has yet to do, or to undo, in that order."""
+    steps, progress = runbook.steps(run), run.progress
+    if undo:
+        return [step for step in reversed(steps) if step.name in progress.begun and step.undo is not None]
+    return [step for step in steps if step.name not in progress.done]
+
+
+def sentences(steps: Sequence[Step], *, undo: bool) -> list[str]:
+    """Return steps as a plan lists them."""
+    return [printable(f"undo: {step.title}" if undo else step.title[:1].lower() + step.title[1:]) for step in steps]
+
+
+def may_refuse(runbook: Runbook, run: Run, observed: Observation, step: Step) -> bool:
+    """Return whether the rules of its next step may refuse to resume a run.
+
+    A run that keeps a node stopped is never refused. The cluster may need that node, which the undo
+    after a failed rule starts.
+    """
+    nodes = [*step.nodes, *([] if runbook.node is None else [runbook.node])]
+    is_stopping = any(one.driver and run.has_begun(one.name) for one in runbook.steps(run))
+    return not run.progress.undoing and (not is_stopping or all(map(observed.runs, nodes)))
+
+
+def rest_of(runbook: Runbook, run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
+    """Return the plan of the remaining steps, with their rules as they stand now.
+
+    Only the rules of the next step refuse the plan, so that the run can be resumed when they hold.
+    Those of later steps may hold by then, and are warnings.
+    """
+    steps, observed = steps_left(runbook, run, undo=undo), run.client.observe()
+    findings: dict[str, Finding] = {}
+    for step in steps:
+        rules = step.undo_rules if undo else step.rules
+        decides = not undo and step is steps[0] and may_refuse(runbook, run, observed, step)
+        try:
+            found = () if rules is None else run.judge(rules) if decides else run.overridden(rules(run, observed))
+        except CtlError:
+            if decides:
+                raise
+            continue  # they are checked at their step
+        for one in found:
+            is_warning = one.verdict.refuses and not decides
+            findings.setdefault(one.rule, msgspec.structs.replace(one, verdict=Verdict.WARN) if is_warning else one)
+    return Plan(
+        cluster=runbook.state.cluster or observed.cluster,
+        what=what,
+        findings=[*findings.values()],
+        steps=sentences(steps, undo=undo),
+        notes=["each step checks its rules again" + ("" if undo else "; if one fails then, the run is undone")],
+        tier=tier,
+        node=runbook.node,
+    )
+
+
+def announce_plan(session: Session, plan: Plan, findings: Sequence[Finding]) -> None:
+    """Print the plan on stderr; stdout gets the receipt."""
+    output = session.output
+    output.note(output.tone(f"Plan: {plan.what}", Tone.STRONG))
+    if session.flags.verbose or not any(item.verdict.refuses for item in findings):
+        for line in _plan_lines(plan):
+            output.note(line)
+    show_rules(session, findings)
+
+
+def show_plan(
+    session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Finding], more: Mapping[str, object] | None = None
+) -> None:
+    """Print the plan as the result of a dry run. `more`: further fields, with the `run` that it continues."""
+    data = {
+        "action": runbook.name.replace("-", "_"),
+        "cluster": plan.cluster,
+        "node": plan.node,
+        "tier": plan.tier.value,
+        "steps": [*plan.steps, *plan.notes],  # as released: one list for both
+        "rules": list(findings),
+        **(more or {}),
+    }
+    title = session.output.line(f"Plan: {plan.what}", Tone.STRONG)
+    rules: list[Part] = ["", rules_table(findings)] if findings else []
+    view = [title, *_plan_lines(plan), *rules, "", "Nothing was done: --dry-run."]
+    session.output.show("plan", data, view, names=[more["run"]] if more else [] if plan.node is None else [plan.node])
+
+
+def _plan_lines(plan: Plan) -> list[str]:
+    steps = [f"  {number}. {step}" for number, step in enumerate(plan.steps, start=1)]
+    return [*steps, *(f"  Note: {note}" for note in plan.notes)]

@@ -1,0 +1,171 @@
+"""doctor --fix: what it carries out, and where it stops."""
+
+from __future__ import annotations
+
+import json
+import shutil
+
+import pytest
+
+from raft_engine.common.run_record import LOCK_KEY
+from raftctl.runbook.journal import runs_path
+from raftctl.runbook.past_runs import PAST_RUNS_KEY
+from tests.raftctl.fake_cluster import REFUSED, problem
+from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
+
+FIX = "doctor --fix --yes --confirm demo -o json"
+pytestmark = pytest.mark.usefixtures("clock")
+
+
+class Cluster(RejoinCluster):
+    def damage(self, node, code="state_damaged"):
+        hint = f"rebuild this node from the others: raftctl rejoin-node {node}"
+        self.nodes[node]["alarms"] = [{"code": code, "detail": "a page is damaged", "hint": hint, "node": node}]
+
+    def _wipe(self, node, body):
+        self.nodes[node]["alarms"] = []
+        return super()._wipe(node, body)
+
+
+CLUSTER = Cluster
+FAULTS = {
+    "member start 3": lambda cluster: cluster._stop_raft(3, {}),
+    "rejoin-node 3": lambda cluster: cluster.damage(3),
+    "rejoin-node 3 --blank": lambda cluster: cluster.lose(3),
+    "allow-next-revert --to 3 --no-allow": lambda cluster: cluster.target(3).update(revert_armed=True),
+}
+
+
+def commands(result):
+    return [fix["command"].removeprefix("raftctl ") for fix in result.data["fixes"]]
+
+
+@pytest.mark.parametrize("command", FAULTS)
+def test_a_fault_is_listed_by_a_dry_run_and_then_fixed(cluster, raftctl, command):
+    FAULTS[command](cluster)
+    assert commands(raftctl("doctor --fix --dry-run -o json", code=10)) == [command]
+    assert cluster.mutations == []
+    result = raftctl(FIX)
+    assert (commands(result), result.data["stopped"], result.err) == ([command], [], "")
+    assert cluster.state_of(3) == WELL
+
+
+def test_an_older_copy_is_rebuilt(cluster, raftctl):
+    cluster.target(3).update(state="reverted")
+    assert commands(raftctl(FIX)) == ["rejoin-node 3 --blank"]
+
+
+def test_a_healthy_cluster_is_left_alone(cluster, raftctl):
+    assert "Nothing needs a fix." in raftctl("doctor --fix").out
+    assert cluster.mutations == []
+
+
+def test_each_fix_needs_the_confirmation_of_its_command(cluster, raftctl):
+    cluster.damage(3)
+    (fix,) = raftctl("doctor --fix --yes -o json", code=10).data["fixes"]
+    assert (fix["exit_code"], cluster.mutations) == (2, [])
+
+
+def test_the_audit_log_gets_the_finding_as_the_reason(cluster, raftctl):
+    cluster._stop_raft(3, {})
+    raftctl(FIX)
+    assert ["engine" in headers["x-raft-reason"] for headers in cluster.headers if "x-raft-reason" in headers] == [True]
+
+
+@pytest.mark.parametrize("has_journal", [True, False])
+def test_a_dead_run_is_finished(cluster, raftctl, killer, has_journal):
+    killer.kills("rejoin-node 3 --yes --confirm demo", "after node/wipe")
+    killer.again()
+    if not has_journal:
+        shutil.rmtree(runs_path())
+        assert commands(raftctl(FIX)) == []  # it may be at work
+        cluster.rewrite_lock(expires_at="2020-01-01T00:00:00Z")
+    raftctl(FIX)
+    assert (cluster.state_of(3), cluster.wipes) == (WELL, 1)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "runbook run x.toml",
+        "replace-node 3 --with x",
+        "rejoin-node 3 --override no-lock",
+        "rejoin-node 3 --endpoint x",
+        "rejoin-node 3 --driver manual",
+        "drain 3 --undo",
+    ],
+)
+def test_no_other_command_is_taken_from_the_lock(cluster, raftctl, killer, command):
+    killer.kills("rejoin-node 3 --yes --confirm demo", "after node/wipe")
+    killer.again()
+    shutil.rmtree(runs_path())
+    stage = json.loads(cluster.keys[LOCK_KEY][0])["stage"] | {"command": f"raftctl {command}"}
+    cluster.rewrite_lock(expires_at="2020-01-01T00:00:00Z", stage=stage)
+    assert commands(raftctl(FIX, code=10)) == []
+
+
+def test_a_drain_is_not_undone(cluster, raftctl):
+    raftctl("drain 3 --yes")
+    assert commands(raftctl(FIX)) == []
+
+
+def no_quorum(cluster, _raftctl):
+    cluster._stop_raft(3, {})
+    cluster.down[2] = REFUSED
+
+
+def no_equal_majority(cluster, _raftctl):
+    cluster.damage(3)
+    cluster.damage(2, "state_differs")
+
+
+def rebuilt_before(cluster, raftctl):
+    cluster.damage(3)
+    raftctl("rejoin-node 3 --yes --confirm demo")
+    cluster.damage(3)
+
+
+def by_a_person(cluster, raftctl):
+    cluster.damage(3)
+    raftctl.config.write_text(f'{raftctl.config.read_text()}[contexts.demo.nodes.3]\ndriver = "manual"\n')
+
+
+@pytest.mark.parametrize(
+    ("prepare", "code", "why"),
+    [
+        (no_quorum, 11, "no quorum"),
+        (no_equal_majority, 10, "equal data"),
+        (rebuilt_before, 10, "suspect"),
+        (by_a_person, 10, "needs a person"),
+    ],
+)
+def test_it_stops_and_says_why(cluster, raftctl, prepare, code, why):
+    prepare(cluster, raftctl)
+    sent = len(cluster.mutations)
+    assert [why in line for line in raftctl(FIX, code=code).data["stopped"]] == [True]
+    assert len(cluster.mutations) == sent
+
+
+def test_a_rebuild_of_two_days_ago_does_not_stop_it(cluster, raftctl):
+    rebuilt_before(cluster, raftctl)
+    value, revision = cluster.keys[PAST_RUNS_KEY]
+    cluster.keys[PAST_RUNS_KEY] = (json.dumps([json.loads(value)[0] | {"at": "2020-01-01T00:00:00Z"}]).encode(), revision)
+    raftctl(FIX)
+
+
+def test_a_fix_that_fails_is_not_repeated(cluster, raftctl):
+    cluster.damage(3)
+    cluster.answers("/v1/node/wipe", problem(409, "storage_failed"))
+    result = raftctl(FIX, code=10)
+    assert ([fix["exit_code"] for fix in result.data["fixes"]], "failed" in result.data["stopped"][0]) == ([8], True)
+
+
+def test_a_fix_that_leaves_its_finding_is_not_repeated(cluster, raftctl):
+    cluster.hooks.append(lambda _request: cluster.target(3).update(revert_armed=True))
+    result = raftctl(FIX, code=10)
+    assert (len(result.data["fixes"]), "did not remove it" in result.data["stopped"][0]) == (1, True)
+
+
+@pytest.mark.parametrize("option", ["--all-contexts", "--override others-healthy", "--rebuild-interval soon"])
+def test_what_it_cannot_honour_is_refused(cluster, raftctl, option):
+    raftctl(f"doctor --fix {option}", code=2)
