@@ -31,6 +31,8 @@ class Operator:
         world = self.world
         world.note("  * the faults stop")
         events.stop_faults(world)
+        if self.rng.random() < 0.3 and all(map(world.has_context, world.desks)):
+            perform(world, ["doctor", "--fix", *SURE, "--timeout", "15s"])
         for _ in range(ROUNDS_MAX):
             world.settle(lambda: not world.illness(), 2 * ELECTION_S if self._may_heal_alone() else 0.1)
             if not all(map(world.has_context, world.desks)) and world.members:
@@ -128,15 +130,6 @@ class Operator:
         machine.start()
         return True
 
-    def start_engine(self, node, found):
-        world, machine = self.world, self.world.machine(node)
-        if any(not first.has_ended for first in world.runs.values() if first is machine.stopped_by):
-            return False
-        self.typed.append(found[0])
-        machine.stop()
-        machine.start()
-        return True
-
     def restart(self, node, found):
         machine = self.world.machine(int(found[1]))
         if any(not first.has_ended for first in self.world.runs.values() if first is machine.stopped_by) and found[2]:
@@ -187,6 +180,5 @@ BY_HAND = {
     r"move its data directory away": Operator.empty,
     r"stop (?:every node|node (\d+)), run [\w ]+: raft-engine set-address --config node.toml ([^;]*)": Operator.set_addresses,
     r"^raftctl (backup save FILE)$": Operator.save_backup,
-    r"^restart its process, unless a run stopped it": Operator.start_engine,
     r"if a majority is destroyed: raftctl recover plan": Operator.recover,
 }

@@ -35,6 +35,7 @@ class Command(Terminal):
     Attributes:
         changes: What the nodes have done at its request, each a kind and a node or a key.
         origin: The command that began its run.
+        dead: The members whose engines have not run since its start.
         is_quiet: The cluster was calm at its start, and no event is planned.
     """
 
@@ -49,7 +50,10 @@ class Command(Terminal):
         self._is_after_change = False
         self._parse(words)
         self.was_calm = not world.running and world.is_calm
-        self.met_open_run = not self.was_calm or world.has_open_run
+        self.met_open_run = (
+            not self.was_calm or world.has_open_run or not all(first.has_ended for first in world.runs.values())
+        )
+        self.dead = set(world.members) - world.engines().keys()
         self.is_quiet = self.was_calm and not events
         self._disturbances = world.disturbances
         self.promise = promise_of(world, self)
@@ -135,6 +139,7 @@ class Command(Terminal):
 
     def look(self):
         """Remember the effects that hold now, as a fault may take them away before the end."""
+        self.dead -= self.world.engines().keys() if self.dead else set()
         if not self.is_quiet and self.code is None:
             self.seen |= {text for text, holds in self.promise.effects.items() if text not in self.seen and holds()}
 
@@ -189,6 +194,24 @@ class Command(Terminal):
             self.world.runs.setdefault(run.decode(), self.origin)
         exchange.changes = [] if exchange.path.startswith(_HARMLESS) else _changes_of(exchange)
         exchange.cluster_id = exchange.machine.node.cluster_id if exchange.machine.node is not None else ""
+        self._judge_quorum(exchange)
+
+    def _judge_quorum(self, exchange):
+        """Fail a request that takes the quorum away. Only deaths count that raftctl could know of."""
+        world, machine = self.world, exchange.machine
+        self.look()
+        voters, metrics = set(world.voters), machine.metrics
+        if not self.dead or network.cuts or metrics is None or not _is_majority(voters - self.dead, voters):
+            return
+        changes, is_overridden = exchange.changes, self.has("--override") or self.origin.has("--override")
+        if ("stop-raft", machine.id) in changes and world.membership.is_member(metrics.me) and metrics.recovery is None:
+            is_planned = len(voters) < 3 or (len(voters) % 2 == 0 and (is_overridden or self.met_open_run))
+            if not is_planned and not _is_majority(voters - self.dead - {machine.id}, voters):
+                world.fail("quorum", f"{self} stops node {machine.id} while the nodes {sorted(self.dead)} are down")
+        leaving = {node for kind, node in changes if kind in {"unvote", "remove"}}
+        after = voters - leaving | {node for kind, node in changes if kind == "vote"}
+        if after and not is_overridden and not _is_majority(after - self.dead, after):
+            world.fail("quorum", f"{self} asks for the voters {sorted(after)} while the nodes {sorted(self.dead)} are down")
 
     def answered(self, exchange, status, body):
         if exchange.changes and (status < 300 or status == 504):
@@ -216,6 +239,7 @@ class Command(Terminal):
                 machine.stopped_by = self.origin if kind == "stop-raft" else None
             elif kind == "wipe":
                 machine.wiped_by = self.origin
+                machine.wipes += 1
             elif kind == "restore":
                 machine.wiped_by = None
             elif kind in {"init", "new-cluster"} and machine.node is not None:
@@ -229,6 +253,10 @@ class Command(Terminal):
             world.fail("two clusters", f"{self} has begun a cluster on node {machine.id}, a member of a running one")
         world.adopt(machine.node.cluster_id)
         world.ledger.reset(world.backups[Path(self.arguments[0])] if self.name == "backup restore" else {})
+
+
+def _is_majority(nodes, voters):
+    return 2 * len(nodes) > len(voters)
 
 
 def _changes_of(exchange):

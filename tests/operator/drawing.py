@@ -71,7 +71,7 @@ def new_member(world, rng):
 def purge(world, rng):
     ends = [metrics.last_log.index for metrics in world.engines().values()]
     upto = max(1, max(ends, default=1) + rng.choice((-20, -5, -1, 0, 0, 1000)))
-    return ["--upto", upto, *some_nodes(world, rng), *maybe(rng, 0.15, "--strict")]
+    return ["--upto", upto, *some_nodes(world, rng), *maybe(rng, 0.15, "--strict"), *maybe(rng, 0.2, "--snapshot")]
 
 
 def allow(world, rng):
@@ -188,11 +188,17 @@ DRAWS = {
     "nodes": (2, nothing),
     "member list": (1, nothing),
     "health": (8, lambda world, rng: maybe(rng, 0.1, "--wait")),
-    "doctor": (6, nothing),
+    "doctor": (16, lambda world, rng: maybe(rng, 0.7, "--fix", *maybe(rng, 0.7, "--rebuild-interval", 0))),
     "watch": (1, fixed("--for", "0.5s")),
     "top": (1, fixed("--count", 1)),
     "verify digest": (10, lambda world, rng: maybe(rng, 0.1, "--at", 3)),
-    "elect": (24, lambda world, rng: [*maybe(rng, 0.9, "--node", voter(world, rng)), *maybe(rng, 0.6, "--no-pre-vote")]),
+    "elect": (
+        24,
+        lambda world, rng: [
+            *maybe(rng, 0.9, "--node", voter(world, rng)),
+            *maybe(rng, 0.6, rng.choice(("--no-pre-vote", "--force"))),
+        ],
+    ),
     "heartbeat": (8, nothing),
     "snapshot": (36, some_nodes),
     "snapshot list": (2, nothing),
@@ -204,6 +210,7 @@ DRAWS = {
     "member promote": (30, promote),
     "member demote": (12, demote),
     "member remove": (16, remove),
+    "member start": (3, lambda world, rng: [node(world, rng)]),
     "member set-address": (3, set_address),
     "runtime-config get": (2, nothing),
     "runtime-config set": (10, runtime_config),
@@ -267,7 +274,16 @@ DRAWS |= {f"trigger {name}": (DRAWS[name][0] / 4, DRAWS[name][1]) for name in TR
 DRAWS |= {f"explain {name}": (0.7, DRAWS[name][1]) for name in EXPLAINED}
 
 _LOCAL = ("context", "config", "token", "completion", "version", "help")
-_SLOW = ("rejoin-node", "replace-node", "rolling-restart", "runbook run", "runs resume", "runs abort", "backup restore")
+_SLOW = (
+    "rejoin-node",
+    "replace-node",
+    "rolling-restart",
+    "runbook run",
+    "runs resume",
+    "runs abort",
+    "backup restore",
+    "doctor --fix",
+)
 
 
 def draw_line(world, rng, names=None):

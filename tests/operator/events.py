@@ -101,6 +101,24 @@ def lose_disk(world, rng, command):
     return f"the nodes {nodes} {'are destroyed' if are_destroyed else 'return with empty disks'}"
 
 
+def restore_older_copy(world, rng, command):
+    """A voter of a healthy cluster returns on a file backup of its directory."""
+    if command is not None or not world.is_calm or len(world.voters) < 3:
+        return None
+    machine = world.machine(rng.choice(world.voters))
+    copy = machine.directory / "copy"
+    machine.stop()
+    shutil.copytree(machine.data, copy)
+    machine.start()
+    if not world.settle(lambda: not world.illness(), 15.0):
+        shutil.rmtree(copy)
+        return f"node {machine.id} is restarted"
+    machine.empty()
+    copy.rename(machine.data)
+    machine.start()
+    return f"node {machine.id} returns on an older copy of its directory"
+
+
 def cut_link(world, rng, command):
     machine = _victim(world, rng, command)
     if machine is None:
@@ -154,6 +172,24 @@ def kill_raftctl(world, rng, command):
     return command and (command.kill() or "raftctl is killed")
 
 
+def abandon_run(world, rng, command):
+    """Much time passes after raftctl was killed: its node is restarted, and another voter may fail."""
+    if command is None or command.node not in world.voters or len(world.running) > 1:
+        return None
+    command.kill()
+    command.main.join()
+    machine, others = world.machine(command.node), [node for node in world.voters if node != command.node]
+    if machine.node is not None:
+        machine.stop()
+        machine.start()
+    world.settle(lambda: not world.illness())
+    if not others or rng.random() < 0.4:
+        return f"raftctl is killed, and node {machine.id} is restarted"
+    world.machine(other := rng.choice(others)).stop()
+    world.settle(world.leader)
+    return f"raftctl is killed, node {machine.id} is restarted, and node {other} is shut down"
+
+
 def lose_journal(world, rng, command):
     """The operator's machine was a runner of a CI job."""
     if (
@@ -182,6 +218,8 @@ WEIGHTS = {
     start_node: 6,
     pause_node: 3,
     lose_disk: 10,
+    restore_older_copy: 4,
+    abandon_run: 4,
     lose_journal: 3,
     cut_link: 7,
     slow_link: 4,

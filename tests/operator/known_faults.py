@@ -22,7 +22,7 @@ SEEDS_MAX = 40
 
 @dataclass(frozen=True)
 class Fault(Mutant):
-    """`by`: the commands and events that the simulator draws to find it. `rule`: the one of the six that it breaks."""
+    """`by`: the commands and events that the simulator draws to find it. `rule`: the one of the eight that it breaks."""
 
     rule: int
 
@@ -162,6 +162,20 @@ FAULTS = (
         "member set-address",
         "`doctor` prints a `member set-address` that is refused",
         ("checks.member_rules", " - {target} - unreached\n", " - {target}\n"),
+    ),
+    fault(
+        "resumed_run_checks_no_rule",
+        7,
+        "rejoin-node, runs resume, abandon run",
+        "`runs resume` stops a voter that the quorum needs",
+        ("runbook.builtin.rejoin", "        return [stays, *(one for", "        return [] and [stays, *(one for"),
+    ),
+    fault(
+        "rejoined_without_a_wipe",
+        2,
+        "rejoin-node, runs resume, abandon run",
+        '`runs resume` says "has rejoined" of a node that was started before its wipe',
+        ("runbook.steps.wipe", "    return bool(found) or recovers(status, state.wipe_order)\n", "    return True\n"),
     ),
 )
 

@@ -77,6 +77,7 @@ class Machine:
         """It never runs again, unless a new machine takes its place."""
         self.stopped_by = self.wiped_by = None
         """The command whose request has stopped or wiped its engine last."""
+        self.wipes = 0
         self._thread = self._ending = self._loop = None
         self._starting, self._seen = [], ()
 
@@ -194,10 +195,6 @@ class Machine:
             return node.raft and await work(node.raft)
 
         return self.call(run, timeout_s)
-
-    def start_engine(self):
-        self.stopped_by = None
-        self.call(lambda node: node.start_raft(), 10.0)
 
 
 def install():

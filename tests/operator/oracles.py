@@ -35,6 +35,7 @@ _FACETS = {
     "purge-log": ("purged",),
     "runtime-config": ("flags",),
     "allow-next-revert": ("permission",),
+    "start-raft": ("engine", "flags", "leader", "purged"),
     "stop-raft": ("engine", "flags", "leader", "purged"),
 }
 """What each kind of change may alter."""
@@ -57,6 +58,7 @@ def perform(world, words, *, desk=None, must_succeed=False, **circumstances):
         if command.name.split()[0] in run:
             world.runs.setdefault(run, command)
     _judge(world, command, before)
+    _note_ended_runs(world, command.desk)
     if command.code != 0 and (must_succeed or _has_no_excuse(command)):
         world.fail("needless failure", f"{command} exits with {command.code}, although nothing is wrong")
     while command.helpers:
@@ -77,6 +79,16 @@ def offline(world, words):
 def _journals(command):
     folder = command.desk.state / "runs"
     return {path.stem for path in folder.glob("*.jsonl")} if is_long(command.words[1:]) else set()
+
+
+def _note_ended_runs(world, desk):
+    """A run also ends by a repetition of its command, or by `doctor --fix`."""
+    for run, first in world.runs.items():
+        journal = desk.state / "runs" / f"{run}.jsonl"
+        if not first.has_ended and first.code is not None and journal.exists():
+            ending = re.search(r'"event":"run_ended".*?"outcome":"(\w+)".*\n\Z', journal.read_text())
+            is_only = sum(other is first for other in world.runs.values()) == 1
+            first.has_ended = is_only and ending is not None and ending[1] != "needs_attention"
 
 
 def _said(command):
@@ -113,7 +125,11 @@ def _judge(world, command, before):
         _judge_effects(world, command)
     if command.code == 8 or (command.code == 130 and "undone" in command.err.text) or _has_aborted(command):
         _judge_undo(world, command)
-    if command.code not in {9, KILLED} and (command.origin is command or command.code in {0, 8}):
+    if (
+        command.code not in {9, KILLED}
+        and (command.origin is command or command.code in {0, 8})
+        and not command.has("--fix")
+    ):
         command.origin.has_ended = not command.is_dry or command.origin.has_ended
     if before is not None and command.is_undisturbed:
         _judge_state(world, command, before)
@@ -154,7 +170,7 @@ def _judge_changes(world, command):
     if _ORDER_OF_CONFIRMATIONS.index(command.confirmation) < _ORDER_OF_CONFIRMATIONS.index(command.promise.asks):
         world.fail("unconfirmed", f"{command} has caused {command.changes} without the confirmation that this needs")
     is_in_part = command.has("--all") or command.origin.name in _MAY_BE_IN_PART or len(command.named) > 1
-    error = "" if command.code in {0, KILLED} else command.err.text.rpartition("error")[2]
+    error = "" if command.code in {0, KILLED} or command.has("--fix") else command.err.text.rpartition("error")[2]
     if (command.code in _REFUSALS and not is_in_part) or (_SAYS_UNCHANGED.search(error) and command.code not in {8, 9}):
         world.fail("changed", f"{command} is refused with {command.code}, but has caused {command.changes}")
 

@@ -29,6 +29,7 @@ class Promise:
         is_sound: A healthy cluster has no reason to refuse it.
         binds: It leaves alone the keys that change after its plan.
         check: Called at its end, whatever the exit code.
+        wipes: How often its node was wiped before the first unfinished run that it may go on with.
     """
 
     may: set = field(default_factory=set)
@@ -38,6 +39,7 @@ class Promise:
     is_sound: bool = False
     binds: bool = False
     check: object = None
+    wipes: int | None = None
 
 
 def promise_of(world, command):
@@ -90,6 +92,18 @@ def _health(world, command):
         return world.leader() is not None and set(world.voters) <= world.engines().keys()
 
     effects = {"a node leads, and every voter runs": has_all_voters} if command.is_quiet else {}
+    if command.has("--fix") and (command.met_open_run or command.events):
+        kinds = (
+            "transfer-leader",
+            "stop-raft",
+            "start-raft",
+            "wipe",
+            "restore",
+            "retire",
+            "allow-next-revert",
+            "runtime-config",
+        )
+        return Promise({(kind, ANY) for kind in kinds}, effects)
     return Promise(effects=effects, is_sound=command.name == "health" and world.way != "foreign")
 
 
@@ -128,7 +142,7 @@ def _chosen(world, command):
 
 @promises("elect")
 def _elect(world, command):
-    node, is_forced = command.node, command.has("--no-pre-vote")
+    node, is_forced = command.node, command.has("--no-pre-vote") or command.has("--force")
     effect = holds(world, node, lambda metrics: metrics.state is ServerState.LEADER)
     term = max((one.term for one in world.engines().values()), default=0)
 
@@ -173,7 +187,10 @@ def _purge(world, command):
     is_sound = upto > 0 and all(ends.get(node) and world.role(node) for node in nodes) and not command.has("--strict")
     if command.has("--all") and not command.is_quiet:
         effects = {}
-    return Promise({("purge-log", ANY if command.has("--all") else command.node)}, effects, asks="yes", is_sound=is_sound)
+    kinds = ("purge-log", "snapshot")[: 1 + command.has("--snapshot")]
+    return Promise(
+        {(kind, ANY if command.has("--all") else command.node) for kind in kinds}, effects, asks="yes", is_sound=is_sound
+    )
 
 
 @promises("transfer-leader")
@@ -261,6 +278,13 @@ def _remove(world, command):
     return Promise({("remove", node)}, _has_role(world, node, None), asks="yes", is_sound=is_sound)
 
 
+@promises("member start")
+def _start(world, command):
+    node = command.node
+    effects = {f"the engine of node {node} runs": holds(world, node, lambda _metrics: True)}
+    return Promise({("start-raft", node)}, effects, asks="yes", is_sound=node in world.members)
+
+
 @promises("member set-address")
 def _set_address(world, command):
     node, url = id_of(command.arguments[0]), command.arguments[0].rpartition(",")[2]
@@ -273,6 +297,7 @@ def _set_address(world, command):
 
 # -- runbooks --------------------------------------------------------------------------------------
 
+_WIPED = "the node was wiped since its run began"
 _HANDS_OVER = {("transfer-leader", ANY)}
 
 
@@ -290,10 +315,16 @@ def _rejoin(world, command):
     effects = {f"node {node} is a member, and has recovered": holds(world, node, is_whole)}
     may = {("allow-next-revert", node)}
     if command.has("--blank"):
-        return Promise(may, effects, asks="name")
-    effects[f"node {node} was wiped"] = lambda: node in world.machines and world.machines[node].wiped_by is not None
+        return Promise(may | {("retire", node)}, effects, asks="name")
+    begun = [first.promise.wipes for first in world.runs.values() if first.node == node and not first.has_ended]
+    wipes = min(count for count in (_wipes(world, node), *begun) if count is not None)
+    effects[_WIPED] = lambda: _wipes(world, node) > wipes
     may |= _HANDS_OVER | {(kind, node) for kind in ("stop-raft", "start-raft", "wipe", "restore")}
-    return Promise(may, effects, asks="name", is_sound=_may_be_away(world, node))
+    return Promise(may, effects, asks="name", is_sound=_may_be_away(world, node), wipes=wipes)
+
+
+def _wipes(world, node):
+    return world.machines[node].wipes if node in world.machines else 0
 
 
 @promises("replace-node")
@@ -347,7 +378,8 @@ def _go_on(world, command):
         return Promise()
     command.origin = first
     resumes = command.name == "runs resume" and not first.has_ended
-    return Promise(first.promise.may, first.promise.effects if resumes and not first.is_overtaken else {})
+    effects = {text: test for text, test in first.promise.effects.items() if text == _WIPED or not first.is_overtaken}
+    return Promise(first.promise.may, effects if resumes else {})
 
 
 # -- data ------------------------------------------------------------------------------------------
