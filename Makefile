@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix pins simulate simulate-slice simulate-rejoins simulate-operator crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test release clean
+.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix pins simulate simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test release clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -131,6 +131,14 @@ simulate-rejoins: $(TOOLS) $(NEEDED_BY_BUILD) ## Nodes wiped, lost and put back 
 
 simulate-operator: $(TOOLS) ## The real raftctl on simulated clusters under faults: COMMANDS=10000 commands on new seeds, or from FIRST=1 on; JOBS=2
 	@$(BIN)/python -m tests.operator --commands $(COMMANDS) --first $(FIRST) --jobs $(JOBS)
+
+failure-points: $(TOOLS) ## Every runbook on real processes with every fault at every place; ALL=1 also with all that may follow
+	@$(IN_SANDBOX) $(BIN)/python -m tests.acceptance.failure_points $(if $(ALL),--all)
+	@rm -rf $(SANDBOX)
+
+self-healing: $(TOOLS) ## Real nodes get one fault after the other for MINUTES=5 minutes, and only doctor --fix acts; prints how long it takes
+	@$(IN_SANDBOX) $(BIN)/python -m tests.acceptance.self_healing --minutes $(MINUTES)
+	@rm -rf $(SANDBOX)
 
 crash-points: $(TOOLS) ## The stores in every crash, each recovery cut and failed too; MIXED=200 further scripts, ONLY=wipe for some
 	@$(BIN)/python -m tests.campaigns.crash_campaign --jobs 2 --mixed $(MIXED) --only "$(ONLY)"

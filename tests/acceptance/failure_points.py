@@ -1,0 +1,409 @@
+"""Runbooks are failed at every place, on real processes, as the stores are crashed at every disk call.
+
+    python -m tests.acceptance.failure_points [--all] [--seed N] [SUBJECT...]
+
+A case has four parts:
+
+    place      a call of a driver, or the first request of a step; an undisturbed run lists them
+    fault      what goes wrong there: see `faulty_raftctl.py`
+    meanwhile  what happens before anything is typed again
+    then       what the operator or the script types next
+
+Without `--all`, every place gets every fault, and the other two parts are drawn from the seed. The
+outcome is judged by the nodes, never by what raftctl reports. After each case the faults stop, and
+`doctor --fix` must lead to a healthy cluster that has every acknowledged write.
+"""
+
+# ruff: noqa: T201 (this is a command, and printing is what it does)
+from __future__ import annotations
+
+import abc
+import argparse
+import itertools
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.acceptance.cluster import CALM, DEADLINE_S, Cluster, Load, Ran, missing, wait_until
+from tests.acceptance.faulty_raftctl import FAULTS, WAIT_S, is_driver_call
+from tests.acceptance.service import with_commands
+
+MEANWHILE = ("nothing", "node started by hand", "another voter dies", "a colleague finishes")
+THEN = ("the same command", "runs resume", "runs abort", "doctor --fix")
+SURE = ("--yes", "--confirm", "demo", "-o", "json", "--timeout", f"{WAIT_S:g}s")
+_FIX = ("doctor", "--fix", "--rebuild-interval", "0")
+_KILLED = -signal.SIGKILL
+
+
+class Case(NamedTuple):
+    place: str
+    fault: str
+    meanwhile: str
+    then: str
+
+
+def cases(places, rng, *, is_all=False):
+    """Return every place with every fault: with all that may follow, or with what `rng` draws."""
+    faults = [(place, fault) for place in places for fault in FAULTS if fault != "pretends" or is_driver_call(place)]
+    rests = list(itertools.product(MEANWHILE, THEN))
+    return [Case(*first, *rest) for first in faults for rest in (rests if is_all else [rng.choice(rests)])]
+
+
+class Subject(abc.ABC):
+    """One runbook with one driver, on a cluster of three voters that is kept from case to case.
+
+    A subclass says what is typed, and how its effect shows on the nodes. One for another engine
+    also replaces the methods below "the cluster".
+    """
+
+    count = 3
+
+    def __init__(self, directory, driver):
+        self.cluster, self.driver = Cluster(directory, self.count, **CALM), driver
+        self.target = self.other = self.load = None
+
+    @abc.abstractmethod
+    def prepare(self):
+        """Choose `target` and `other`, bring about what the runbook is for, and return its command."""
+
+    @abc.abstractmethod
+    def has_effect(self):
+        """Return whether the nodes show that the command was carried out since `prepare`."""
+
+    # -- the cluster
+
+    @contextmanager
+    def serving(self):
+        with ExitStack() as stack:
+            stack.callback(self.cluster.end)
+            self.begin()
+            if self.driver == "command":
+                stack.enter_context(with_commands(self.cluster))
+            self.load = stack.enter_context(Load(self.cluster, "load/", writers=1, pause_s=0.2))
+            yield self
+
+    def begin(self):
+        self.cluster.begin()
+
+    @property
+    def members(self):
+        return list(self.cluster)
+
+    def pid_file(self, node):
+        return node.data / "lock"
+
+    def engine_run(self, node):
+        """Return what changes with each start of a node's engine; None if it does not run."""
+        status = node.status() if node.answers() else None
+        return (
+            None
+            if status is None or status["state"] == "shutdown"
+            else (status["incarnation"], status["boot_count"], status["engine_starts"])
+        )
+
+    def serves(self, node):
+        """Return whether a node is a voter that the quorum can rest on."""
+        status = node.status() if self.engine_run(node) else None
+        return (
+            status is not None
+            and status["state"] in {"leader", "follower"}
+            and not status["alarms"]
+            and not status["recovering"]
+        )
+
+    def start(self, node):
+        """Start a node as a person would: its process, or its engine."""
+        if not node.answers():
+            node.kill()
+            node.start()
+        assert node.post("/v1/node/start-raft").is_success
+
+    def kill(self, node):
+        if node.answers():
+            os.kill(int(self.pid_file(node).read_text().split()[0]), signal.SIGKILL)
+            wait_until(lambda: not node.answers(), "the node is gone")
+        node.kill()
+
+    def check_healed(self):
+        """All members have every acknowledged write, and the same data in one cluster."""
+        self.load.more(2)
+        assert [missing(self.load, node) for node in self.members] == [[] for _ in self.members]
+        assert len({node.status()["cluster_id"] for node in self.members}) == 1
+        self.cluster.raftctl("verify", "digest")
+
+    # -- the operator
+
+    def raftctl(self, *words, case=None, machine="own"):
+        """Run raftctl with the fault of a case, and check what holds for every command."""
+        cluster = self.cluster
+        fault = [cluster.directory / "places", *(case[:2] if case else ("", "")), self.pid_file(self.target)]
+        done = subprocess.run(
+            [sys.executable, "-m", "tests.acceptance.faulty_raftctl", *map(str, [*fault, *words]), *SURE],
+            cwd=cluster.directory,
+            env=cluster.environment(RAFTCTL_STATE=str(cluster.directory / machine)),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=4 * DEADLINE_S,
+            check=False,
+        )
+        ran = Ran([*map(str, words)], done.returncode, done.stdout, done.stderr)
+        cluster.ran.append(ran)
+        assert ran.code != 1, ran.transcript()
+        if ran.code != _KILLED and words[0] != "doctor":
+            assert {"run", "step", "retry", "next"} <= (ran.error if ran.code else ran.data).keys(), ran.transcript()
+        return ran
+
+    def last_run(self):
+        journals = sorted(
+            (self.cluster.directory / "own" / "runs").glob("*.jsonl"), key=lambda path: path.stat().st_mtime_ns
+        )
+        return journals[-1].stem
+
+    def places(self):
+        """Return the places of an undisturbed run."""
+        log, words = self.cluster.directory / "places", self.prepare()
+        log.write_text("")
+        assert (ran := self.raftctl(*words)).code == 0, ran.transcript()
+        assert self.has_effect()
+        found = log.read_text().split()
+        self.heal(words)
+        return found
+
+    def heal(self, words):
+        """Stop the faults: machines that were off come back. `doctor --fix` must do the rest."""
+        for node in self.members:
+            if not node.answers():
+                self.start(node)
+        for machine in ("colleague", "own"):
+            for _ in range(4):
+                if (
+                    not (self.cluster.directory / machine).exists()
+                    or (ran := self.raftctl(*_FIX, machine=machine)).code == 0
+                ):
+                    break
+                self.finish_by_hand(words, machine)
+            else:
+                raise AssertionError(f"doctor --fix does not heal the cluster\n{ran.transcript()}")
+        self.check_healed()
+        shutil.rmtree(self.cluster.directory / "colleague", ignore_errors=True)
+
+    def finish_by_hand(self, words, machine):  # noqa: B027 (most runbooks need nothing)
+        """Do what `doctor --fix` leaves to a person. Nothing may be left of this runbook."""
+
+
+def try_case(subject, case):
+    """Run one case, and return the exit codes of its commands."""
+    words = subject.prepare()
+    target, other = subject.target, subject.other
+    ran_before = subject.engine_run(target) is not None
+    results = [subject.raftctl(*words, case=case)]
+    is_off = case.fault == "machine off"
+    _judge(subject, results[0], must_run=ran_before and not is_off)
+    if results[0].code != 0:
+        if case.meanwhile == "node started by hand":
+            subject.start(target)
+        elif case.meanwhile == "another voter dies":
+            subject.kill(other)
+        elif case.meanwhile == "a colleague finishes":
+            if is_off:
+                subject.start(target)
+            results.append(subject.raftctl(*words, "--override", "no-lock", machine="colleague"))
+            _judge(subject, results[-1], must_run=ran_before)
+        is_needed = case.meanwhile == "another voter dies" and subject.serves(target)
+        is_finished = results[0].code == _KILLED and results[-1].code == 0
+        before = subject.engine_run(target)
+        then = {"the same command": words, "doctor --fix": _FIX}.get(case.then) or (*case.then.split(), subject.last_run())
+        results.append(subject.raftctl(*then))
+        if is_needed or (is_finished and (then is not words or words[0] == "rejoin-node")):
+            why = "the quorum needed" if is_needed else "a colleague had finished with"
+            assert subject.engine_run(target) == before, f"a node was stopped that {why}\n{results[-1].transcript()}"
+        if case.then != "doctor --fix":
+            _judge(subject, results[-1], must_run=ran_before and not is_off)
+    subject.heal(words)
+    return [ran.code for ran in results]
+
+
+def _judge(subject, ran, *, must_run):
+    is_abort = list(ran.arguments[:2]) == ["runs", "abort"]
+    if ran.code == 0 and not is_abort:
+        assert subject.has_effect(), f"exit 0 without the effect\n{ran.transcript()}"
+    if must_run and (ran.code == 8 or (ran.code == 0 and is_abort)):
+        assert subject.engine_run(subject.target), f"undone, but the node does not run\n{ran.transcript()}"
+
+
+# -- the runbooks of our engine --------------------------------------------------------------------
+
+
+class Rejoin(Subject):
+    """Of the leader, so that the run has all its steps."""
+
+    def prepare(self):
+        self.target, self.other = self.cluster.leader(), self.cluster.followers()[0]
+        for retired in self.target.data.glob("retired-*"):
+            shutil.rmtree(retired)
+        return "rejoin-node", self.target.node_id
+
+    def has_effect(self):
+        return any(self.target.data.glob("retired-*/log")) and self.engine_run(self.target) is not None
+
+
+class RejoinBlank(Subject):
+    """Of a node on an older copy of its directory. The driver `command` must start it, too."""
+
+    def prepare(self):
+        self.target, self.other = self.cluster.followers()
+        target, copy = self.target, self.cluster.directory / "copy"
+        self._before = target.status()["incarnation"]
+        self.kill(target)
+        shutil.copytree(target.data, copy, ignore=shutil.ignore_patterns("retired-*"))
+        self.start(target)
+        self.load.more(2)
+        wait_until(lambda: self.serves(target) and not missing(self.load, target), "the node has gone on")
+        self.kill(target)
+        shutil.rmtree(target.data)
+        copy.rename(target.data)
+        if self.driver == "http":
+            self.start(target)
+            target.wait(lambda status: "older_copy" in [alarm["code"] for alarm in status["alarms"]], "it is fenced")
+        return "rejoin-node", target.node_id, "--blank"
+
+    def has_effect(self):
+        status = self.target.status()
+        return status["membership"]["incarnations"][str(self.target.node_id)] == [status["incarnation"]] != [self._before]
+
+
+class Restart(Subject):
+    def prepare(self):
+        self.target, self.other = self.cluster.leader(), self.cluster.followers()[0]
+        self._before = self.engine_run(self.target)
+        return "rolling-restart", "--only", self.target.node_id
+
+    def has_effect(self):
+        return self.engine_run(self.target) not in {None, self._before}
+
+
+class Drain(Subject):
+    def prepare(self):
+        for node in self.cluster:
+            assert node.client.patch("/v1/runtime-config", json={"enable_elect": True}).is_success
+        self.target, self.other = self.cluster.leader(), self.cluster.followers()[0]
+        return "drain", self.target.node_id
+
+    def has_effect(self):
+        status = self.target.status()
+        return status["state"] != "leader" and not status["runtime_config"]["enable_elect"]
+
+
+class Replace(Subject):
+    """The fourth node is the spare one. `target` is the new voter, as the cluster comes to rest on it."""
+
+    count = 4
+
+    def begin(self):
+        self.cluster.start()
+        self.cluster.init(dict(list(self.cluster.members.items())[:3]))
+        self._old = self.cluster[4]
+
+    @property
+    def members(self):
+        views = [node.status()["membership"] for node in self.cluster if node.answers()]
+        newest = max(
+            (view for view in views if view["log_id"]), key=lambda view: (view["log_id"]["term"], view["log_id"]["index"])
+        )
+        return [self.cluster[int(node)] for node in newest["nodes"]]
+
+    def prepare(self):
+        members = self.members
+        (self.target,) = (node for node in self.cluster if node not in members)
+        self.kill(self.target)
+        shutil.rmtree(self.target.data, ignore_errors=True)
+        self.start(self.target)
+        self._old = self.cluster.leader(among=[node.node_id for node in members])
+        self.other = next(node for node in members if node is not self._old)
+        return "replace-node", self._old.node_id, "--with", self.target.member
+
+    def has_effect(self):
+        return self.target in self.members and self._old not in self.members
+
+    def heal(self, words):
+        if not self.target.answers():
+            self.start(self.target)
+        for node in self.cluster:
+            if not node.answers():
+                self.start(node)
+        for machine in ("colleague", "own"):
+            if (self.cluster.directory / machine).exists():
+                self.finish_by_hand(words, machine)
+        for node in self.cluster:
+            if node not in self.members:
+                self.kill(node)
+                shutil.rmtree(node.data, ignore_errors=True)
+                self.start(node)
+        super().heal(words)
+
+    def finish_by_hand(self, words, machine):
+        """A change of members is never automatic."""
+        for run in self.cluster.raftctl(
+            "runs", "list", "-o", "json", more={"RAFTCTL_STATE": str(self.cluster.directory / machine)}
+        ).data["items"]:
+            if run["resumable"]:
+                self.raftctl("runs", "resume", run["run"], machine=machine)
+
+
+SUBJECTS = {
+    "rejoin-http": (Rejoin, "http"),
+    "rejoin-command": (Rejoin, "command"),
+    "blank-http": (RejoinBlank, "http"),
+    "blank-command": (RejoinBlank, "command"),
+    "restart-http": (Restart, "http"),
+    "restart-command": (Restart, "command"),
+    "drain": (Drain, "http"),
+    "replace": (Replace, "http"),
+}
+
+
+def _try_all(name, options):
+    """Try the cases of a subject, with a new cluster after each failure. Return how many passed and failed."""
+    kind, driver = SUBJECTS[name]
+    left, passed, failed = None, 0, 0
+    while left != []:
+        with tempfile.TemporaryDirectory() as directory, kind(Path(directory), driver).serving() as subject:
+            if left is None:
+                found = cases(subject.places(), random.Random(f"{options.seed}/{name}"), is_all=options.all)
+                left = [case for case in found if options.only in " ".join(case)][:: options.every]
+            while left:
+                case = left.pop(0)
+                try:
+                    print(f"{name}: {', '.join(case)}: exit codes {try_case(subject, case)}", flush=True)
+                    passed += 1
+                except AssertionError as error:
+                    earlier = "\n".join(ran.transcript() for ran in subject.cluster.ran)
+                    print(f"{name}: {', '.join(case)}: FAILS: {error}\n-- the last commands\n{earlier}", flush=True)
+                    failed += 1
+                    break
+    return passed, failed
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("subjects", nargs="*", metavar="SUBJECT", help=f"default: all of {', '.join(SUBJECTS)}")
+    parser.add_argument("--all", action="store_true", help="every combination")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--only", default="", metavar="TEXT", help="only the cases that contain this")
+    parser.add_argument("--every", type=int, default=1, metavar="N", help="only every Nth case")
+    options = parser.parse_args()
+    passed, failed = map(sum, zip(*(_try_all(name, options) for name in options.subjects or SUBJECTS), strict=True))
+    print(f"{passed} cases passed, {failed} failed")
+    return bool(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
