@@ -1,7 +1,8 @@
 """Keys and values as lines of JSON, the format of `kv export` and `kv import`.
 
-A line has `key` or `key_base64`, and `value` or `value_base64`. The first line of an export also has
-`first`, and its last line `total`, so that a cut export can be noticed, while every line is still a key.
+A line has `key` or `key_base64`, and `value` or `value_base64`. Tabs before the closing brace mark the
+first and the last line of an export, so that a cut export can be noticed. To any reader of JSON they are
+white space, so programs and earlier versions of raftctl see only the keys.
 
 A file is read to its end before any of it is used. SQLite sorts it in a temporary file, so it may be a pipe, and larger than memory.
 Described in docs/formats.md.
@@ -25,6 +26,9 @@ KEY_BYTES_MAX: Final = 1024
 VALUE_BYTES_MAX: Final = 1024 * 1024
 LINE_CHARACTERS_MAX: Final = 8 * VALUE_BYTES_MAX
 """JSON may take six characters for a byte."""
+_FIRST: Final = 1
+_LAST: Final = 2
+"""The number of tabs in the first and the last line of an export. An only line has their sum."""
 _FORM: Final = """each line is one object, as {"key": "a", "value": "text"}; for an array: jq -c '.[]' FILE"""
 
 
@@ -37,8 +41,6 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     key_base64: bytes | None = None
     value: str | None = None
     value_base64: bytes | None = None
-    first: bool = False
-    total: int | None = None
     revision: int | str | None = None
     data: _Line | None = None
     schema: str = ""
@@ -55,13 +57,11 @@ class Completeness(msgspec.Struct):
         keys: The lines with a key.
         begun: The first lines of exports.
         ended: The last lines of exports.
-        promised: The sum of their totals.
     """
 
     keys: int = 0
     begun: int = 0
     ended: int = 0
-    promised: int = 0
 
     @property
     def is_cut(self) -> bool:
@@ -69,12 +69,13 @@ class Completeness(msgspec.Struct):
 
 
 _encode = msgspec.json.Encoder().encode
-_decode = msgspec.json.Decoder(_Line, strict=False).decode
+_decode = msgspec.json.Decoder(_Line).decode
 
 
-def encode_line(key: bytes, value: bytes, *, first: bool = False, total: int | None = None) -> bytes:
+def encode_line(key: bytes, value: bytes, *, first: bool = False, last: bool = False) -> bytes:
     """Return the line of a key, with its line feed."""
-    return _encode(_Line(*_text_or_bytes(key), *_text_or_bytes(value), first, total)) + b"\n"
+    line = _encode(_Line(*_text_or_bytes(key), *_text_or_bytes(value)))
+    return line[:-1] + b"\t" * (first * _FIRST + last * _LAST) + b"}\n" if first or last else line + b"\n"
 
 
 class ExportWriter:
@@ -94,7 +95,7 @@ class ExportWriter:
     def finish(self) -> None:
         for item in self._held:
             self.count += 1
-            self._write(encode_line(*item, first=self.count == 1, total=self.count))
+            self._write(encode_line(*item, first=self.count == 1, last=True))
 
 
 def _text_or_bytes(data: bytes) -> tuple[str | None, bytes | None]:
@@ -160,10 +161,10 @@ def _parsed(text: str, name: str, number: int, seen: Completeness) -> tuple[byte
         raise _wrong(name, number, str(error)) from error
     line = line.data or line
     seen.keys += 1
-    seen.begun += line.first
-    if line.total is not None:
-        seen.ended += 1
-        seen.promised += line.total
+    if (ending := text[-16:].rstrip()).endswith("\t}"):
+        tabs = len(ending) - 1 - len(ending[:-1].rstrip("\t"))
+        seen.begun += bool(tabs & _FIRST)
+        seen.ended += bool(tabs & _LAST)
     key = line.key.encode() if line.key_base64 is None and line.key is not None else line.key_base64
     value = line.value.encode() if line.value_base64 is None and line.value is not None else line.value_base64
     if key is None or value is None:

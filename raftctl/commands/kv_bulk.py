@@ -184,11 +184,9 @@ def import_keys(
 
 
 def _whole_export(session: Session, seen: Completeness, name: str) -> Finding:
-    """Return whether no export in the file was cut off. Lines that were left out on purpose are only a warning."""
+    """Return whether no export in the file was cut off. An empty file is only a warning."""
     if not seen.keys:
         session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
-    elif seen.begun and seen.promised > seen.keys:
-        session.output.warn(f"{name} has {counted(seen.keys, 'key')}, but {seen.promised:,} were exported")
     measured = f"the export ends after {counted(seen.keys, 'key')}, without its last line" if seen.is_cut else "not cut off"
     hint = "export the keys again; to import this part anyway, add --override whole-export"
     return finding("whole-export", not seen.is_cut, measured, "an export that was not cut off", hint=hint, overridable=True)

@@ -169,11 +169,12 @@ def test_an_export_that_is_cut_at_any_line_is_refused(keys, raftctl, tmp_path):
     file = tmp_path / "keys.jsonl"
     raftctl(f"kv export --to {file}")
     lines = file.read_bytes().splitlines(keepends=True)
+    assert all(len(json.loads(line)) == 2 for line in lines)  # other readers see no mark
     for count in range(1, len(lines)):
         file.write_bytes(b"".join(lines[:count]))
         assert ["whole-export"] == raftctl(f"kv import {file} {CONFIRMED} -o json", code=5).error["rule_ids"]
     raftctl(f"kv import {file} {CONFIRMED} --override whole-export")
-    for kept, warnings in (([], 1), ([lines[0], lines[-1]], 1), (lines[1:-1], 0), ([*lines[::-1], *lines], 0)):
+    for kept, warnings in (([], 1), ([lines[0], lines[-1]], 0), (lines[1:-1], 0), ([*lines[::-1], *lines], 0)):
         file.write_bytes(b"".join(kept))
         assert warnings == len(raftctl(f"kv import {file} {CONFIRMED} -o json").document["warnings"])
 

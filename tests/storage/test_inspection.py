@@ -313,10 +313,11 @@ def test_a_write_cut_short_is_a_note_and_a_bad_copy_too(tmp_path):
 def test_an_interrupted_wipe_and_foreign_files_are_notes(directory):
     (directory / "wipe.json").write_text("{}")
     (directory / "photos").mkdir()
+    (directory / "log" / "00000000000000000001.old").write_text("")
     (directory / "identity.json.tmp").write_text("")
     notes = describe(directory)["notes"]
     assert [note for note in notes if "interrupted" in note]
-    assert "not part of a data directory: photos" in notes
+    assert [note for note in notes if "not part" in note] == ["not part of a data directory: photos"]
 
 
 def test_a_log_behind_the_snapshot_is_a_note(tmp_path):
