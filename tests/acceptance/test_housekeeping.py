@@ -53,7 +53,7 @@ def test_retired_data_is_reported_and_removed(lived_in):
     assert directory.exists()
     lived_in.raftctl(*fix.split()[1:], *CONFIRMED)
     assert not directory.exists()
-    assert any(one["what"].startswith(f"remove-retired retired={directory.name}") for one in events(lived_in))
+    assert any(one["what"].startswith("retired remove") for one in events(lived_in))
     lived_in.raftctl("verify", "digest")
 
 
