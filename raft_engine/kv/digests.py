@@ -41,12 +41,12 @@ class Digest:
     but `work` with the lock held.
     """
 
-    def __init__(self, view: View, findings: int) -> None:
+    def __init__(self, view: View, findings: int, view_s: float) -> None:
         self.log_id = view.last_applied
         self.findings = findings
         """How often damage had been found before this digest. It says nothing about later findings."""
-        self.took_s = 0.0
-        """How long the computation has taken, with its pauses for clients."""
+        self.took_s = view_s
+        """How long taking the view and the computation have taken, with the pauses for clients."""
         self.value: Future[str] = Future()
         """SHA-256 in hexadecimal. Cancelled if the digest was abandoned."""
         self.is_waiting = True
@@ -125,10 +125,16 @@ class Digests:
                 self._give_up(digest)
             self._changed.notify_all()
 
-    def mark(self, view: View, value: str = "") -> None:
-        """Add a mark, with its digest if that is known; if there are too many, drop the oldest."""
+    def mark(self, view: View, value: str = "", *, view_s: float = 0.0) -> None:
+        """Add a mark; if there are too many, drop the oldest.
+
+        Args:
+            view: The state at the mark.
+            value: Its digest, if that is known.
+            view_s: How long it took to take the view.
+        """
         with self._changed:
-            newest = self._marks[view.last_applied.index] = Digest(view, self._damage.count)
+            newest = self._marks[view.last_applied.index] = Digest(view, self._damage.count, view_s)
             if value:
                 newest.value.set_result(value)
                 newest.settle()
@@ -155,7 +161,7 @@ class Digests:
                 del self._awaited[next(iter(self._awaited))]
             return None
 
-    def of_now(self, last_applied: LogId, take_view: Callable[[], View]) -> Digest:
+    def of_now(self, last_applied: LogId, take_view: Callable[[], View], *, view_s: float = 0.0) -> Digest:
         """Return a digest of the current state that is not finished, so that every request reads the data.
 
         Callers share one that is running for this entry, or that has not started: many of them cause
@@ -164,7 +170,7 @@ class Digests:
         with self._changed:
             present = self._present
             if present is None or present.is_over or not (present.log_id == last_applied or present.is_waiting):
-                present = self._present = Digest(take_view(), self._damage.count)
+                present = self._present = Digest(take_view(), self._damage.count, view_s)
             self._ask(present)
             return present
 

@@ -8,6 +8,7 @@ ignores. The digests are those of the application's state.
 from __future__ import annotations
 
 import struct
+import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -76,12 +77,18 @@ class OperatorKeys(MemoryStore):
 
     def mark_digest(self, log_id: LogId) -> None:
         """Compute the digest of the current state. Every node does so at this entry."""
-        self._digests.mark(_ApplicationView(*self._take_snapshot()))
+        view, view_s = self._timed_view()
+        self._digests.mark(view, view_s=view_s)
         self.last_applied = log_id  # requests for the digest wait for this
 
     def digest_view(self) -> Digest:
-        view = _ApplicationView(*self._take_snapshot())  # before `of_now`, which blocks other callers
-        return self._digests.of_now(view.last_applied, lambda: view)
+        view, view_s = self._timed_view()  # before `of_now`, which blocks other callers
+        return self._digests.of_now(view.last_applied, lambda: view, view_s=view_s)
+
+    def _timed_view(self) -> tuple[_ApplicationView, float]:
+        """Return a view and its cost in seconds. Most applications encode their whole state at once."""
+        begun = time.monotonic()
+        return _ApplicationView(*self._take_snapshot()), time.monotonic() - begun
 
 
 def is_marked(entry: Entry) -> bool:

@@ -88,14 +88,14 @@ class DamageWatch:
         rebuild = (
             f"stop this node, move {quote(str(self._directory))} away and start it: its snapshot and log have every write"
         )
-        is_last = not seen.out_of_service
+        is_last = seen.leader == node_id and seen.transfer_to is None
         if not is_last and (membership.allows_rejoin or node_id not in membership.voter_ids()):
             hint = rejoin
         elif (newest := self._snapshots.newest()) is None or not newest.is_point:
             hint = rebuild
         else:
             hint = NO_SOUND_NODE_HINT
-        service = "serves only what it can verify" if is_last else "is out of service"
+        service = "is out of service" if seen.out_of_service else "serves only what it can verify"
         return (Alarm("state_damaged", f"node {node_id} {service}: {damage.why}", hint, node_id),)
 
     # -- findings ----------------------------------------------------------------------------------

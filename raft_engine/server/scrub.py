@@ -145,9 +145,9 @@ class Scrub:
     # -- beginning a round -------------------------------------------------------------------------
 
     def _pause_s(self) -> float:
-        if self.damage.note.is_copy and not self.damage.note.reason:
-            return min(PAUSE_MIN_S, IDLE_S * self._failed_rounds + self._read_s)
         pause_s = max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
+        if self.damage.note.is_copy:  # it serves nothing until a round succeeds
+            pause_s = min(pause_s, (IDLE_S + self._read_s) * 2 ** min(self._failed_rounds, 10))
         if not self._interval_s and self.damage.damage is None:
             return math.inf
         return min(pause_s, self._interval_s or pause_s) * random.uniform(*SHARE_OF_PAUSE)  # noqa: S311 (guards nothing)
@@ -166,11 +166,11 @@ class Scrub:
         if delay_s == math.inf:
             return
         await asyncio.sleep(delay_s)
-        while self.damage.is_halted or (self.damage.note.is_copy and self._raft.current_leader is None):
-            await self._raft.wait_change(self._raft.version, PAUSE_MIN_S)
+        while True:
+            before = self._raft.metrics().last_log
             await asyncio.sleep(IDLE_S)
-        before = self._raft.metrics().last_log
-        await asyncio.sleep(IDLE_S)
+            if self._can_begin():
+                break
         if self._interval_s and (needs_mark or before != self._raft.metrics().last_log) and await self._request_mark():
             await asyncio.sleep(max(self._pause_s(), ASK_AGAIN_S[1]))  # the mark ends this wait, unless it is lost
         try:
@@ -178,6 +178,12 @@ class Scrub:
         except Exception as error:  # noqa: BLE001 (raised by an application's state machine)
             self._report(error)
             self._continue_with(self._begin_after(max(self._pause_s(), IDLE_S)))
+
+    def _can_begin(self) -> bool:
+        """Return whether the state is worth reading: it is not being replaced, and a copy has its peers."""
+        seen = self._raft.metrics()
+        is_alone = self.damage.note.is_copy and seen.leader is None
+        return not (self.damage.is_halted or is_alone or seen.recovery or seen.restoring)
 
     async def _request_mark(self) -> bool:
         """Return whether the leader appends a mark. That of an earlier release does not."""
@@ -225,7 +231,8 @@ class Scrub:
             self._read_s = digest.took_s or self._read_s
             await asyncio.to_thread(_write_stamp, self._stamp, self._read_s)
             answers = await self._compare(digest)
-        is_missed = may_repeat and any(answer is not None and answer.has_passed for answer in answers.values())
+        has_grown = self._raft.metrics().last_log.index > index
+        is_missed = may_repeat and has_grown and any(answer is not None and answer.has_passed for answer in answers.values())
         self._failed_rounds += self.damage.note.is_copy and not is_missed
         self._continue_with(self._begin_after(0 if is_missed else self._pause_s(), needs_mark=is_missed))
 

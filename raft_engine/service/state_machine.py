@@ -17,7 +17,7 @@ from threading import Lock, get_ident
 from time import monotonic
 from typing import Any, TypeVar
 
-from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred, StorageError
+from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.operator_keys import MARK, OperatorKeys, is_marked
 from raft_engine.service.local_results import LocalResults
@@ -208,9 +208,10 @@ class ServiceMachine:
             self.keys.mark_digest(log_id)
         except SnapshotDeferred:  # a request for this digest is answered that there is none
             return
-        except (Fatal, StorageError, OSError):
+        except Fatal:
             raise
-        except Exception:
+        except Exception as error:  # the state is unchanged, so a digest is no reason to stop
+            self.keys.known_damage.record_error(error)
             logger.exception("the state machine gave no snapshot for the digest at %s", log_id)
 
     def _take_content(self) -> tuple[LogId, Iterator[bytes]]:

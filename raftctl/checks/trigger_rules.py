@@ -71,7 +71,7 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
             finding("target-caught-up", flows, measured, f"at most {LAG_MAX} entries behind, and receiving entries")
         )
     if (status := observed.status(to)) is not None and status.is_damaged:
-        measured = f"the data of node {to} are damaged; no node can be rebuilt while it leads"
+        measured = f"the data of node {to} are damaged; it hands leadership on if a sound voter is up, and no node can be rebuilt while it leads"
         findings.append(Finding(rule="target-whole", verdict=Verdict.WARN, measured=measured, threshold="sound data"))
     return findings
 

@@ -7,14 +7,13 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-import tarfile
-from io import BytesIO
 from pathlib import Path
 
 import pytest
 
 from tests.acceptance.cluster import ROOT, Cluster, Load, missing
 from tests.acceptance.contents import assert_equal_contents
+from tests.acceptance.releases import source_of
 from tests.acceptance.tls_files import Files
 
 RELEASED = {"0.1.0": "7e81ad7", "0.2.0": "ef15685"}
@@ -57,24 +56,6 @@ asyncio.run(main(*sys.argv[1:]))
 def released(request, tmp_path) -> Path:
     """The source of a released version."""
     return source_of(RELEASED[request.param], tmp_path)
-
-
-def source_of(commit: str, tmp_path: Path) -> Path:
-    """Unpack a commit once for all tests of this process, which then share its bytecode."""
-    source = tmp_path.parent / f"released-{commit}"
-    if source.exists():
-        return source
-    # the compiled build lies in a subdirectory of the clone, for which git would look into the
-    # archive
-    clone = ROOT.parent if ROOT.name == ".compiled" else ROOT
-    archive = subprocess.run(
-        ["git", "-C", clone, "archive", commit, "raft_engine", "raftctl"], capture_output=True, check=False
-    )
-    if archive.returncode:
-        pytest.skip(f"needs the history of the repository: {archive.stderr.decode().strip()}")
-    with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
-        files.extractall(source, filter="data")
-    return source
 
 
 def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:

@@ -6,9 +6,9 @@ import msgspec
 
 from raft_engine.core.commands import BuildSnapshot, SendSnapshotChunk
 from raft_engine.core.events import PeerConnected, PeerLost, SnapshotBuilt, SnapshotOpened
-from raft_engine.core.snapshotting import PAUSE_PER_BUILD, POINT_BYTES_PER_MS
+from raft_engine.core.snapshotting import GROWTH_WAIT_MS, PAUSE_PER_BUILD, POINT_BYTES_PER_MS
 from raft_engine.types.snapshot import SnapshotMeta
-from tests.core.builder import Node, leader, peer
+from tests.core.builder import Node, leader, members, peer
 
 EAGER = {"max_in_snapshot_log_to_keep": 0, "purge_batch_size": 1}
 
@@ -73,10 +73,36 @@ def test_the_pause_after_a_point_follows_the_size_of_the_state():
     assert node.state.snapshot_pause_until == node.now + 1000 * PAUSE_PER_BUILD
 
 
-def test_only_a_single_voter_replaces_its_point_without_many_writes():
-    for voters, expected in ((1, True), (3, False)):
+def test_fewer_than_three_voters_replace_their_point_without_many_writes():
+    for voters, expected in ((1, True), (2, True), (3, False)):
         node = leader(voters, config={"snapshot_logs_since_last": 5000})
         node.state.snapshot_begun_at = node.now
         node.do(SnapshotBuilt(point(node, write(node))))
         write(node)
         assert (BuildSnapshot() in node.tick(10)) == expected
+
+
+def with_a_large_point(taken_with, **settings) -> Node:
+    """A single voter whose point was taken with this membership, and would be followed by a pause of an hour."""
+    node = leader(1, config={"snapshot_logs_since_last": 5000}, **settings)
+    node.state.snapshot_begun_at = node.now
+    meta = point(node, write(node), 2 * 10**9)
+    stored = msgspec.structs.replace(meta.membership, membership=taken_with)
+    node.do(SnapshotBuilt(msgspec.structs.replace(meta, membership=stored)))
+    write(node)
+    return node
+
+
+def test_a_cluster_that_has_shrunk_builds_its_full_snapshot_at_once():
+    node = with_a_large_point(members(1, 2, 3))
+    assert BuildSnapshot() in node.tick(10)
+    node.do(SnapshotBuilt(None, "the disk is full"))
+    write(node)
+    node.state.snapshot_pause_until = node.now + 100
+    assert BuildSnapshot() not in node.tick(10)
+
+
+def test_a_restored_node_waits_a_moment_for_learners():
+    alone, growing = with_a_large_point(members(1)), with_a_large_point(members(1), membership=members(1, learners=[2]))
+    assert BuildSnapshot() not in alone.tick(100) + growing.tick(2 * GROWTH_WAIT_MS)
+    assert BuildSnapshot() in alone.tick(GROWTH_WAIT_MS)

@@ -227,6 +227,15 @@ def test_it_shows_which_nodes_are_drained_damaged_or_excluded(browser, stub):
 
 
 @needs_browser
+def test_it_shows_the_last_scrub_and_a_copy_that_is_not_verified(browser, stub):
+    stub.cluster = cluster(n2={"out_of_service": "its data directory was copied"})
+    scrub = {"finished_at": "2026-12-18T14:00:07Z", "equal": [2], "differing": [], "not_comparable": [3]}
+    stub.cluster["view"] = stub.cluster.get("view", {}) | {"scrub": scrub}
+    browser.open(stub.url)
+    browser.shows("follower, not verified", "At 14:00:07 its data were equal to node 2, and not comparable with node 3.")
+
+
+@needs_browser
 def test_it_names_a_run_in_place_of_its_steps(browser, stub):
     run = {"running": True, "nodes": [3], "text": "rejoin-node of node 3 is running", "command": "raftctl rejoin-node 3"}
     stub.cluster = cluster(errors=(3,), n1={"run": run})

@@ -3,24 +3,17 @@
 from __future__ import annotations
 
 import importlib
-import random
 
 import pytest
 
 from raft_engine import ConfigError, Refused
 from raft_engine.api.exactly_once import ExactlyOnce
-from raft_engine.recipes import Replicated, command
+from raft_engine.errors import Damaged
+from raft_engine.kv.digests import MARK_DATA
 from raft_engine.service.program import program_of
 from tests.polling import until
+from tests.service.lottery import Lottery
 from tests.service.services import Counter, Services
-
-
-class Lottery(Replicated):
-    ticket: float = 0.0
-
-    @command
-    def draw(self) -> None:
-        self.ticket = random.random()
 
 
 class NewCounter(Counter):
@@ -71,6 +64,23 @@ async def test_a_node_with_another_program_is_not_comparable(started, options):
     if "state_machine" in options:
         await until(lambda: (found := node_of(services.rafts[3]).comparison) and found.not_comparable == (1, 2))
     assert alarms(services) == {}
+
+
+@pytest.mark.parametrize(
+    ("error", "raised"), [(OSError("no space"), {}), (Damaged("a file is altered", path="sm"), {1: ["state_damaged"]})]
+)
+async def test_a_snapshot_that_fails_at_a_mark_does_not_end_the_engine(started, monkeypatch, error, raised):
+    services = await started(1)
+    raft = await services.leader()
+
+    def fail():
+        raise error
+
+    monkeypatch.setattr(raft.state_machine, "snapshot", fail)
+    await raft.barrier(marker=MARK_DATA)
+    await raft.read_index()
+    await until(lambda: alarms(services) == raised)
+    assert (await raft.client_write(b"1")).result == 1
 
 
 def test_the_program_changes_with_the_source_of_the_class(tmp_path, monkeypatch):

@@ -72,6 +72,7 @@ function stateOf(id, member, leader) {
   if (target === "reverted") return ["lost data, excluded", "bad"];
   if (target === "snapshot") return ["receives a snapshot", "warn"];
   if (status.alarms.some((alarm) => alarm.code === "state_damaged")) return [`${status.state}, damaged`, "warn"];
+  if (status.out_of_service) return [`${status.state}, not verified`, "warn"];
   if (status.runtime_config?.enable_elect === false) return [`${status.state}, drained`, "warn"];
   return [status.state, status.state === "candidate" ? "warn" : "good"];
 }
@@ -252,6 +253,14 @@ function alarmItem({ title, from, node, code, detail, hint }) {
   return item;
 }
 
+// The result of a node's last scrub, as the end of a sentence about that node.
+function scrubOf({ scrub }) {
+  if (!scrub) return "";
+  const groups = [[scrub.equal, "equal to"], [scrub.differing, "different from"], [scrub.not_comparable, "not comparable with"]];
+  const found = groups.filter(([ids]) => ids.length).map(([ids, words]) => `${words} ${list(ids)}`);
+  return `. At ${scrub.finished_at.slice(11, 19)} its data were ${found.join(", and ") || "read without an error"}.`;
+}
+
 function show(cluster) {
   limits = cluster.limits;
   const leader = leaderOf(cluster);
@@ -268,7 +277,7 @@ function show(cluster) {
   const run = runOf(cluster);
   byId("run").hidden = !run?.running;
   byId("run").textContent = run ? `${run.text}; nothing to do, unless it was killed` : "";
-  byId("source").textContent = `As seen by node ${cluster.asked} at ${timeNow()} UTC`;
+  byId("source").textContent = `As seen by node ${cluster.asked} at ${timeNow()} UTC${scrubOf(cluster.view ?? {})}`;
   byId("members").tBodies[0].replaceChildren(
     ...Object.entries(cluster.members).map(([id, member]) => rowOf(id, member, leader, cluster.asked)),
   );

@@ -1,0 +1,30 @@
+"""The source trees of released versions, from the history of the repository."""
+
+from __future__ import annotations
+
+import subprocess
+import tarfile
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+
+from tests.acceptance.cluster import ROOT
+
+
+def source_of(commit: str, tmp_path: Path) -> Path:
+    """Unpack a commit once for all tests of this process, which then share its bytecode."""
+    source = tmp_path.parent / f"released-{commit}"
+    if source.exists():
+        return source
+    # the compiled build lies in a subdirectory of the clone, for which git would look into the
+    # archive
+    clone = ROOT.parent if ROOT.name == ".compiled" else ROOT
+    archive = subprocess.run(
+        ["git", "-C", clone, "archive", commit, "raft_engine", "raftctl"], capture_output=True, check=False
+    )
+    if archive.returncode:
+        pytest.skip(f"needs the history of the repository: {archive.stderr.decode().strip()}")
+    with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
+        files.extractall(source, filter="data")
+    return source

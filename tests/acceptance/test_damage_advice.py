@@ -1,0 +1,85 @@
+"""Real nodes whose states are damaged or differ, the advice for them, and nodes of 0.3.0 beside them."""
+
+from __future__ import annotations
+
+from raft_engine.sync import connect
+from tests.acceptance.cluster import Cluster, Node, wait_until
+from tests.acceptance.releases import source_of
+from tests.kv.database_files import execute
+from tests.service.lottery import Lottery
+
+EVERY_SECOND = "[storage]\nscrub_interval_s = 1\n"
+
+
+def alarms(status) -> list[str]:
+    return [alarm["code"] for alarm in status["alarms"]]
+
+
+def compare_every_second(cluster: Cluster) -> None:
+    for node in cluster:
+        node.extra = EVERY_SECOND
+        cluster.write_config(node)
+
+
+def alter(node: Node, key: bytes) -> None:
+    execute(next(node.data.glob("sm/*.db")), "UPDATE items SET value = x'00' WHERE key = ?", key)
+
+
+def test_a_served_class_that_calls_random_is_reported(make_cluster):
+    cluster = make_cluster()
+    compare_every_second(cluster)
+    for node in cluster:
+        node.launch("--state-machine", "tests.service.lottery:Lottery")
+    for node in cluster:
+        node.until_up()
+    cluster.init(cluster.members)
+    connect(Lottery, [node.url for node in cluster], timeout_s=60).draw()
+    for node in cluster:
+        node.wait(lambda status: alarms(status) == ["state_differs"], "the difference is found")
+    assert "random numbers" in " ".join(cluster.raftctl("doctor", code=None).stdout.split())
+
+
+def test_no_node_is_wiped_when_every_voter_is_damaged(cluster: Cluster):
+    for node in cluster:
+        cluster.put(f"key{node.node_id}", b"value")
+    cluster.settled()
+    for node in cluster:
+        node.post("/v1/trigger/snapshot", wait="60s").raise_for_status()
+        node.terminate()
+    for node in cluster:
+        alter(node, b"key%d" % node.node_id)
+    cluster.start()
+    for node in cluster:
+        assert node.client.get("/v1/digest", params={"wait": "60s"}).status_code == 500
+    wait_until(lambda: [node for node in cluster if not node.status()["out_of_service"]], "one node is the last resort")
+    leader = cluster.leader()
+    assert [leader.get(f"key{node.node_id}").status_code for node in cluster] == [
+        500 if node is leader else 200 for node in cluster
+    ]
+    advice = " ".join(cluster.raftctl("doctor", code=None).stdout.split())
+    assert ("wipe no node" in advice, "--override" in advice) == (True, False)
+    for node in cluster:
+        refused = cluster.raftctl("rejoin-node", str(node.node_id), "--dry-run", code=5)
+        assert "transfer-leader" not in refused.stdout + refused.stderr
+
+
+def test_a_node_of_0_3_0_is_not_compared_and_takes_over_from_a_damaged_leader(make_cluster, tmp_path):
+    cluster = make_cluster()
+    new, drained, old = cluster
+    old.source = source_of("488896d", tmp_path)
+    compare_every_second(cluster)
+    cluster.begin()
+    cluster.put("key", b"value")
+    new.wait(
+        lambda status: status["scrub"] and (status["scrub"]["equal"], status["scrub"]["not_comparable"]) == ([2], [3]),
+        "a comparison",
+    )
+    assert [alarms(node.status()) for node in cluster] == [[]] * 3
+    if cluster.leader() is not new:
+        cluster.raftctl("transfer-leader", "--to", "1", "--yes")
+    cluster.raftctl("drain", str(drained.node_id), "--yes")
+    new.post("/v1/trigger/snapshot", wait="60s").raise_for_status()
+    alter(new, b"key")
+    old.wait(lambda status: status["state"] == "leader", "the old node takes over")
+    cluster.raftctl("rejoin-node", "1", "--yes", "--confirm", cluster.name)
+    assert (new.read("key"), alarms(new.status())) == (b"value", [])
