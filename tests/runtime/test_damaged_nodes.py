@@ -9,11 +9,12 @@ import shutil
 import httpx
 import pytest
 
+from raft_engine.kv.commands import encode_put
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
-from tests.kv.database_files import execute
+from tests.kv.database_files import execute, flip
 from tests.polling import until
 from tests.ports import free_ports
 
@@ -244,3 +245,24 @@ async def test_a_restart_does_not_postpone_the_scrub(started, monkeypatch):
     monkeypatch.setattr("raft_engine.server.scrub.PAUSE_MIN_S", 0.01)
     await cluster.start()
     await until(lambda: cluster.nodes[1].comparison)
+
+
+async def test_a_write_to_an_altered_page_halts_a_follower_and_is_refused_by_a_last_resort(started):
+    cluster = await started(2)
+    await cluster.put("a", b"the value that is altered")
+    await cluster.stop()
+    for number in (1, 2):
+        path = cluster.database(number)
+        flip(path, path.read_bytes().index(b"the value that is altered"))
+    await cluster.start()
+    await until(cluster.leader)
+    for number in (1, 2):
+        await cluster.ask("GET", number, "/v1/kv/a?consistency=stale")
+    await until(lambda: all(cluster.alarms(number) for number in (1, 2)) and cluster.leader())
+    await until(lambda: cluster.leader() and not cluster.nodes[cluster.leader()].raft.metrics().out_of_service)
+    leader, follower = cluster.leader(), cluster.follower()
+    assert (await cluster.ask("PUT", leader, "/v1/kv/a", content=b"new")).json()["code"] == "storage_failed"
+
+    cluster.nodes[leader].raft.submit_write(encode_put(b"a", b"new"), lambda _outcome: None)
+    await until(lambda: cluster.nodes[follower].scrub.damage.is_halted)
+    assert cluster.nodes[follower].fatal is None
