@@ -117,6 +117,10 @@ def snapshot_or_log(observed: Observation, target: int) -> Finding:
     leader, required = observed.leader, "a leader that can send everything"
     if leader is None:
         return finding("snapshot-or-log", False, "no node leads", required)
+    others = [observed.status(node) for node in observed.membership.voters if node != target]
+    if leader.is_damaged and others and all(status is None or status.is_damaged for status in others):
+        hint = Advice("wipe no node, as each may have data that the others lack; see", Command("doctor"))
+        return finding("snapshot-or-log", False, "no other voter that answers has sound data", required, hint=hint)
     if leader.is_damaged and leader.node_id != target:
         measured = f"node {leader.node_id} leads, and its data are damaged"
         return finding(

@@ -121,3 +121,12 @@ def test_lock_that_came_with_another_clusters_data_blocks_nothing(cluster, raftc
     holder |= {"pid": 1, "expires_at": "2999-01-01T00:00:00Z", "stage": stage | {"progress": {}}}
     cluster.keys[b"raftctl/lock"] = (json.dumps(holder).encode(), 5)
     raftctl(f"rejoin-node 3 {SURE}", code=code)
+
+
+@pytest.mark.parametrize("target", [1, 3])
+def test_no_node_is_wiped_and_leadership_stays_if_all_are_damaged(cluster, raftctl, target):
+    for node, status in cluster.nodes.items():
+        status["alarms"] = [{"code": "state_damaged", "detail": "a row is altered", "hint": "", "node": node}]
+    refused = raftctl(f"rejoin-node {target} {SURE} --override others-healthy -o json", code=5)
+    assert (refused.error["rule_ids"], "wipe no node" in refused.out + refused.err) == (["snapshot-or-log"], True)
+    assert cluster.mutations == []
