@@ -2,6 +2,9 @@
 
 Idle nodes are at the same entry anyway. While writes go on, the leader appends an empty entry as a
 mark, and every node computes its digest there.
+
+Nodes that run different versions of an application may hold the same data in different forms, so
+a node can only differ from nodes with the same program.
 """
 
 from __future__ import annotations
@@ -60,7 +63,19 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def differing(self) -> list[int]:
-        return [node for node, digest in self.digests.items() if digest != self.common]
+        """The nodes whose digest is not that of most nodes with their program."""
+        replies = {node: reply for node, reply in self.answers.items() if isinstance(reply, DigestReply)}
+
+        def usual(own: DigestReply) -> str:
+            found = [reply.digest for reply in replies.values() if reply.is_comparable(own)]
+            return max(sorted(set(found)), key=lambda digest: (found.count(digest), digest == self.common))
+
+        return [node for node, reply in replies.items() if reply.digest != usual(reply)]
+
+    @property
+    def not_comparable(self) -> list[int]:
+        """The nodes that have another digest than most, which their other program can explain."""
+        return [node for node, digest in self.digests.items() if digest != self.common and node not in self.differing]
 
     @property
     def missing(self) -> list[int]:
@@ -78,7 +93,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     def exit_code(self) -> ExitCode:
         if self.differing or self.damaged:
             return ExitCode.MISMATCH
-        return ExitCode.DEGRADED if self.missing else ExitCode.DONE
+        return ExitCode.DEGRADED if self.missing or self.not_comparable else ExitCode.DONE
 
 
 def compare(session: Session, at: int | None) -> Comparison:
@@ -198,15 +213,18 @@ def _is_lost(reply: DigestReply | CtlError) -> bool:
 
 
 def comparison_data(verdict: Comparison) -> dict[str, Any]:
-    """Return the JSON data. `equal`: among the nodes that answered; null if none did."""
+    """Return the JSON data. `equal`: among the nodes that answered; null if none did, or if
+    other programs leave it open.
+    """
     return {
         "cluster": verdict.cluster,
-        "equal": None if not verdict.digests else not verdict.differing,
-        "complete": not verdict.missing,
+        "equal": False if verdict.differing else (bool(verdict.digests) and not verdict.not_comparable) or None,
+        "complete": not (verdict.missing or verdict.not_comparable),
         "index": verdict.index or None,
         "digest": verdict.common,
         "marked": verdict.marked,
         "differing": verdict.differing,
+        "not_comparable": verdict.not_comparable,
         "damaged": list(verdict.damaged),
         "nodes": [_row(node, reply) for node, reply in sorted(verdict.answers.items())],
     }
@@ -224,17 +242,21 @@ def view_of(verdict: Comparison) -> list[Part]:
     for node, reply in sorted(verdict.answers.items()):
         if isinstance(reply, CtlError):
             rows.append([str(node), "-", "-", Cell(reply.message, Tone.WARN)])
+        elif node in verdict.not_comparable:
+            rows.append([str(node), str(reply.index), Cell(reply.digest, Tone.WARN), "runs another program"])
         else:
-            differs = reply.digest != verdict.common
+            differs = node in verdict.differing
             rows.append([str(node), str(reply.index), Cell(reply.digest, Tone.BAD if differs else Tone.GOOD), ""])
     titles = ("REVISION", "HASH-COMPACTED REVISION") if verdict.is_etcd else ("ENTRY", "SHA-256 OF THE STATE MACHINE")
     # the sentence names the entry too, whose index has 14 digits after a restore
     columns = [Column("NODE", right=True), Column(titles[0], right=True, spare=1), Column(titles[1])]
-    columns += [Column("NOTE", below=True)] if verdict.missing else []
+    columns += [Column("NOTE", below=True)] if verdict.missing or verdict.not_comparable else []
     table = Table(columns, [row[: len(columns)] for row in rows])
     view: list[Part] = [table, "", Cell(*_sentence(verdict))]
     if verdict.differing:
         view.append(Labelled("  ", Advice("rebuild it with", Command("rejoin-node", verdict.differing[0]))))
+    elif verdict.not_comparable:
+        view.append(Labelled("  ", Advice("once all nodes run the same version", Command("verify digest"))))
     for node, fix in verdict.damaged.items():
         view += [Cell(f"DAMAGED: node {node} reports damage in its data", Tone.BAD), Labelled("  ", fix)]
     return view
@@ -244,6 +266,9 @@ def _sentence(verdict: Comparison) -> tuple[str, Tone]:
     place = f"{'revision' if verdict.is_etcd else 'entry'} {verdict.index}"
     if verdict.differing:
         return f"NOT EQUAL at {place}: {node_list(verdict.differing, 'differs', 'differ')} from the others", Tone.BAD
+    if verdict.not_comparable:
+        runs = node_list(verdict.not_comparable, "runs", "run")
+        return f"NOT COMPARABLE at {place}: {runs} another version of the application, which is no sign of damage", Tone.WARN
     if verdict.missing:
         known = list(verdict.digests)
         have = f"{len(known)} of {len(verdict.answers)} nodes are equal at {place}"

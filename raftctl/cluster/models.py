@@ -361,9 +361,16 @@ class NodeSettings(msgspec.Struct, frozen=True):
 
 
 class DigestReply(msgspec.Struct, frozen=True):
+    """`program`: the version of the state machine; empty on etcd and before 0.4.0."""
+
     index: int
     digest: str
     algorithm: str = "sha256"
+    program: str = ""
+
+    def is_comparable(self, other: DigestReply) -> bool:
+        """Return whether different digests would mean different data, and not another program."""
+        return self.program == other.program or not (self.program and other.program)
 
 
 class WipeReply(msgspec.Struct, frozen=True):

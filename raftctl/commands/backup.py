@@ -144,6 +144,9 @@ def _compare(session: Session) -> None:
         raise CtlError("digest_mismatch", message, hint=see("verify digest"))
     for node, fix in verdict.damaged.items():
         session.output.warn(f"node {node} reports damage in its data", Advice(fix))
+    if verdict.not_comparable:
+        runs = node_list(verdict.not_comparable, "runs another program, and was", "run another program, and were")
+        session.output.warn(f"{runs} not compared")
     if verdict.unknown:
         session.output.warn(
             f"{node_list(verdict.unknown, 'does not answer, and was', 'do not answer, and were')} not compared"

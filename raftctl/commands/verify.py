@@ -24,8 +24,9 @@ def digest(
 ) -> None:
     """Check that all nodes hold the same data.
 
-    Exit code: 0 equal, 14 different or damaged, 10 a node did not answer. While writes go on, an
-    empty log entry marks the point at which the nodes are compared.
+    Exit code: 0 equal, 14 different or damaged, 10 a node did not answer or runs another version of
+    the application. While writes go on, an empty log entry
+    marks the point at which the nodes are compared.
     """
     verdict = compare(session, at)
     session.output.show(

@@ -13,8 +13,8 @@ from raftctl.output import render
 from tests.raftctl.fake_cluster import DIGEST, REFUSED, log_id, problem
 
 
-def at(index, digest=DIGEST):
-    return httpx.Response(200, json={"index": index, "digest": digest, "algorithm": "sha256"})
+def at(index, digest=DIGEST, **more):
+    return httpx.Response(200, json={"index": index, "digest": digest, "algorithm": "sha256", **more})
 
 
 def test_equal_digests_of_nodes_that_rest_are_0_and_nothing_is_written(cluster, raftctl):
@@ -30,6 +30,25 @@ def test_another_digest_is_14_and_its_node_is_named_with_the_fix(cluster, raftct
     result = raftctl("verify digest -o json", code=14)
     assert ([2], False) == (result.data["differing"], result.data["equal"])
     assert "raftctl rejoin-node 2" in raftctl("verify digest", code=14).out
+
+
+@pytest.mark.parametrize(
+    ("replies", "code", "differing", "not_comparable"),
+    [
+        ("a1 a1 b2", 10, [], [3]),
+        ("a1 a1 a2", 0, [], []),
+        ("a1 b2 b2", 10, [], [1]),
+        ("a1 b1 b2", 14, [1], []),
+        ("a a b1", 14, [3], []),
+    ],
+)
+def test_another_program_is_not_other_data(cluster, raftctl, replies, code, differing, not_comparable):
+    for node, reply in enumerate(replies.split(), start=1):
+        cluster.answers("/v1/digest", *[at(101, reply[0] * 64, program=reply[1:])] * 2, method="GET", node=node)
+    data = raftctl("verify digest -o json", code=code).data
+    assert (differing, not_comparable) == (data["differing"], data["not_comparable"])
+    assert {0: True, 10: None, 14: False}[code] is data["equal"]
+    assert bool(differing) == ("rejoin-node" in raftctl("verify digest", code=code).out)
 
 
 def test_while_writes_go_on_an_entry_is_marked(cluster, raftctl):
