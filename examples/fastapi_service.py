@@ -6,24 +6,24 @@ raftctl -e http://localhost:8001/raft status
 """
 
 import os
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 from fastapi import FastAPI
 
-from raft_engine import Member, open_raft
-from raft_engine.recipes import Shared
+from raft_engine import AsyncShared, Member, open_raft
 
 node = int(os.environ["NODE"])
 data = Path(os.environ.get("DATA", "data"))
 ports = os.environ.get("PORTS", "7101,8001,7102,8002,7103,8003").split(",")
 members = {n: Member(f"127.0.0.1:{ports[2 * n - 2]}", f"http://127.0.0.1:{ports[2 * n - 1]}/raft") for n in (1, 2, 3)}
 data.mkdir(exist_ok=True)
-shared = Shared()
+shared = AsyncShared()
 
 
 @asynccontextmanager
-async def lifespan(app):
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     raft = await open_raft(data / str(node), node_id=node, members=members, state_machine=shared, wait_s=0)
     app.mount("/raft", raft.management_app)
     yield

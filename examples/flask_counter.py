@@ -9,7 +9,7 @@ from pathlib import Path
 
 from flask import Flask
 
-from raft_engine.recipes import Shared
+from raft_engine import Shared
 from raft_engine.sync import open_raft
 
 node = int(os.environ["NODE"])
@@ -23,10 +23,10 @@ app = Flask(__name__)
 
 
 @app.post("/")
-def hit():
+def hit() -> str:
     return f"{shared.counter('hits').add()}\n"
 
 
 @app.get("/")
-def hits():
+def hits() -> str:
     return f"{shared.counter('hits').value()}\n"

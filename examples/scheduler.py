@@ -8,24 +8,23 @@ import asyncio
 import sys
 import time
 
-from raft_engine import open_raft
-from raft_engine.recipes import Shared, while_leading
+from raft_engine import AsyncShared, open_raft, while_leading
 
 MEMBERS = {1: "127.0.0.1:7101", 2: "127.0.0.1:7102", 3: "127.0.0.1:7103"}
 
 
-async def clean_up(token):
+async def clean_up(token: int) -> None:
     print("cleaning up, with token", token, flush=True)
 
 
 JOBS = {"clean up": (1.0, clean_up)}  # how often, in seconds, and what
 
 
-async def main(node, directory="data", members=MEMBERS):
-    shared = Shared()
+async def main(node: int, directory: str = "data", members: dict[int, str] = MEMBERS) -> None:
+    shared = AsyncShared()
     raft = await open_raft(f"{directory}/{node}", node_id=node, members=members, state_machine=shared)
 
-    async def run_jobs(token):
+    async def run_jobs(token: int) -> None:
         last_runs = shared.dict("last runs")
         while True:
             for name, (every_s, job) in JOBS.items():

@@ -3,7 +3,7 @@
 raft-engine serve --config node.toml --state-machine shop:Shop
 """
 
-from raft_engine.recipes import Shared, command, query
+from raft_engine import Shared, command, query
 
 
 class Shop(Shared):

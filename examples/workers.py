@@ -13,7 +13,7 @@ import sys
 from flask import Flask
 from shop import Shop
 
-from raft_engine.recipes import LockBusy
+from raft_engine import LockBusy
 from raft_engine.sync import connect
 
 shop = connect(Shop, os.environ["SHOP_ENDPOINTS"])  # no I/O yet, so it is safe before a fork
@@ -21,19 +21,18 @@ app = Flask(__name__)
 
 
 @app.post("/orders/<name>")
-def order(name):
+def order(name: str) -> str:
     return f"{shop.order(name)}\n"
 
 
-def ship():
+def ship() -> None:
     shipments = shop.queue("shipments")
-    while True:
-        claim = shipments.claim(ttl_s=30, wait_s=None)
+    while claim := shipments.claim(ttl_s=30, wait_s=None):
         print("shipping", claim.item, flush=True)
         shipments.ack(claim.token)  # without this, another consumer gets the item after 30 s
 
 
-def report():
+def report() -> None:
     try:
         with shop.lock("report", wait_s=0):
             print(shop.sales())

@@ -23,8 +23,7 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 PUBLIC: Final = {
     "raft_engine": "*",
     "raft_engine.sync": "*",
-    "raft_engine.recipes": "Shared:counter,dict,set,queue,lock Replicated:look,encode command query while_leading Claim "
-    "LockBusy LockLost NotYetSupported",
+    "raft_engine.recipes": "LockInfo",
     "raft_engine.errors": "QuorumNotEnough InProgress EmptyMembership LearnerNotFound LearnerLagging VoteChanged "
     "LogNotFlushed TermMismatch LeaderMismatch LastLogIdMismatch MembershipLogIdMismatch NotInMembers RolledBack "
     "DirectoryLocked NoSuchDirectory WrongDirectory NewerFormat WouldLose",
@@ -38,7 +37,7 @@ PUBLIC: Final = {
     "ConditionFailed BadCommand",
     "raft_engine.kv.memory_store": "MemoryStore:get,scan,key_count,data_bytes,close",
     "raft_engine.testing.storage_suite": "run_suite MachineMaker",
-    "raft_engine.testing.replicated": "check_replicated",
+    "raft_engine.testing.replicated": "check_replicated check_upgrade in_memory Clock",
     "raft_engine.testing.crash_points": "explore",
     "raft_engine.testing.log_scripts": "log_subject script",
     "raft_engine.testing.snapshot_scripts": "snapshot_subject",
@@ -48,6 +47,9 @@ PUBLIC: Final = {
     "raft_engine.testing.failure_report": "explain",
 }
 """The public names of each module. `*` is all that it exports; `Class:a,b` shows only these methods."""
+
+METHODS: Final = {"Shared": "counter,dict,set,queue,lock", "Replicated": "look,encode", "Awaited": ""}
+"""The same limits for classes of a module with `*`."""
 
 RETURNED: Final = {
     "raft_engine.service.handle": "ServiceRaft:client_write,read,session,run,management_app,is_closed,wait_admitted,"
@@ -173,8 +175,9 @@ def interface() -> Iterator[tuple[str, list[Item]]]:
             item = _find(module, name, shown)
             if item is None:
                 continue
-            if is_limited:
-                item.members = [member for member in item.members if member.name in methods.split(",")]
+            if is_limited or name in METHODS:
+                wanted = METHODS.get(name, methods).split(",")
+                item.members = [member for member in item.members if member.name in wanted]
             items.append(item)
         if module in PUBLIC:
             yield f"`{module}`", items

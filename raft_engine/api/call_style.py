@@ -41,7 +41,7 @@ class Style(Protocol):
     def run(self, work: Coroutine[Any, Any, Any]) -> Any:
         """Return `work` as a call in this style: an awaitable, or its result."""
 
-    def start(self, work: Coroutine[Any, Any, None], name: str) -> object:
+    def start(self, work: Coroutine[Any, Any, Any], name: str) -> object:
         """Run `work` in the background."""
 
 
@@ -80,7 +80,7 @@ class _ThreadSignal:
 
 class _Awaited:
     def __init__(self) -> None:
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
         """An event loop has only weak references to its tasks."""
 
     def now(self) -> float:
@@ -98,7 +98,7 @@ class _Awaited:
     def run(self, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         return work
 
-    def start(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+    def start(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         task = asyncio.create_task(work, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -126,7 +126,7 @@ class _Blocking:
             return result
         raise AssertionError("a blocking call has awaited an event loop")
 
-    def start(self, work: Coroutine[Any, Any, None], name: str) -> None:
+    def start(self, work: Coroutine[Any, Any, Any], name: str) -> None:
         threading.Thread(target=self.run, args=(work,), name=name, daemon=True).start()
 
 

@@ -120,7 +120,8 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "internal": Row(500, "A bug in this program"),
     # calls of a replicated class
     "rejected": Row(422, "The node's class has no such call, or it takes other arguments"),
-    "not_yet_supported": Row(409, "A member does not know this command yet; nothing was changed"),
+    "unknown_call": Row(422, "The call fits the class of no member; nothing was changed"),
+    "not_yet_supported": Row(409, "A member could not carry out this call exactly; nothing was changed"),
     "session_expired": Row(409, "The session is no longer known; nothing was changed", None, "open another session"),
     # invalid requests
     "malformed": Row(400, "The request cannot be understood"),

@@ -4,17 +4,22 @@ be the same on every node.
 
 from __future__ import annotations
 
+import array
 import collections.abc
+import contextlib
 import copy
 import dis
+import functools
 import inspect
+import io
 import warnings
 from collections.abc import Iterator
 from types import CodeType, FunctionType, UnionType
-from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin, get_type_hints, is_typeddict
 
 from raft_engine.recipes.calls import Command, Method
-from raft_engine.recipes.kinds import KINDS, SCALARS, classes_in, kind_of
+from raft_engine.recipes.hints import classes_in
+from raft_engine.recipes.kinds import KINDS, SCALARS, kind_of
 from raft_engine.storage.interface import takes_data
 
 RESERVED: Final = frozenset(
@@ -37,9 +42,34 @@ def check_definition(cls: type, base: type) -> None:
             raise TypeError(f"{cls.__name__}.{name}: Replicated sets this to {meaning}; choose another name")
     if "index" in annotations:
         warnings.warn(f"{cls.__name__}.index is set to {ENGINES_NUMBERS['index']} before each command", stacklevel=3)
+    _check_recipes_names(cls, {*annotations, *vars(cls)})
     own_check = vars(cls).get("check")
     if isinstance(own_check, FunctionType) and not takes_data(own_check.__get__(cls)):
         raise TypeError(f"{cls.__name__}.check: the engine calls this method with each write; choose another name")
+
+
+def _check_recipes_names(cls: type, names: set[str]) -> None:
+    """Raise `TypeError` if the class takes a name of the state or of a command of `Shared`."""
+    for base in cls.__mro__[1:]:
+        if not base.__module__.startswith("raft_engine.recipes."):
+            continue
+        taken = names & (inspect.get_annotations(base).keys() - {"raft_local", *ENGINES_NUMBERS})
+        for name in names & vars(base).keys():
+            theirs, own = vars(base)[name], vars(cls).get(name)
+            if isinstance(theirs, Method) and isinstance(own, Method) and not theirs.parameters <= own.parameters:
+                taken.add(name)  # with the same parameters it is an override
+        if taken:
+            raise TypeError(f"{cls.__name__}.{min(taken)}: Shared needs this name; choose another one")
+
+
+def holds_data(value: object) -> bool:
+    """Return whether a value that cannot be kept changes as it is used, like `itertools.count()`.
+
+    Other such values, such as loggers, locks and callbacks, usually belong to the process.
+    """
+    owner = getattr(value, "__self__", value)
+    is_stream = isinstance(owner, io.IOBase) and not isinstance(owner, io.StringIO | io.BytesIO)
+    return not is_stream and (isinstance(owner, collections.abc.Iterator | array.array) or hasattr(type(owner), "hexdigest"))
 
 
 def declared(cls: Any) -> dict[str, Any]:
@@ -78,32 +108,77 @@ def first_value(cls: type, name: str, annotation: Any) -> Any:
         return None
 
 
-def used_by_commands(cls: type) -> tuple[set[str], set[str]]:
-    """Return the attribute names that the application's commands read, and those that they assign,
-    also through other methods. The names may belong to any object.
+def may_be_state(cls: Any, name: str) -> bool:
+    """Return whether a name belongs neither to the engine, nor to the process, nor to a method or property."""
+    is_engines = name in RESERVED or name == "index" or name.lstrip("_").startswith("raft_")
+    return not (is_engines or name in cls.raft_local or hasattr(getattr(cls, name, None), "__get__"))
+
+
+class Uses(NamedTuple):
+    """The attribute names that the application's commands use, also through other methods.
+
+    Attributes:
+        read, assigned: These may belong to any object.
+        own: Those of `self` that are assigned.
+        own_read: Those of `self` that are read.
+        opened: Those of `own_read` whose value may be changed in place, as it is not merely tested or searched.
     """
+
+    read: set[str]
+    assigned: set[str]
+    own: set[str]
+    own_read: set[str]
+    opened: set[str]
+
+
+@functools.lru_cache(maxsize=1024)
+def used_by_commands(cls: type, only: str | None = None) -> Uses:
+    """Find the uses of attributes in the bytecode of a class, or of `only` one command."""
     members: dict[str, list[Any]] = {}
     for base in cls.__mro__:
         if not base.__module__.startswith("raft_engine."):
             for name, member in vars(base).items():
                 members.setdefault(name, []).append(member)
     todo = [name for name, found in members.items() if any(isinstance(member, Command) for member in found)]
-    read: set[str] = set()
-    assigned: set[str] = set()
+    todo = [name for name in todo if only in (None, name)]
+    uses = Uses(set(), set(), set(), set(), set())
     while todo:
         for member in members.pop(todo.pop(), ()):
-            for step in _instructions(member):
-                if step.opname in ("STORE_ATTR", "DELETE_ATTR"):
-                    assigned.add(step.argval)
-                elif step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR"):
-                    read.add(step.argval)
-                else:
-                    continue
-                todo.append(step.argval)
-    return read, assigned
+            todo += _note_uses([*_instructions(member)], uses)
+    return uses
 
 
-def _instructions(member: Any) -> Iterator[dis.Instruction]:
+def _note_uses(steps: list[dis.Instruction], uses: Uses) -> Iterator[str]:
+    """Add the attributes of one function to `uses`, and yield their names."""
+    for at, step in enumerate(steps):
+        if step.opname in ("STORE_ATTR", "DELETE_ATTR"):
+            uses.assigned.add(step.argval)
+            is_own = _loads_self(steps[at - 1])
+        elif step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR"):
+            uses.read.add(step.argval)
+            is_own = steps[at - 1].opname == "COPY" and _loads_self(steps[at - 2])  # self.name += 1
+            if _loads_self(steps[at - 1]):
+                uses.own_read.add(step.argval)
+                uses.opened.update(() if _only_reads(steps[at + 1]) else (step.argval,))
+        else:
+            continue
+        if is_own:
+            uses.own.add(step.argval)
+        yield step.argval
+
+
+def _only_reads(step: dis.Instruction) -> bool:
+    """Return whether the instruction after the load of an attribute leaves its value unchanged."""
+    is_lookup = step.opname in ("LOAD_ATTR", "LOAD_METHOD") and step.argval in ("get", "keys", "count", "index")
+    return is_lookup or step.opname.startswith(("CONTAINS_OP", "COMPARE_OP", "POP_JUMP", "TO_BOOL", "UNARY_NOT"))
+
+
+def _loads_self(step: dis.Instruction) -> bool:
+    last = step.argval[-1] if isinstance(step.argval, tuple) and step.argval else step.argval
+    return ("LOAD_FAST" in step.opname or step.opname == "LOAD_DEREF") and last == "self"
+
+
+def _instructions(member: Any, depth: int = 4) -> Iterator[dis.Instruction]:
     if isinstance(member, Method):
         yield from _instructions(member.method)
     elif isinstance(member, property):
@@ -111,6 +186,11 @@ def _instructions(member: Any) -> Iterator[dis.Instruction]:
         yield from _instructions(member.fset)
     elif isinstance(member, FunctionType):
         yield from _instructions(inspect.unwrap(member).__code__)
+        for cell in member.__closure__ or () if depth else ():  # a decorator without functools.wraps
+            with contextlib.suppress(ValueError):  # the cell is empty
+                yield from (
+                    _instructions(cell.cell_contents, depth - 1) if isinstance(cell.cell_contents, FunctionType) else ()
+                )
     elif isinstance(member, CodeType):
         yield from dis.get_instructions(member)
         for constant in member.co_consts:
@@ -123,8 +203,3 @@ def describe(annotation: Any) -> str:
     origin = get_origin(annotation) or annotation
     name = "Union" if origin is UnionType else getattr(origin, "__name__", type(origin).__name__)
     return f"{name}[{arguments}]" if arguments else name
-
-
-def mentions_record(annotation: Any) -> bool:
-    """Return whether an annotation mentions a class of the application."""
-    return any(cls not in KINDS and kind_of(cls) is not None for cls in classes_in(annotation))

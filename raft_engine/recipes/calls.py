@@ -1,4 +1,4 @@
-"""Commands and queries: their decorators, and how their arguments and results are encoded."""
+"""Commands and queries: their decorators, their errors, and the plain form of their calls."""
 
 from __future__ import annotations
 
@@ -8,26 +8,35 @@ import copy
 import dis
 import functools
 import inspect
+import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from threading import get_ident
 from types import GenericAlias
-from typing import Any, Final, Protocol, get_type_hints
+from typing import Any, Concatenate, Final, Generic, Protocol, Self, get_type_hints, overload
 
 import msgspec
 
 from raft_engine import errors
 from raft_engine.errors import OutcomeUnknown, RaftError, Rejected
-from raft_engine.recipes.encoding import NESTING_MAX, encode_in_order, is_too_deep, with_sorted_sets
+from raft_engine.recipes.encoding import encode_in_order, is_too_deep, with_sorted_sets
+from raft_engine.recipes.exact import NESTING_MAX
 from raft_engine.recipes.kinds import SortedSet
+from raft_engine.recipes.styles import Awaited, P, R
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
 
 OTHER_VERSION: Final = "the call is from another version of the application"
+PLAIN_VERSION: Final = 3
+"""The last version of the recipes whose calls are plain."""
 
 
 class NotYetSupported(RaftError):
-    """A command is newer than the version of some member. Nothing was done."""
+    """A member could not carry out a call exactly, as it runs another version. Nothing was done."""
+
+
+class NoSuchCall(NotYetSupported, Rejected):
+    """No member has this command or query, or takes these arguments. Nothing was done."""
 
 
 class UnknownCall(RaftError):
@@ -37,7 +46,7 @@ class UnknownCall(RaftError):
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True):
-    """An encoded command or query. `now_ms`: wall clock of the caller."""
+    """A command or query in the plain form, whose arguments are converted to their annotations."""
 
     name: str
     now_ms: int
@@ -64,7 +73,15 @@ class Machine(Protocol):
     applying_thread: int | None
     raft_readers: set[int]
 
-    def raft_send(self, what: Method, /, *args: Any, **kwargs: Any) -> Any: ...
+    def raft_send(self, what: Method[..., Any], /, *args: Any, **kwargs: Any) -> Any: ...
+
+
+@overload
+def command(method: Callable[Concatenate[Any, P], R], *, since: int = 1) -> Command[P, R]: ...
+
+
+@overload
+def command(method: None = None, *, since: int = 1) -> Callable[[Callable[Concatenate[Any, P], R]], Command[P, R]]: ...
 
 
 def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
@@ -73,7 +90,8 @@ def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
     Args:
         method: The method; it must not be a coroutine function or a generator.
         since: The first version of the application with this command. Calls raise `NotYetSupported`
-            until every member runs that version.
+            until every member runs that version. It is needed only while a member runs raft_engine
+            0.3.0 or earlier: later ones announce their commands.
 
     Returns:
         A method that is applied on every node, and returns its result to the caller.
@@ -81,16 +99,18 @@ def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
     return functools.partial(Command, since=since) if method is None else Command(method, since)
 
 
-def recipe_command(*, since: int) -> Callable[[Callable[..., Any]], Any]:
+def recipe_command(
+    *, since: int = 1, is_renewal: bool = False
+) -> Callable[[Callable[Concatenate[Any, P], R]], Command[P, R]]:
     """Mark a command of this package that exists from `RECIPES_VERSION` `since` on."""
-    return functools.partial(Command, recipes_since=since)
+    return lambda method: Command(method, recipes_since=since, is_renewal=is_renewal)
 
 
-def query(method: Callable[..., Any]) -> Any:
+def query(method: Callable[Concatenate[Any, P], R]) -> Query[P, R]:
     """Mark a method of a `Replicated` class that reads the state and does not change it.
 
-    A query is linearizable and works on every node and through `connect`. Its arguments are
-    converted like those of a command, and its result is a copy of the annotated type.
+    A query is linearizable and works on every node and through `connect`. It runs in a thread,
+    while no command is applied. Its result is a copy.
 
     Args:
         method: The method; it must not be a coroutine function or a generator.
@@ -101,8 +121,12 @@ def query(method: Callable[..., Any]) -> Any:
     return Query(method)
 
 
-class Method:
+class Method(Generic[P, R]):
     """A command or a query. On an instance it is a function that sends the call."""
+
+    since = recipes_since = 1
+    is_renewal = False
+    """Whether it keeps a lease alive, and so must not wait behind other calls."""
 
     def __init__(self, method: Callable[..., Any]) -> None:
         if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
@@ -110,7 +134,10 @@ class Method:
         if inspect.isgeneratorfunction(method):
             raise TypeError(f"{method.__qualname__} is a generator, so a call would do nothing; return a list instead")
         self.method = method
-        self.name = method.__name__
+        self.name = self.plain_name = method.__name__
+        """`name` is that of the attribute. The plain form of a call has the name of the function."""
+        self._is_named = False
+        self.is_built_in = method.__module__.startswith("raft_engine.")
         self.signature = inspect.signature(method)
         kinds = {parameter.kind for parameter in self.signature.parameters.values()}
         self.takes_names = kinds <= {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
@@ -140,7 +167,32 @@ class Method:
                 types[name] = GenericAlias(dict, (str, types.get(name, Any)))
         return types
 
-    def __get__(self, machine: Machine | None, _owner: type | None = None) -> Any:
+    @property
+    def known_types(self) -> dict[str, Any]:
+        """`types`, or none if they cannot be resolved. A call raises the error then."""
+        try:
+            return self.types
+        except Exception:  # noqa: BLE001 (an annotation is any expression)
+            return {}
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        named = copy.copy(self) if self._is_named and name != self.name else self
+        named.name, named._is_named = name, True  # noqa: SLF001 (of this class)
+        if named is not self:
+            setattr(owner, name, named)
+
+    def __call__(self, machine: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Make the call that `Base.name(self, ...)` stands for."""
+        result: R = self.__get__(machine)(*args, **kwargs)
+        return result
+
+    @overload
+    def __get__(self, machine: None, owner: type | None = None, /) -> Self: ...
+    @overload
+    def __get__(self, machine: Awaited, owner: type | None = None, /) -> Callable[P, Coroutine[Any, Any, R]]: ...
+    @overload
+    def __get__(self, machine: object, owner: type | None = None, /) -> Callable[P, R]: ...
+    def __get__(self, machine: Any, _owner: type | None = None, /) -> Any:
         if machine is None:
             return self
         if machine.applying_thread == get_ident():
@@ -158,25 +210,13 @@ class Method:
         given = self.signature.bind(machine, *args, **kwargs).arguments
         return {name: value for name, value in given.items() if value is not machine}
 
-    def encode(self, arguments: dict[str, Any], now_ms: int) -> bytes:
-        """Return the encoded call. Raises: TypeError, OverflowError, Rejected: it cannot be sent."""
-        try:
-            return encode_call(self.name, arguments, now_ms)
-        except RecursionError:
-            raise Rejected(self._too_deep()) from None
-        except (TypeError, OverflowError) as error:
-            raise type(error)(f"an argument of {self.name} cannot be sent: {error}") from None
-
-    def _too_deep(self) -> str:
-        return f"an argument of {self.name} is nested more than {NESTING_MAX} levels deep"
-
     def checked(self, arguments: dict[str, Any], size: int) -> dict[str, Any]:
         """Return `typed` for a call of `size` bytes that is not in the log yet.
 
         Raises: UnknownCall, ValueError, msgspec.ValidationError.
         """
         if size > NESTING_MAX and is_too_deep(arguments):
-            raise ValueError(self._too_deep())
+            raise ValueError(too_deep(self.name))
         self.must_fit(arguments)
         return self.typed(arguments)
 
@@ -213,34 +253,38 @@ class Method:
         bound = inspect.BoundArguments(self.signature, {next(iter(self.signature.parameters)): machine, **typed})
         return self.method(*bound.args, **bound.kwargs)
 
-    def finish(self, outcome: Reply | Failure) -> Any:
-        """Return the result as the annotated type, or raise the error."""
-        if isinstance(outcome, Failure):
-            raise outcome.error
-        if outcome.error:
-            raise self.error_named(outcome.error, outcome.text)
-        return self.decode_result(outcome.value)
-
-    def decode_result(self, data: bytes) -> Any:
+    def decode_plain_result(self, data: bytes) -> Any:
         try:
             return msgspec.msgpack.decode(data, type=self.types.get("return", Any))
         except (msgspec.ValidationError, TypeError):  # the annotation is wrong, or means nothing to msgspec
             return msgspec.msgpack.decode(data)
 
-    def error_named(self, name: str, text: str) -> Exception:
-        """Return an exception of this type if the method's module, Python or the engine has it,
-        else a `RuntimeError`.
+    def error_of(self, reply: Reply) -> Exception:
+        """Return an exception of the reply's type if this process has that type, else a `RuntimeError`.
+
+        Nothing is imported for it. A type whose module is unknown here is looked for by its name, in
+        the module of the method. If the reply names no module, Python and the engine are tried too.
         """
-        if name == OutcomeUnknown.__name__:
+        name, text = reply.error, reply.text
+        module, _, path = reply.origin.partition(":")
+        found: Any = sys.modules.get(module)
+        for part in path.split("."):
+            found = getattr(found, "__dict__", {}).get(part)
+        if found is OutcomeUnknown or (name == OutcomeUnknown.__name__ and not module):
             return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, text))
-        for names in (inspect.unwrap(self.method).__globals__, vars(builtins), vars(errors), globals()):
-            kind = names.get(name)
+        places = [inspect.unwrap(self.method).__globals__, *(() if module else (vars(builtins), vars(errors), globals()))]
+        for kind in (found, *(names.get(name) for names in places)):
             if isinstance(kind, type) and issubclass(kind, Exception):
                 try:
                     return _error_of(kind, text)
                 except Exception:  # noqa: BLE001 (a text is not enough, as for an ExceptionGroup)
                     break
         return RuntimeError(text if name in text else f"{name}: {text}")
+
+
+def too_deep(name: str) -> str:
+    """Return the message for an argument with too many levels."""
+    return f"an argument of {name} is nested more than {NESTING_MAX} levels deep"
 
 
 def _error_of(kind: type[Exception], text: str) -> Exception:
@@ -261,29 +305,36 @@ def _error_of(kind: type[Exception], text: str) -> Exception:
     return subclass(text)
 
 
-class Query(Method):
+class Query(Method[P, R]):
     """A method that reads the state."""
 
 
-class Command(Method):
+class Command(Method[P, R]):
     """A method that changes the state. Inside another command, it is the method itself."""
 
-    def __init__(self, method: Callable[..., Any], since: int = 1, recipes_since: int = 1) -> None:
+    def __init__(
+        self, method: Callable[..., Any], since: int = 1, recipes_since: int = 1, *, is_renewal: bool = False
+    ) -> None:
         super().__init__(method)
+        self.is_renewal = is_renewal
         self.since = since
         self.recipes_since = recipes_since
 
     def run_while_reading(self, _machine: Machine, /, *_args: Any, **_kwargs: Any) -> Any:
         raise RuntimeError(f"{self.name} is a command, so a query or the function of look cannot call it")
 
-    def result_again(self, kept: Any) -> object:
-        """Return the result of an earlier attempt, from what the sessions have kept."""
+    def result_again(self, kept: Any) -> Reply | Failure:
+        """Return the outcome of an earlier attempt, from what the sessions have kept."""
         if isinstance(kept, str):
-            return Failure(self.error_named(kept, f"{self.name} raised {kept}; the text is lost"))
+            name = kept.rpartition(":")[2].rpartition(".")[2]
+            reply = Reply(
+                error=name, text=f"{self.name} raised {name}; the text is lost", origin=kept if ":" in kept else ""
+            )
+            return Failure(self.error_of(reply))
         if kept is None:
-            detail = f"{self.name} was carried out, but its result is lost, as msgpack cannot encode it"
+            detail = f"{self.name} was carried out, but its result is lost, as it cannot be encoded"
             return Failure(OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail)))
-        return self.decode_result(kept)
+        return Reply(kept)
 
 
 def failure_of(error: BaseException) -> Failure | None:
@@ -313,12 +364,17 @@ def as_reply(outcome: Reply | Failure) -> Reply:
         return outcome
     error = outcome.error
     is_key = isinstance(error, KeyError) and len(error.args) == 1  # its text would be quoted twice
-    return Reply(error=type(error).__name__, text=str(error.args[0] if is_key else error))
+    return Reply(error=type(error).__name__, text=str(error.args[0] if is_key else error), origin=origin_of(error))
+
+
+def origin_of(error: Exception) -> str:
+    """Return `module:name` of an exception's type."""
+    return f"{type(error).__module__}:{type(error).__qualname__}"
 
 
 def reply_to_command(result: object) -> Reply:
     """Return what `apply` has returned for a command as it is sent to another process."""
-    if isinstance(result, Failure):
+    if isinstance(result, Reply | Failure):
         return as_reply(result)
     try:
         return Reply(encode_in_order(result))

@@ -14,14 +14,16 @@ from typing import Any, Union, get_args, get_origin, is_typeddict
 import msgspec
 
 from raft_engine.recipes.exact import set_fields
-from raft_engine.recipes.kinds import SCALARS, hints_of
+from raft_engine.recipes.fields import new_struct
+from raft_engine.recipes.hints import hints_of
+from raft_engine.recipes.kinds import SCALARS
 
 
 def convert(value: Any, annotation: Any) -> Any:
     """Return `value` as the annotated type. Raises: msgspec.ValidationError: its shape differs."""
     try:
         return msgspec.convert(value, annotation)
-    except (msgspec.ValidationError, TypeError) as error:
+    except Exception as error:  # noqa: BLE001 (a validator of the application may raise anything)
         problem = msgspec.ValidationError(str(error))
     cls, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if value is None or cls in SCALARS:
@@ -44,9 +46,11 @@ def _from_dict(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...], prob
     if is_typeddict(cls) or dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct):
         hints = hints_of(cls)
         fields = {name: convert(item, hints[name]) for name, item in value.items() if name in hints}
-        if not dataclasses.is_dataclass(cls):
-            return cls(**fields)
-        record = object.__new__(cls)  # type: ignore[arg-type]
+        if is_typeddict(cls):
+            return fields
+        if issubclass(cls, msgspec.Struct):
+            return new_struct(cls, fields)
+        record = object.__new__(cls)
         set_fields(record, fields)
         return record
     if not issubclass(cls, Mapping):

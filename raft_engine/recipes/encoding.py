@@ -1,4 +1,5 @@
-"""Encodes arguments, results, and states of version 2 as plain msgpack.
+"""Encodes values as plain msgpack: for members and clients before version 4 of the recipes, for
+states of version 2, and for values without an annotation.
 
 A large state is encoded in slices. An encoder keeps the interpreter to itself while it works, so a
 single call for everything would delay the heartbeats, even from another thread.
@@ -13,13 +14,12 @@ from typing import Any, Final
 
 import msgspec
 
+from raft_engine.recipes.exact import NESTING_MAX
 from raft_engine.recipes.kinds import SCALARS, in_order, sorted_in_slices
 
 SLICE: Final = 1000
 """The number of items that are encoded in one call, in well under a millisecond."""
 CHUNK_BYTES: Final = 64 * 1024
-NESTING_MAX: Final = 400
-"""Of lists and dicts in an argument. Python compares and copies values by recursion."""
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 _UNORDERED: Final = (set, frozenset)
 

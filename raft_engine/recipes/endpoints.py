@@ -8,8 +8,9 @@ import asyncio
 import contextlib
 import ssl
 import threading
+import time
 import weakref
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -34,7 +35,7 @@ from raft_engine.errors import (
     TransportError,
 )
 from raft_engine.management.access import is_loopback
-from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.recipes.calls import PLAIN_VERSION, NoSuchCall, NotYetSupported
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
 
@@ -49,10 +50,13 @@ REPLY_S: Final = 0.5
 KEEP_ALIVE_S: Final = 50.0
 """Less than the members and the usual proxies keep an idle connection."""
 CLOSE_AFTER_S: Final = 5.0
+PLAIN_S: Final = 1.0
+"""How long a member that has refused the exact form of a call gets the plain form at once."""
 _ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "rejected": Rejected,
     "too_large": Rejected,
     "not_yet_supported": NotYetSupported,
+    "unknown_call": NoSuchCall,
     "session_expired": SessionExpired,
 }
 """Refusals that every member would give."""
@@ -205,13 +209,29 @@ class Endpoints:
         self._pools: _Pools | None = None
         self._failed: dict[str, RaftError | None] = {}
         """Since the last answer: URL -> an error that waiting does not cure; None: unreachable."""
+        self._plain_until: dict[tuple[str, str], float] = {}
 
-    async def post(self, path: str, body: Mapping[str, object], limit_s: float, watch_s: float = 0) -> Reply:
+    def __len__(self) -> int:
+        return len(self._urls)
+
+    def move_on(self) -> None:
+        """Send the next request to another member."""
+        self._at = (self._at + 1) % len(self._urls)
+
+    async def post(
+        self,
+        path: str,
+        body: dict[str, object],
+        limit_s: float,
+        watch_s: float = 0,
+        plain: Callable[[], bytes] | None = None,
+    ) -> Reply:
         """Send a request to one member. After a failure, the next request goes to another.
 
         Args:
             limit_s: How long the member may wait for a quorum.
             watch_s: How much longer it may hold back its reply.
+            plain: Returns the `data` of the body in the plain form, for a cluster that needs it.
 
         Raises:
             ForwardToLeader, Overloaded: It was not done; try again.
@@ -225,7 +245,14 @@ class Endpoints:
         url = self._urls[at]
         self._failed.pop(url, None)
         try:
-            reply = self._reply(url, await self._send(pools, url, path, body, max(limit_s, 0.05), watch_s))
+            response, limit_s = None, max(limit_s, 0.05)
+            if plain is not None and time.monotonic() >= self._plain_until.get((url, path), 0):
+                response = await self._send(pools, url, path, body | {"version": PLAIN_VERSION + 1}, limit_s, watch_s)
+                if response.status_code == 400 and _problem(response).code == "malformed":
+                    response, self._plain_until[url, path] = None, time.monotonic() + PLAIN_S
+            if response is None:
+                response = await self._send(pools, url, path, body | {"data": plain()} if plain else body, limit_s, watch_s)
+            reply = self._reply(url, response)
         except (*_ANSWERS.values(),):
             self._failed = {}
             raise
@@ -296,12 +323,16 @@ def _tls_refusal(error: BaseException | None) -> ssl.SSLError | None:
     return error if is_refusal else None
 
 
+def _problem(response: httpx.Response) -> _Problem:
+    try:
+        return msgspec.json.decode(response.content, type=_Problem)
+    except (msgspec.MsgspecError, RecursionError):
+        return _Problem()
+
+
 def _error(url: str, response: httpx.Response) -> RaftError:
     """Return the exception for a reply that is not a result. It may come from a proxy."""
-    try:
-        problem = msgspec.json.decode(response.content, type=_Problem)
-    except (msgspec.MsgspecError, RecursionError):
-        problem = _Problem()
+    problem = _problem(response)
     status, code = response.status_code, problem.code
     if code in _ANSWERS:
         return _ANSWERS[code](problem.detail)

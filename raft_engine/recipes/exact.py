@@ -1,5 +1,6 @@
 """Encodes values so that no program can tell the decoded ones from the originals: types, the order
-of dicts, and objects that are in two places are all kept. Equal values give equal bytes.
+of dicts, and objects that are in two places are all kept. Equal values give equal bytes. Snapshots,
+arguments and results all use this encoding, and decoding calls no constructor of the application.
 
 The encoding is a stream of tokens in small frames (docs/formats.md). No step takes long, as an
 encoder in C keeps the interpreter to itself and would delay heartbeats even from another thread.
@@ -10,36 +11,44 @@ runs code that the data names, and whose bytes differ for equal values.
 from __future__ import annotations
 
 import dataclasses
+import enum
+import gc
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from operator import length_hint
 from types import FunctionType
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
+from raft_engine.recipes.fields import DEFAULT, EXTRA, completed, declared_fields, marks_of, new_struct
 from raft_engine.recipes.kinds import (
     BUILT_IN,
     BY_NAME,
     ENUM,
     KINDS,
+    OBJECT,
     SCALARS,
     SLICE,
     STRUCT,
     Kind,
-    Names,
+    SortedSet,
     fields_of,
     has_identity,
     kind_of,
+    layout_of,
 )
 
-RUN, BEGIN, END, WHOLE, SAME, NAMED, SHAPE = range(7)
+RUN, BEGIN, END, WHOLE, SAME, NAMED, SHAPE, PLAIN = range(8)
 FRAME_WEIGHT: Final = 64 * 1024
 """A frame ends at this weight: the bytes of its strings, and `ITEM_WEIGHT` for each item."""
 ITEM_WEIGHT: Final = 32
 DEPTH_MAX: Final = 1_000_000
 """Only a frozen object that contains itself gets here."""
+NESTING_MAX: Final = 400
+"""Of the values in an argument. Python compares and copies values by recursion."""
+_PLAIN_TYPES: Final = SCALARS | {list, dict}
 _BIG_INT, _ODD_TEXT = 1, 2
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -47,15 +56,97 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class CannotKeep(TypeError):
     """A value of this type cannot be part of a replicated state."""
 
+    value: object = None
+    """The value that was refused, which may be a part of a larger one."""
+
+
+class Catalog(Protocol):
+    """The classes and functions that an encoding may name."""
+
+    def name_of(self, found: Any) -> str | None: ...
+
+    def find(self, name: str) -> Any: ...
+
+
+class Purpose(enum.Enum):
+    """What an encoding is for."""
+
+    VERSION_3 = enum.auto()
+    """A snapshot or digest that version 3 of the recipes can read or compare."""
+    SNAPSHOT = enum.auto()
+    """Fields are marked, so that another version of their class can tell which ones hold data."""
+    DIGEST = enum.auto()
+    """Fields are sorted, as their order depends on the version that created an object."""
+    CALL = enum.auto()
+    """Arguments and results. Fields are marked, and plain data is encoded in one step."""
+
+
+@dataclasses.dataclass(slots=True, eq=False)
+class Shape:
+    """The class and the attribute names that some objects have in common.
+
+    Attributes:
+        name: None for a built-in class.
+        marks: One for each field (recipes/fields.py); empty in version 3.
+        cls: The class of this program that takes these objects; None if there is none.
+        problem: Why there is none.
+        dropped: The fields that `cls` lacks, and that hold no data.
+        is_simple: Whether the fields are all that the `__dict__` of such an object needs.
+    """
+
+    kind: Kind
+    name: str | None
+    fields: list[str]
+    has_identity: bool
+    marks: str = ""
+    cls: Any = None
+    problem: str = ""
+    dropped: tuple[str, ...] = ()
+    is_simple: bool = False
+
+
+@dataclasses.dataclass(slots=True, eq=False)
+class Foreign:
+    """An object of a class that this program lacks. It is written again as it was read.
+
+    Attributes:
+        shape: The name alone, if this stands for a function or for a class itself.
+        parts: The values of its fields, then its contents.
+    """
+
+    shape: Shape | str
+    parts: list[Any]
+
+    def __call__(self) -> None:
+        """Raise an error. This method lets a `defaultdict` take the object as its factory."""
+        raise LookupError(f"the program no longer has {self.shape}")
+
+
+def is_plain(value: object) -> bool:
+    """Return whether msgpack keeps a value: lists, dicts and scalars, none of them in two places."""
+    level, seen = [value], set[int]()
+    for _ in range(NESTING_MAX + 1):
+        types = {*map(type, level)}
+        if types <= SCALARS or not types <= _PLAIN_TYPES:
+            return types <= SCALARS
+        containers = [item for item in level if type(item) not in SCALARS]
+        expected = len(seen) + len(containers)
+        seen.update(map(id, containers))
+        if len(seen) < expected:
+            return False
+        level = gc.get_referents(*containers)
+    return False
+
 
 class Writer:
     """Encodes values, one after the other, into `frames`."""
 
-    def __init__(self, names: Names) -> None:
+    def __init__(self, names: Catalog, purpose: Purpose = Purpose.VERSION_3) -> None:
+        self._purpose = purpose
         self.frames: list[bytes] = []
         self.repeated: set[int] = set()
         """The numbers of the objects that occur more than once."""
-        self._names = names
+        self.names = names
         self._tokens: list[Any] = []
         self._weight = 0
         self._shapes: dict[tuple[Any, ...], int] = {}
@@ -65,6 +156,9 @@ class Writer:
 
     def write(self, value: object) -> None:
         """Add a value. It must stay alive until `finish`. Raises: CannotKeep."""
+        if self._purpose is Purpose.CALL and (type(value) in SCALARS or is_plain(value)):
+            self._tokens.append(value if type(value) in SCALARS else (PLAIN, value))
+            return
         stack: list[Iterator[Any]] = [iter((value,))]
         while stack:
             for item in stack[-1]:
@@ -94,26 +188,57 @@ class Writer:
         """Add the first token of a value. Return the parts that have to follow, if any."""
         cls: type = type(value)
         self._weight += ITEM_WEIGHT
+        if cls is Foreign:
+            return self._begin_foreign(value)
+        if cls is SortedSet and self._purpose is Purpose.CALL:
+            cls = set
         kind = KINDS.get(cls) or kind_of(cls)
         if kind is None or isinstance(value, type):
             if not isinstance(value, type | FunctionType):
-                raise CannotKeep(f"a value of type {cls.__module__}.{cls.__qualname__} cannot be kept in a snapshot")
+                error = CannotKeep(f"a value of type {cls.__module__}.{cls.__qualname__} cannot be kept in a snapshot")
+                error.value = value
+                raise error
             self._tokens.append((NAMED, self._name(value)))
             return None
-        if has_identity(cls):
-            address = id(value)
-            number = self._numbers[address >> 20].setdefault(address, self._count)
-            if number != self._count:
-                self.repeated.add(number)
-                self._tokens.append((SAME, number))
-                return None
-            self._count += 1
-        fields = {} if cls is dict or cls is list else fields_of(value)
-        shape = self._shapes.get((cls, *fields))
+        if has_identity(cls) and self._is_repeated(value):
+            return None
+        fields, marks = {} if cls is dict or cls is list else fields_of(value), ""
+        if fields and self._purpose is Purpose.DIGEST:
+            fields = {name: fields[name] for name in sorted(fields)}
+        elif fields and self._purpose is not Purpose.VERSION_3:
+            marks = marks_of(cls, fields)
+        shape = self._shapes.get((cls, marks, *fields))
         if shape is None:
-            shape = self._shapes[cls, *fields] = len(self._shapes)
-            self._tokens.append((SHAPE, kind.name, None if cls in KINDS else self._name(cls), [*fields], has_identity(cls)))
-        parts = chain(fields.values(), kind.parts(value))
+            name = None if cls in KINDS else self._name(cls)
+            shape = self._define((cls, marks, *fields), Shape(kind, name, [*fields], has_identity(cls), marks))
+        return self._open(shape, chain(fields.values(), kind.parts(value)))
+
+    def _begin_foreign(self, value: Foreign) -> Iterator[Any] | None:
+        if isinstance(value.shape, str):
+            self._tokens.append((NAMED, value.shape))
+            return None
+        if value.shape.has_identity and self._is_repeated(value):
+            return None
+        shape = self._shapes.get((value.shape,))
+        return self._open(self._define((value.shape,), value.shape) if shape is None else shape, iter(value.parts))
+
+    def _is_repeated(self, value: object) -> bool:
+        """Number an object. If it has a number already, add the token that refers to it."""
+        address = id(value)
+        number = self._numbers[address >> 20].setdefault(address, self._count)
+        if number == self._count:
+            self._count += 1
+            return False
+        self.repeated.add(number)
+        self._tokens.append((SAME, number))
+        return True
+
+    def _define(self, key: tuple[Any, ...], shape: Shape) -> int:
+        marks = [shape.marks] if shape.marks else []
+        self._tokens.append((SHAPE, shape.kind.name, shape.name, shape.fields, shape.has_identity, *marks))
+        return self._shapes.setdefault(key, len(self._shapes))
+
+    def _open(self, shape: int, parts: Iterator[Any]) -> Iterator[Any] | None:
         first = [*islice(parts, SLICE)]
         if len(first) < SLICE and self._is_run(first):
             self._tokens.append((WHOLE, shape, first))
@@ -142,7 +267,7 @@ class Writer:
             part = [*islice(rest, SLICE)]
 
     def _name(self, found: Any) -> str:
-        name = self._names.name_of(found)
+        name = self.names.name_of(found)
         if name is None:
             raise CannotKeep(
                 f"{found.__qualname__} would not be found after a restart; define it in the module of the class"
@@ -152,19 +277,34 @@ class Writer:
     def _flush(self) -> None:
         if not self._tokens:
             return
-        try:
-            data = _encode(self._tokens)
-        except (OverflowError, UnicodeEncodeError):
-            data = _encode(_with_extensions(self._tokens))
-        self.frames.append(len(data).to_bytes(4, "big") + data)
+        self.frames.append(frame_of(self._tokens))
         self._tokens.clear()
         self._weight = 0
+
+
+def frame_of(tokens: list[Any]) -> bytes:
+    """Return a frame. As a scalar is its own token, this also encodes scalars without a `Writer`."""
+    try:
+        data = _encode(tokens)
+    except (OverflowError, UnicodeEncodeError):
+        data = _encode(_with_extensions(tokens))
+    return len(data).to_bytes(4, "big") + data
+
+
+def scalars_in(data: bytes) -> list[Any] | None:
+    """Decode a small frame of scalars without a `Reader`. Return None for any other data."""
+    if len(data) > FRAME_WEIGHT or int.from_bytes(data[:4], "big") != len(data) - 4:
+        return None
+    tokens = _decode(data[4:])
+    return tokens if SCALARS.issuperset(map(type, tokens)) else None
 
 
 def _with_extensions(token: Any) -> Any:
     """Replace the integers and strings that msgpack cannot hold."""
     if isinstance(token, list | tuple):
         return [*map(_with_extensions, token)]
+    if isinstance(token, dict):
+        return {_with_extensions(key): _with_extensions(item) for key, item in token.items()}
     try:
         _encode(token)
     except OverflowError:
@@ -183,41 +323,46 @@ def _extension(code: int, data: memoryview) -> int | str:
 _decode: Final = msgspec.msgpack.Decoder(list[Any], ext_hook=_extension).decode
 
 
-@dataclasses.dataclass(slots=True)
-class _Shape:
-    """`cls` is None if the program no longer has the class `name`."""
-
-    kind: Kind
-    name: str
-    cls: Any
-    fields: list[str]
-    has_identity: bool
-
-
 _UNFINISHED: Final = object()
 
 
 class Reader:
-    """Decodes what a `Writer` has encoded."""
+    """Decodes what a `Writer` has encoded, also for another version of the program.
 
-    def __init__(self, names: Names, only_check: Writer | None = None) -> None:
+    An object whose class is missing, or cannot hold its data, becomes a `Foreign`.
+    """
+
+    def __init__(
+        self,
+        names: Catalog,
+        only_check: Writer | None = None,
+        *,
+        renamed: Callable[[Shape], Any] = lambda _: None,
+        depth_max: int = DEPTH_MAX,
+        is_lenient: bool = False,
+    ) -> None:
         """
         Args:
-            only_check: the writer of the data, if the values are not needed. Large containers are
+            only_check: The writer of the data, if the values are not needed. Large containers are
                 then left incomplete, which saves their memory.
+            renamed: Returns the class that has replaced one which `names` lacks, or None.
+            is_lenient: For results, which are stored nowhere. A field that has no place is dropped,
+                and a dict, tuple or enum value stands in for a `Foreign`.
         """
-        self.unknown: set[str] = set()
-        """Classes and functions that the program no longer has. They become None, and instances
-        become dicts, tuples or values."""
+        self.foreign: list[tuple[Foreign, str]] = []
+        """Each `Foreign` that was read, and why it is one."""
+        self.shapes: list[Shape] = []
         self._names = names
+        self._renamed = renamed
+        self._depth_max = depth_max
+        self._is_lenient = is_lenient
         self._wanted = None if only_check is None else only_check.repeated
-        self._shapes: list[_Shape] = []
         self._objects: dict[int, Any] = {}
         self._count = 0
 
-    def read(self, chunks: Iterable[bytes]) -> Iterator[Any]:
-        """Yield the values. Raises: any exception, if the data is invalid."""
-        stack: list[tuple[_Shape, Any, int | None, list[Any]]] = []
+    def read(self, chunks: Iterable[bytes]) -> Iterator[Any]:  # noqa: C901 (one branch a token, in one loop for speed)
+        """Yield the values. Invalid data may raise any exception."""
+        stack: list[tuple[Shape, Any, int | None, list[Any]]] = []
         parts: list[Any] = []
         for frame in _frames(chunks):
             for token in _decode(frame):
@@ -228,6 +373,8 @@ class Reader:
                 elif token[0] == BEGIN:
                     stack.append((*self._empty(token[1]), parts))
                     parts = []
+                    if len(stack) >= self._depth_max:
+                        raise RecursionError
                 elif token[0] == END:
                     shape, value, number, outer = stack.pop()
                     outer.append(self._complete(shape, value, number, parts))
@@ -245,29 +392,58 @@ class Reader:
         """Return the values of one of the rarer tokens."""
         if token[0] == RUN:
             return list(token[1])
+        if token[0] == PLAIN:
+            if self._depth_max < DEPTH_MAX and not is_plain(token[1]):
+                raise RecursionError
+            return [token[1]]
         if token[0] == SAME:
-            if self._objects[token[1]] is _UNFINISHED:
+            value = self._objects[token[1]]
+            if value is _UNFINISHED:
                 raise ValueError("a msgspec.Struct contains itself; use a dataclass")
-            return [self._objects[token[1]]]
+            if type(value) is Foreign and isinstance(value.shape, Shape):
+                self.foreign.append((value, value.shape.problem))
+            return [value]
         if token[0] == NAMED:
             found = self._names.find(token[1])
-            if found is None:
-                self.unknown.add(token[1])
+            if found is None and not self._is_lenient:
+                found = Foreign(token[1], [])
+                self.foreign.append((found, f"the program no longer has {token[1]}"))
             return [found]
         if token[0] != SHAPE:
             raise ValueError(f"unknown token {token[0]!r}")
-        _, kind_name, name, fields, identity = token
-        kind, cls = BY_NAME[kind_name], BUILT_IN[kind_name] if name is None else self._names.find(name)
-        self._shapes.append(
-            _Shape(kind, name, cls if isinstance(cls, type) and kind_of(cls) is kind else None, fields, identity)
-        )
+        self.shapes.append(self._with_class(Shape(BY_NAME[token[1]], *token[2:6])))
         return []
 
-    def _empty(self, shape_number: int) -> tuple[_Shape, Any, int | None]:
+    def _with_class(self, shape: Shape) -> Shape:
+        """Find the class that takes the objects of a shape."""
+        cls: Any = self._names.find(shape.name or shape.kind.name) or (shape.name and self._renamed(shape))
+        kind = kind_of(cls) if isinstance(cls, type) else None
+        if kind is not shape.kind and {kind, shape.kind} != {OBJECT, STRUCT}:
+            shape.problem = f"the program no longer has the class {shape.name or shape.kind.name}"
+            return shape
+        assert kind is not None, "it equals a kind"
+        if shape.name is not None:
+            declared, slots = declared_fields(cls), (layout_of(cls) or ((), None))[0]
+            marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
+            unknown = [name for name in shape.fields if name not in declared and name not in slots]
+            has_place = kind is not STRUCT and cls.__dictoffset__ != 0
+            shape.dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_place)
+            if not self._is_lenient and (lost := [name for name in shape.dropped if marks[name] != DEFAULT]):
+                shape.problem = f"{cls.__name__} no longer has the field {lost[0]}, which holds data"
+                return shape
+            shape.is_simple = (
+                kind is OBJECT and not (slots or shape.dropped) and has_place and declared.keys() <= marks.keys()
+            )
+        shape.cls, shape.kind = cls, kind
+        return shape
+
+    def _empty(self, shape_number: int) -> tuple[Shape, Any, int | None]:
         """Begin a value. Return its shape, the empty object if there can be one, and its number."""
-        shape = self._shapes[shape_number]
+        shape = self.shapes[shape_number]
         value: Any = _UNFINISHED
-        if shape.kind.fill is not None and shape.cls is not None:
+        if shape.cls is None:
+            value = {} if self._is_lenient else Foreign(shape, [])
+        elif shape.kind.fill is not None:
             value = BUILT_IN.get(shape.kind.name, object).__new__(shape.cls)  # type: ignore[call-overload]
         if not shape.has_identity:
             return shape, value, None
@@ -278,57 +454,76 @@ class Reader:
         self._objects[number] = value
         return shape, value, number
 
-    def _complete(self, shape: _Shape, value: Any, number: int | None, parts: list[Any]) -> Any:
-        fields = {}
-        if shape.fields:
-            fields, parts = dict(zip(shape.fields, parts, strict=False)), parts[len(shape.fields) :]
-        if shape.cls is None:
-            self.unknown.add(shape.name)
-            value = parts[0] if shape.kind is ENUM else tuple(parts) if parts else fields
-        elif shape.kind is STRUCT:
-            value = _struct(shape.cls, fields)
-        elif shape.kind.name == "tuple" and len(getattr(shape.cls, "_fields", ())) > len(parts):
-            value = shape.cls(*parts)  # the named tuple has got fields with defaults
+    def _complete(self, shape: Shape, value: Any, number: int | None, parts: list[Any]) -> Any:
+        if shape.is_simple:
+            vars(value).update(zip(shape.fields, parts, strict=False))
+        elif shape.cls is None:
+            value = self._stand_in(shape, value, parts, shape.problem)
+        elif shape.name is None and not shape.fields:
+            value = _filled(shape, value, parts)
         else:
-            if shape.kind.build is not None:
-                value = shape.kind.build(shape.cls, parts)
-            if fields or shape.name is not None:
-                set_fields(value, fields)
-            if shape.kind.fill is not None:
-                shape.kind.fill(value, parts)
+            try:
+                value = _object(shape, value, parts)
+            except (ValueError, KeyError) as error:
+                value = self._stand_in(shape, {} if self._is_lenient else Foreign(shape, []), parts, str(error))
         if number is not None:
             self._objects[number] = value
         return value
 
+    def _stand_in(self, shape: Shape, value: Any, parts: list[Any], problem: str) -> Any:
+        if not self._is_lenient:
+            value.parts = parts
+            self.foreign.append((value, problem))
+            return value
+        value.update(zip(shape.fields, parts, strict=False))
+        rest = parts[len(shape.fields) :]
+        return rest[-1] if shape.kind is ENUM or shape.kind.name in ("str", "int") else tuple(rest) if rest else value
 
-def _struct(cls: Any, fields: dict[str, Any]) -> Any:
-    known = {name: fields[name] for name in cls.__struct_fields__ if name in fields}
-    value = cls(**known)
-    if hasattr(cls, "__post_init__"):  # it has run twice now
-        for name, item in known.items():
-            msgspec.structs.force_setattr(value, name, item)
+
+def _filled(shape: Shape, value: Any, parts: list[Any]) -> Any:
+    if shape.kind.build is not None:
+        return shape.kind.build(shape.cls, parts)
+    assert shape.kind.fill is not None, "a kind has one of the two"
+    shape.kind.fill(value, parts)
+    return value
+
+
+def _object(shape: Shape, value: Any, parts: list[Any]) -> Any:
+    """Return an instance of a class of the application.
+
+    Raises:
+        ValueError, KeyError: This version of the class cannot hold the data.
+    """
+    cls, fields, parts = shape.cls, dict(zip(shape.fields, parts, strict=False)), parts[len(shape.fields) :]
+    for name in shape.dropped:
+        del fields[name]
+    if shape.kind is STRUCT:
+        return new_struct(cls, completed(cls, fields))
+    if shape.kind.name == "tuple" and hasattr(cls, "_fields"):
+        if len(parts) > len(cls._fields):
+            raise ValueError(f"{cls.__name__} has only {len(cls._fields)} fields here, and the data has {len(parts)}")
+        parts += [cls._field_defaults[name] for name in cls._fields[len(parts) :]]
+    if shape.kind.build is not None:
+        value = shape.kind.build(cls, parts)
+    set_fields(value, fields)
+    if shape.kind.fill is not None:
+        shape.kind.fill(value, parts)
     return value
 
 
 def set_fields(value: Any, fields: dict[str, Any]) -> None:
-    """Set the attributes of an empty object. Fields that a dataclass has got since get their
-    defaults, and those for which it has no slot any more are dropped.
+    """Set the attributes of an empty object, without calling its code. New fields get their defaults.
+
+    Raises:
+        ValueError: A new field has no default.
     """
-    for name, item in fields.items():
-        if hasattr(value, "__dict__") or hasattr(type(value), name):
+    cls: type = type(value)
+    slots = (layout_of(cls) or ((), None))[0]
+    for name, item in completed(cls, fields).items():
+        if name in slots:
             object.__setattr__(value, name, item)
-    declared = getattr(value, "__dataclass_fields__", None)
-    if declared is None or declared.keys() <= fields.keys():
-        return
-    for field in dataclasses.fields(value):
-        if field.name in fields:
-            continue
-        if field.default_factory is not dataclasses.MISSING:
-            object.__setattr__(value, field.name, field.default_factory())
-        elif field.init and field.default is dataclasses.MISSING:
-            raise ValueError(f"the field {field.name} of {type(value).__name__} is new, so it needs a default")
-        elif field.default is not dataclasses.MISSING and (field.init or not hasattr(value, field.name)):
-            object.__setattr__(value, field.name, field.default)
+        else:
+            vars(value)[name] = item
 
 
 def _frames(chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -1,14 +1,9 @@
-"""The kinds of values that a replicated state may hold: how each is taken apart and put together.
-
-A snapshot names classes and functions, but restoring it imports nothing, and finds only those that
-`Names` offers.
-"""
+"""The kinds of values that a replicated state may hold: how each is taken apart and put together."""
 
 from __future__ import annotations
 
 import dataclasses
 import functools
-import inspect
 import ipaddress
 import sys
 from bisect import bisect
@@ -21,8 +16,12 @@ from fractions import Fraction
 from itertools import chain, islice
 from pathlib import PosixPath, PurePosixPath
 from random import Random
-from types import CodeType, FunctionType, MemberDescriptorType, NoneType, SimpleNamespace
-from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+from types import FunctionType, MemberDescriptorType, NoneType, SimpleNamespace
+from typing import (
+    Any,
+    Final,
+    NamedTuple,
+)
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -166,12 +165,14 @@ def _clock(value: datetime | time) -> tuple[Any, ...]:
     return value.hour, value.minute, value.second, value.microsecond, _zone(value), value.fold
 
 
-def _called(cls: Any, parts: list[Any]) -> Any:
-    return cls(*parts)
+def _called(cls: Any, parts: list[Any], **options: Any) -> Any:
+    """Create a value. Where the built-in type allows it, the constructor of a subclass does not run."""
+    base: Any = cls if cls in KINDS else next(base for base in cls.__mro__ if base in KINDS)
+    return base.__new__(cls, *parts, **options) if base.__init__ is object.__init__ else cls(*parts, **options)
 
 
 def _folded(cls: Any, parts: list[Any]) -> Any:
-    return cls(*parts[:-1], fold=parts[-1])
+    return _called(cls, parts[:-1], fold=parts[-1])
 
 
 def _as_text(name: str) -> Kind:
@@ -180,7 +181,14 @@ def _as_text(name: str) -> Kind:
 
 def _derived(base: Any, parts: Callable[[Any], Iterable[Any]]) -> Kind:
     """Return the kind of a scalar's subclasses."""
-    return Kind(base.__name__, parts, lambda cls, parts: base.__new__(cls, *parts))
+    return Kind(base.__name__, parts, lambda cls, parts: base.__new__(cls, _only(base, parts)))
+
+
+def _only(cls: type, parts: list[Any]) -> Any:
+    """Return the one part, which must have this type: `bytes` would take a number as a length."""
+    if [*map(type, parts)] != [cls]:
+        raise ValueError(f"expected one {cls.__name__}")
+    return parts[0]
 
 
 OBJECT: Final = Kind("object", lambda _: (), fill=lambda _value, _parts: None)
@@ -206,7 +214,7 @@ KINDS: Final[dict[type, Kind]] = {
     ),
     set: Kind("set", in_order, fill=_fill_set),
     SortedSet: Kind("SortedSet", in_order, fill=_fill_set),
-    bytearray: Kind("bytearray", lambda value: (bytes(value),), fill=lambda value, parts: value.extend(parts[0])),
+    bytearray: Kind("bytearray", lambda value: (bytes(value),), fill=lambda value, parts: value.extend(_only(bytes, parts))),
     Random: Kind("Random", Random.getstate, fill=lambda value, parts: value.setstate(tuple(parts))),
     SimpleNamespace: OBJECT._replace(name="SimpleNamespace"),
     tuple: Kind("tuple", tuple.__iter__, tuple.__new__),
@@ -276,7 +284,7 @@ def has_identity(cls: type) -> bool:
 
 
 @functools.lru_cache(maxsize=1024)
-def _layout(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
+def layout_of(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
     """Return the slots of a class and its cached properties; None if it has no fields to keep."""
     if issubclass(cls, msgspec.Struct):
         return cls.__struct_fields__, frozenset()
@@ -289,7 +297,7 @@ def _layout(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
 
 def fields_of(value: Any) -> dict[str, Any]:
     """Return the attributes of an instance, without cached properties, which reads fill in."""
-    layout = _layout(type(value))  # type: ignore[arg-type]
+    layout = layout_of(type(value))  # type: ignore[arg-type]
     if layout is None:
         return {}
     slots, cached = layout
@@ -300,98 +308,6 @@ def fields_of(value: Any) -> dict[str, Any]:
     return fields
 
 
-def _is_record(cls: type) -> bool:
+def is_record(cls: type) -> bool:
+    """Return whether a class is a dataclass, struct, enum or named tuple."""
     return dataclasses.is_dataclass(cls) or issubclass(cls, Enum | msgspec.Struct | tuple)
-
-
-def hints_of(owner: Any) -> dict[str, Any]:
-    """Return the annotations of a class or function, or none if they cannot be resolved."""
-    try:
-        return get_type_hints(owner)
-    except Exception:  # noqa: BLE001 (an annotation is any expression)
-        return {}
-
-
-def classes_in(annotation: Any) -> Iterator[type]:
-    """Yield the classes that an annotation mentions."""
-    origin = get_origin(annotation) or annotation
-    if isinstance(origin, type):
-        yield origin
-    for argument in get_args(annotation):
-        yield from classes_in(argument)
-
-
-class Names:
-    """The classes and functions that the state of one class may refer to, by name.
-
-    These are the classes in its annotations and what its modules define. Their names have no
-    module, as that is `__main__` in some processes. Any other dataclass, struct, enum or named
-    tuple is `module:name`, and is found if that module is imported.
-    """
-
-    def __init__(self, owner: type) -> None:
-        self._by_name: dict[str, Any] = {**BUILT_IN, "bool": bool}
-        self._names: dict[object, str] = {found: name for name, found in self._by_name.items()}
-        bases = [base for base in owner.__mro__ if base is not object]
-        members = [(name, member) for base in bases for name, member in vars(base).items()]
-        methods = [(name, getattr(member, "method", member)) for name, member in members]
-        for annotated in (owner, *(method for _, method in methods if isinstance(method, FunctionType))):
-            self._add_annotations(annotated)
-        for module in dict.fromkeys(base.__module__ for base in bases):
-            for name, found in [*getattr(sys.modules.get(module), "__dict__", {}).items(), *members]:
-                if isinstance(found, type):
-                    self._add_class(found)
-                elif isinstance(found, FunctionType) and found.__module__ == module:
-                    self.add_function(name, found)
-        for name, method in methods:
-            if isinstance(method, FunctionType):
-                self.add_function(name, inspect.unwrap(method))
-
-    def _add_annotations(self, annotated: Any) -> None:
-        for annotation in hints_of(annotated).values():
-            for cls in classes_in(annotation):
-                self._add_class(cls)
-
-    def _add_class(self, cls: type) -> None:
-        if cls in self._names or kind_of(cls) is None:
-            return
-        name = cls.__name__
-        self._add(name if name not in self._by_name else f"{cls.__module__}:{cls.__qualname__}", cls, cls)
-        self._add_annotations(cls)
-        if dataclasses.is_dataclass(cls):
-            for field in dataclasses.fields(cls):
-                if isinstance(field.default_factory, FunctionType):
-                    self.add_function(f"{name}.{field.name}", field.default_factory)
-        subclasses: list[type] = type.__subclasses__(cls)
-        for derived in subclasses:
-            self._add_class(derived)
-
-    def add_function(self, name: str, function: FunctionType) -> None:
-        """Add a function and the lambdas in it, which may be the factory of a `defaultdict`."""
-        self._add(f"{name}()", function.__code__, function)
-        inner = [code for code in function.__code__.co_consts if isinstance(code, CodeType) and code.co_name == "<lambda>"]
-        for number, code in enumerate(inner):
-            if not code.co_freevars and not code.co_argcount:
-                self.add_function(f"{name}.{number}", FunctionType(code, function.__globals__))
-
-    def _add(self, name: str, key: object, found: object) -> None:
-        if key not in self._names and name not in self._by_name:
-            self._names[key], self._by_name[name] = name, found
-
-    def name_of(self, found: Any) -> str | None:
-        """Return the name of a class or function, or None if `find` would not find it."""
-        if isinstance(found, FunctionType):
-            name = self._names.get(found.__code__)
-            return name if name is not None and self._by_name[name].__closure__ == found.__closure__ else None
-        name = self._names.get(found) or f"{found.__module__}:{found.__qualname__}"
-        return name if self.find(name) is found else None
-
-    def find(self, name: str) -> Any:
-        """Return the class or function with this name, or None."""
-        if name in self._by_name:
-            return self._by_name[name]
-        module, _, path = name.partition(":")
-        found: Any = sys.modules.get(module)
-        for part in path.split("."):
-            found = getattr(found, "__dict__", {}).get(part)
-        return found if isinstance(found, type) and _is_record(found) else None

@@ -4,6 +4,9 @@ Holders get it in the order in which they asked. It expires when its holder has 
 `ttl_s`. The holder counts that time from when it sent its request, and a node from when it applied
 it, so the holder's time ends first, and the clocks need not agree.
 
+The waiters of one process share a lease on their places, which the first of them renews. So all
+waiters of dead processes are gone after one `ttl_s`, and not one after the other.
+
 A holder that was suspended may not know that its lock has expired. So pass `token` to the systems
 that the lock protects: it grows with each holder.
 Source: Gray and Cheriton 1989 (leases); Kleppmann 2016, "How to do distributed locking" (fencing
@@ -14,17 +17,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import secrets
 import time
-from typing import Any, Final, Protocol, Self
-
-import msgspec
+from typing import Any, Final, Self, cast
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import OutcomeUnknown, RaftError, Refused
-from raft_engine.recipes.replicated import Client, MemberClient
-from raft_engine.recipes.waiting import RETRY_S, Place, Watch, deadline_after, ttl_in_ms
+from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.recipes.member import MemberClient
+from raft_engine.recipes.shared_state import LockInfo, LockState, SharedState, Turn, process_of
+from raft_engine.recipes.styles import Owner_co, Recipe, styled
+from raft_engine.recipes.waiting import RETRY_S, Place, deadline_after, ttl_in_ms
 
 RENEWALS: Final = 4
 """The number of renewals within the time after which the lock expires."""
@@ -34,86 +39,29 @@ _PROCESS: Final = PerProcess(lambda: secrets.token_hex(4))
 
 
 class LockLost(RaftError):
-    """The lock could not be renewed in time. Another process may hold it."""
+    """The lock could not be renewed in time, or was revoked. Another process may hold it."""
 
 
 class LockBusy(RaftError):
     """The lock did not become free within `wait_s`."""
 
 
-class Waiter(msgspec.Struct, frozen=True):
-    """A holder that waits for its turn."""
-
-    owner: str
-    ttl_ms: int
-
-
-class LockState(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`changed`: index of the entry that took or renewed the lock. `waiting`: the next one
-    first.
-    """
-
-    owner: str
-    token: int
-    changed: int
-    ttl_ms: int
-    waiting: tuple[Waiter, ...] = ()
-
-    def __deepcopy__(self, _memo: object) -> Self:
-        """Return this immutable state. It is the result of each renewal, with all waiters."""
-        return self
-
-
-class Turn(msgspec.Struct, frozen=True):
-    """What a waiter needs to know. Renewals, and the turns of other processes, do not change it.
-
-    Attributes:
-        must_ask: The lock is free, expired or the waiter's, or the waiter has lost its place.
-        expired: `changed` of a lock that has expired, else 0.
-        holder: The holder, if it is in the waiter's process.
-    """
-
-    must_ask: bool
-    expired: int = 0
-    holder: str = ""
-
-
-class LockTable(Protocol):
-    """The part of `Shared` that a lock uses."""
-
-    @property
-    def raft_client(self) -> Client: ...
-
-    @property
-    def has_sessions(self) -> bool: ...
-
-    def raft_watch_lock(self, name: str, owner: str) -> Watch: ...
-
-    def lock_take(self, name: str, owner: str, ttl_ms: int, expired: int) -> Any: ...
-
-    def lock_queue(self, name: str, owner: str, ttl_ms: int, expired: int) -> Any: ...
-
-    def lock_release(self, name: str, owner: str) -> Any: ...
-
-
-def process_of(owner: str) -> str:
-    """Return the part of a holder's name that stands for its process."""
-    return owner.partition(".")[0]
-
-
 class Holder:
     """One use of a lock, in either style of calls."""
 
-    def __init__(self, shared: LockTable, name: str, ttl_ms: int) -> None:
+    def __init__(self, shared: SharedState, name: str, ttl_ms: int) -> None:
         self.owner = f"{_PROCESS.get()}.{secrets.token_hex(8)}"
         self.token = 0
         self.held_until = 0.0
         self.is_over = False
         """Whether the lock was refused, released or found to be lost."""
+        self.was_replaced = False
         self._shared = shared
         self._style = shared.raft_client.style
         self._name = name
         self._ttl_ms = ttl_ms
+        self._has_lease = True
+        """Whether the members know leases on places in the queue."""
 
     @property
     def is_inherited(self) -> bool:
@@ -127,7 +75,7 @@ class Holder:
     async def acquire(self, deadline: float) -> bool:
         """Return whether the lock was taken before `deadline`. If not, leave its queue."""
         try:
-            with Place((id(self._shared), "lock", self._name), self._style, self.owner) as place:
+            with Place((id(self._shared), "lock", self._name, self._ttl_ms), self._style, self.owner) as place:
                 if await self._acquire(place, deadline):
                     return True
         except GeneratorExit:  # its event loop has ended
@@ -149,7 +97,7 @@ class Holder:
         while expired is not None:
             asked_at = time.monotonic()
             try:
-                state: LockState = await self._ask(expired)
+                token = await self._ask(expired)
             except RaftError as error:
                 self.is_over = not (has_asked or isinstance(error, OutcomeUnknown))  # there is no queue to leave
                 if not (has_asked and isinstance(error, Refused)) or time.monotonic() >= deadline:
@@ -157,10 +105,11 @@ class Holder:
                 await self._style.sleep(RETRY_S)
                 continue
             has_asked = True
-            if state.owner != self.owner:
+            if not token:
+                place.renewed_at = asked_at
                 expired = await self._until_turn(place, deadline)
                 continue
-            self.token, self.held_until = state.token, asked_at + self._ttl_ms / 1000
+            self.token, self.held_until = token, asked_at + self._ttl_ms / 1000
             if self.is_held:
                 return True
             late_grants += 1
@@ -168,16 +117,17 @@ class Holder:
                 raise LockLost(f"the lock {self._name!r} expires before the cluster answers; give it a longer ttl_s")
         return False
 
-    async def _ask(self, expired: int) -> Any:
-        """Take the lock, or wait in its queue if all members know queues."""
-        client = self._shared.raft_client
-        has_queue = (
-            self._shared.has_sessions
-            or not isinstance(client, MemberClient)
-            or await self._style.result(client.all_know_sessions())
-        )
-        take = self._shared.lock_queue if has_queue else self._shared.lock_take
-        return await self._style.result(take(self._name, self.owner, self._ttl_ms, expired))
+    async def _ask(self, expired: int) -> int:
+        """Take the lock or wait in its queue, as well as the members can. Return the token, or 0."""
+        shared, client, arguments = self._shared, self._shared.raft_client, (self._name, self.owner, self._ttl_ms, expired)
+        if self._has_lease:
+            try:
+                return int(await self._style.result(shared._lock_wait(*arguments)))
+            except NotYetSupported:
+                self._has_lease = False
+        has_queue = not isinstance(client, MemberClient) or client.all_know_sessions
+        state: LockState = await self._style.result((shared.lock_queue if has_queue else shared.lock_take)(*arguments))
+        return state.token if state.owner == self.owner else 0
 
     async def _until_turn(self, place: Place, deadline: float) -> int | None:
         """Wait for a reason to ask again, and return `Turn.expired`. None: the time is up."""
@@ -186,11 +136,24 @@ class Holder:
             if not place.is_first:
                 return 0 if is_woken else None
         watch = self._shared.raft_watch_lock(self._name, self.owner)
-        while not (turn := await watch.next(deadline)).must_ask:
+        while True:
+            renewal = place.renewed_at + self._ttl_ms / 1000 / RENEWALS if self._has_lease else math.inf
+            if renewal <= time.monotonic() < deadline:
+                place.renewed_at = time.monotonic()
+                with contextlib.suppress(Refused):  # the watch tells whether the place was lost
+                    await self._style.result(self._shared._lock_stay(self._name, self.owner, self._ttl_ms))
+                renewal = place.renewed_at + self._ttl_ms / 1000 / RENEWALS
+            try:
+                turn: Turn = await watch.next(min(deadline, renewal))
+            except Refused:
+                if time.monotonic() >= deadline:
+                    raise
+                continue
+            if turn.must_ask:
+                return turn.expired
             place.wake(turn.holder)
             if time.monotonic() >= deadline:
                 return None
-        return int(turn.expired)
 
     async def keep(self, released: Signal) -> None:
         """Renew the lock until it is released or lost."""
@@ -204,19 +167,23 @@ class Holder:
                 state: LockState = await self._style.result(self._shared.lock_take(self._name, self.owner, self._ttl_ms, 0))
             except RaftError:
                 continue
-            if (state.owner, state.token) != (self.owner, self.token) or not self.is_held:
+            self.was_replaced = (state.owner, state.token) != (self.owner, self.token)
+            if self.was_replaced or not self.is_held:
                 break
             self.held_until = asked_at + ttl_s
         else:
             return
-        self.is_over = True
-        self._style.start(self.leave(), f"lock-{self._name}")  # a renewal takes a lock that is free by now
+        if self.was_replaced or not self.is_over:  # otherwise its user is releasing it
+            self.is_over = True
+            self._style.start(self.leave(), f"lock-{self._name}")  # a renewal takes a lock that is free by now
 
-    async def leave(self) -> None:
-        """Release the lock, or stop waiting for it."""
+    async def leave(self) -> bool:
+        """Release the lock, or stop waiting for it. Return False if it was gone before its time was up."""
         self.is_over = True
         with contextlib.suppress(RaftError):  # the lock, or the place in the queue, expires then
-            await self._style.result(self._shared.lock_release(self._name, self.owner))
+            was_held = await self._style.result(self._shared.lock_release(self._name, self.owner))
+            return was_held or time.monotonic() >= self.held_until
+        return True
 
 
 class _Interruption:
@@ -249,15 +216,16 @@ class _Interruption:
         return self._has_cancelled and self._task.uncancel() <= self._cancelling
 
 
-class SharedLock:
+class SharedLock(Recipe[Owner_co]):
     """A lock of the whole cluster, created by `Shared.lock`.
 
     Several tasks or threads may use the same object; each waits for its turn. It is not reentrant.
     With asyncio, a holder that loses the lock is interrupted with `LockLost`. Without, nothing
-    interrupts it, and it checks `is_held`.
+    interrupts it, and it checks `is_held`. In both styles, leaving the block of a lost lock raises
+    `LockLost`, unless another exception is leaving it.
     """
 
-    def __init__(self, shared: LockTable, name: str, ttl_s: float, wait_s: float | None = None) -> None:
+    def __init__(self, shared: SharedState, name: str, ttl_s: float, wait_s: float | None = None) -> None:
         deadline_after(wait_s)
         self.name = name
         self._shared = shared
@@ -266,7 +234,8 @@ class SharedLock:
         self._holder: Holder | None = None
         self._use: Place
         self._released: Signal
-        self._interruption: _Interruption
+        self._interruption: _Interruption | None = None
+        self._is_entered = False
 
     @property
     def token(self) -> int:
@@ -278,7 +247,46 @@ class SharedLock:
         """Whether the lock was taken or renewed less than `ttl_s` ago, and not released."""
         return self._holder is not None and self._holder.is_held
 
-    async def _acquire(self, style: Style) -> Holder:
+    @styled
+    def acquire(self) -> bool:
+        """Take the lock without a `with` block, and renew it until `release`. Nothing interrupts its holder.
+
+        Returns:
+            False if the lock did not become free within `wait_s`.
+        """
+        style = self._shared.raft_client.style
+        return cast("bool", style.run(self._acquire(style)))
+
+    @styled
+    def release(self) -> None:
+        """Release the lock that `acquire` has taken.
+
+        Raises:
+            LockLost: The lock had expired or was revoked, so another process may have held it.
+            RuntimeError: This object has not taken the lock.
+        """
+        return cast("None", self._shared.raft_client.style.run(self._release(None)))
+
+    @styled
+    def inspect(self) -> LockInfo:
+        """Return the holder and the waiters of the lock, in whichever process they are."""
+        return self._shared._lock_info(self.name)
+
+    @styled
+    def revoke(self) -> bool:
+        """Take the lock from its holder, and pass it to the next waiter.
+
+        The holder learns of this at its next renewal, within a quarter of its `ttl_s`. Until then two
+        processes may both believe that they hold the lock, and only the fencing token tells them apart.
+
+        Returns:
+            Whether the lock had a holder.
+        """
+        return self._shared._lock_revoke(self.name)
+
+    async def _acquire(self, style: Style, *, interrupts: bool = False) -> bool:
+        if self._shared.raft_is_inside:
+            raise RuntimeError(f"a command or query cannot wait for the lock {self.name!r}")
         if self._shared.raft_client.style is not style:
             right = "`with`, as its calls block" if style is AWAITED else "`async with`, as it belongs to asyncio"
             raise TypeError(f"use the lock {self.name!r} with {right}")
@@ -287,38 +295,49 @@ class SharedLock:
         with contextlib.ExitStack() as on_failure:
             use = on_failure.enter_context(Place(self, style))
             if not (await use.until_first(deadline) and await holder.acquire(deadline)):
-                raise LockBusy(f"the lock {self.name!r} did not become free within {self._wait_s:g} s")
+                return False
             on_failure.pop_all()
-        self._holder, self._use, self._released = holder, use, style.signal()
-        return holder
+        self._holder, self._use, self._released, self._is_entered = holder, use, style.signal(), True
+        renewing: Any = style.start(holder.keep(self._released), f"lock-{self.name}")
+        self._interruption = _Interruption(holder, renewing) if interrupts else None
+        return True
 
-    async def __aenter__(self) -> Self:
-        holder = await self._acquire(AWAITED)
-        self._interruption = _Interruption(holder, AWAITED.start(holder.keep(self._released), f"lock-{self.name}"))
-        return self
-
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        assert self._holder is not None, "entered before"
-        holder, was_held = self._holder, self._holder.is_held
+    async def _release(self, leaving_with: type[BaseException] | None) -> None:
+        holder = self._holder
+        if holder is None or not self._is_entered:
+            raise RuntimeError(f"the lock {self.name!r} is not taken by this object")
+        self._is_entered = False
         if holder.is_inherited:
             return
         with self._use:
-            was_interrupted = self._interruption.end()
+            was_held, style = holder.is_held, self._shared.raft_client.style
+            was_interrupted = self._interruption is not None and self._interruption.end()
             holder.is_over = True
-            leaving = AWAITED.start(holder.leave(), f"lock-{self.name}")
-            if was_held:
-                await asyncio.shield(leaving)
-            elif was_interrupted and kind is asyncio.CancelledError:
-                raise LockLost(f"the lock {self.name!r} was not renewed within {self._ttl_ms / 1000:g} s")
+            self._released.set()
+            if style is BLOCKING and was_held:
+                is_own = await holder.leave()
+            else:
+                leaving: Any = style.start(holder.leave(), f"lock-{self.name}")
+                is_own = was_held and await asyncio.shield(leaving)
+        if not is_own and (leaving_with is None or (was_interrupted and leaving_with is asyncio.CancelledError)):
+            why = (
+                "was taken away" if was_held or holder.was_replaced else f"was not renewed within {self._ttl_ms / 1000:g} s"
+            )
+            raise LockLost(f"the lock {self.name!r} {why}")
 
-    def __enter__(self) -> Self:
-        holder = BLOCKING.run(self._acquire(BLOCKING))
-        BLOCKING.start(holder.keep(self._released), f"lock-{self.name}")
+    async def _enter(self, style: Style) -> Self:
+        if not await self._acquire(style, interrupts=style is AWAITED):
+            raise LockBusy(f"the lock {self.name!r} did not become free within {self._wait_s:g} s")
         return self
 
-    def __exit__(self, *_: object) -> None:
-        assert self._holder is not None, "entered before"
-        with self._use:
-            if self._holder.is_held:
-                self._released.set()
-                BLOCKING.run(self._holder.leave())
+    async def __aenter__(self) -> Self:
+        return await self._enter(AWAITED)
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await self._release(kind)
+
+    def __enter__(self) -> Self:
+        return BLOCKING.run(self._enter(BLOCKING))
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        BLOCKING.run(self._release(kind))

@@ -8,26 +8,19 @@ them. Until then a command is written once, and its outcome may remain unknown.
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from raft_engine.api.call_style import AWAITED, Style
-from raft_engine.api.exactly_once import RESULTS_MAX
+from raft_engine.api.call_style import Style
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.session import Session
-from raft_engine.errors import ForwardToLeader, OutcomeUnknown, Overloaded, SessionExpired, WaitTimeout
+from raft_engine.errors import ForwardToLeader, OutcomeUnknown, Overloaded, SessionExpired
 from raft_engine.recipes.waiting import Place
-from raft_engine.service.handle import ServiceRaft
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
 WITHIN_S: Final = 10.0
 """How long a command is repeated."""
-REPORTS_S: Final = 1.0
-"""How long the first command waits for the reports of all members, which arrive when a new cluster
-has just elected its leader."""
 
 
 class SessionWriter:
@@ -76,35 +69,3 @@ class SessionWriter:
             except OutcomeUnknown as error:  # of the session, not of the command
                 cause = error.refusal.detail.partition(";")[0]
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, f"{cause}; the command was not carried out"))
-
-
-class OnceWriter:
-    """Writes the commands of a member. Used on the engine's event loop."""
-
-    def __init__(self, is_known: Callable[[ServiceRaft], bool]) -> None:
-        """
-        Args:
-            is_known: returns whether every member knows sessions.
-        """
-        self._is_known = is_known
-        self._writer = SessionWriter(AWAITED)
-        self._in_progress = asyncio.Semaphore(RESULTS_MAX // 2)
-        self._has_waited = False
-
-    async def write(self, raft: ServiceRaft, data: bytes) -> object:
-        """Write a command and return its result. Raises: as `SessionWriter.write`."""
-        deadline = AWAITED.now() + WITHIN_S
-        if not await self.all_know_sessions(raft):
-            return (await raft.client_write(data, forward=True, timeout_s=deadline - AWAITED.now())).result
-        async with self._in_progress:
-            return await self._writer.write(lambda left_s: raft.session(timeout_s=left_s), data, deadline, WITHIN_S)
-
-    async def all_know_sessions(self, raft: ServiceRaft) -> bool:
-        """Return whether every member knows sessions. The first call waits for their reports."""
-        if self._is_known(raft):
-            return True
-        if not self._has_waited:
-            with contextlib.suppress(WaitTimeout):
-                await raft.wait(REPORTS_S).metrics(lambda _: self._is_known(raft), "the reports of all members")
-            self._has_waited = True
-        return self._is_known(raft)

@@ -1,63 +1,38 @@
 """A queue that all processes of a cluster share, with waiting and acknowledgement.
 
-A claimed item stays in the state until it is acknowledged. Like a lock, a claim expires by the
-clock of the node that is asked, and the entry that takes it over names the state that has expired.
+A claimed item stays in the state until it is acknowledged. Like a lock, a claim is a lease
+(recipes/leases.py), and the entry that takes it over names the state that has expired.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, cast
 
-import msgspec
-
+from raft_engine.api.call_style import Style
 from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.recipes.shared_state import Claim, SharedState
+from raft_engine.recipes.styles import Owner_co, Recipe, styled
 from raft_engine.recipes.waiting import RETRY_S, SECONDS_MAX, Place, deadline_after, ttl_in_ms
 
-CLAIMS: Final = "\0claims/"
-"""The claims of a queue are in `Shared.dicts`, under this prefix and the queue's name, so they need
-no attribute that the snapshots of earlier versions lack."""
 REPORTS_S: Final = 3.0
 """How long `claim` waits for the members of a cluster that has just formed to report their
 versions."""
 
 
-class Claim(msgspec.Struct, frozen=True):
-    """An item that `SharedQueue.claim` has handed out.
-
-    Attributes:
-        item: What was put into the queue.
-        token: Names this claim in `ack`, `renew` and `release`. It grows with each claim, so it is
-            also a fencing token.
-        attempt: 1 for the first claim of the item, 2 for the next, and so on.
-    """
-
-    item: Any
-    token: int
-    attempt: int
-
-
-class Claimed(NamedTuple):
-    """A claim in the state. `changed`: index of the entry that made or renewed it."""
-
-    item: Any
-    attempt: int
-    changed: int
-    ttl_ms: int
-
-
-class SharedQueue:
+class SharedQueue(Recipe[Owner_co]):
     """A first-in, first-out queue, created by `Shared.queue`.
 
     `take` delivers an item at most once. `claim` with `ack` delivers it at least once.
     """
 
-    def __init__(self, shared: Any, name: str) -> None:
+    def __init__(self, shared: SharedState, name: str) -> None:
         self._shared = shared
         self.name = name
 
-    def put(self, item: Any) -> Any:
+    @styled
+    def put(self, item: Any) -> int:
         """Append an item.
 
         Args:
@@ -68,6 +43,7 @@ class SharedQueue:
         """
         return self._shared.queue_put(self.name, item)
 
+    @styled
     def take(self, *, wait_s: float | None = 0) -> Any:
         """Remove and return the oldest item. It is lost if the caller dies or is cancelled.
 
@@ -79,14 +55,15 @@ class SharedQueue:
         """
         if wait_s == 0:
             return self._shared.queue_take(self.name)
-        style = self._shared.raft_client.style
+        style = self._waiting_style("take with wait_s")
 
         def take(_token: int, _expired: int) -> Awaitable[Any]:
-            return style.result(self._shared.queue_take(self.name))  # type: ignore[no-any-return]
+            return style.result(self._shared.queue_take(self.name))
 
         return style.run(self._next(take, deadline_after(wait_s), with_claims=False))
 
-    def claim(self, *, ttl_s: float = 30, wait_s: float | None = 0) -> Any:
+    @styled
+    def claim(self, *, ttl_s: float = 30, wait_s: float | None = 0) -> Claim | None:
         """Reserve an item until `ack`. Items whose claim has expired come first, then the oldest.
 
         Args:
@@ -99,7 +76,7 @@ class SharedQueue:
         Raises:
             NotYetSupported: A member runs a version before 0.3.0.
         """
-        ttl_ms, style = ttl_in_ms(ttl_s), self._shared.raft_client.style
+        ttl_ms, style = ttl_in_ms(ttl_s), self._waiting_style("claim")
 
         async def claim(token: int, expired: int) -> Any:
             until = time.monotonic() + REPORTS_S
@@ -111,7 +88,12 @@ class SharedQueue:
                         raise
                     await style.sleep(RETRY_S)
 
-        return style.run(self._next(claim, deadline_after(wait_s), with_claims=True))
+        return cast("Claim | None", style.run(self._next(claim, deadline_after(wait_s), with_claims=True)))
+
+    def _waiting_style(self, what: str) -> Style:
+        if self._shared.raft_is_inside:
+            raise RuntimeError(f"{what} depends on a node's clock, so a command or query cannot call it; use take()")
+        return self._shared.raft_client.style
 
     async def _next(self, get: Callable[[int, int], Awaitable[Any]], deadline: float, *, with_claims: bool) -> Any:
         """Return the first result of `get` that is not None. It writes an entry, so it is called
@@ -129,7 +111,8 @@ class SharedQueue:
                     watch.forget()
         return None
 
-    def ack(self, token: int) -> Any:
+    @styled
+    def ack(self, token: int) -> bool:
         """Remove a claimed item for good.
 
         Args:
@@ -141,7 +124,8 @@ class SharedQueue:
         """
         return self._shared._queue_ack(self.name, _checked(token))
 
-    def renew(self, token: int) -> Any:
+    @styled
+    def renew(self, token: int) -> bool:
         """Make a claim last for another `ttl_s`.
 
         Args:
@@ -152,7 +136,8 @@ class SharedQueue:
         """
         return self._shared._queue_renew(self.name, _checked(token))
 
-    def release(self, token: int, *, delay_s: float = 0) -> Any:
+    @styled
+    def release(self, token: int, *, delay_s: float = 0) -> bool:
         """End a claim, so that the item is claimed again.
 
         Args:
@@ -169,7 +154,8 @@ class SharedQueue:
             raise ValueError(f"delay_s is {delay_s:g}; it must be 0 or more, and at most ten years")
         return self._shared._queue_release(self.name, _checked(token), int(delay_s * 1000))
 
-    def delete(self) -> Any:
+    @styled
+    def delete(self) -> bool:
         """Remove the queue with its items and claims.
 
         Returns:
@@ -180,11 +166,13 @@ class SharedQueue:
         """
         return self._shared._delete_name("queues", self.name)
 
-    def size(self) -> Any:
+    @styled
+    def size(self) -> int:
         """Return the number of items that were never taken or claimed."""
         return self._shared._queue_size(self.name)
 
-    def claimed(self) -> Any:
+    @styled
+    def claimed(self) -> int:
         """Return the number of items that were claimed and are not acknowledged yet."""
         return self._shared._queue_claimed(self.name)
 

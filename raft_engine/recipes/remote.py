@@ -10,31 +10,40 @@ import asyncio
 import contextlib
 import importlib
 import time
+import types
+import warnings
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from contextvars import ContextVar
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypedDict, TypeVar, Unpack, overload
 
 import msgspec
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
-from raft_engine.api.exactly_once import OPEN, Expired
+from raft_engine.api.exactly_once import OPEN, Expired, split_data, write_data
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.session import Session, until_answered
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import ConfigError, ForwardToLeader, OutcomeUnknown, Overloaded, Rejected, SessionExpired
+from raft_engine.recipes.attributes import RESERVED, declared
 from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.recipes.codec import Request
 from raft_engine.recipes.endpoints import CALLS_MAX, Access, Endpoints, checked_urls
 from raft_engine.recipes.once import SessionWriter
-from raft_engine.recipes.replicated import Finish, Replicated
+from raft_engine.recipes.replicated import Replicated
+from raft_engine.recipes.styles import Awaited
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 from raft_engine.types.reply import CALL_BYTES_MAX, Reply
 
 Machine = TypeVar("Machine", bound=Replicated)
+AwaitedMachine = TypeVar("AwaitedMachine", bound=Awaited)
 
 WATCH_S: Final = 5.0
 """How long a member may hold back a reply. A member that hangs is noticed only after this time."""
+_SENDING: Final[ContextVar[Request]] = ContextVar("sending")
+"""The command that the session is sending for this task or thread. An attempt may need its plain form."""
 
 
 class _Process:
@@ -54,34 +63,39 @@ class RemoteClient:
         self._timeout_s = timeout_s
         self._process = PerProcess(lambda: _Process(urls, access, style))
 
-    def call(self, data: bytes, finish: Finish) -> Any:
-        return self.style.run(self._call(_checked(data), finish))
+    def call(self, request: Request) -> Any:
+        return self.style.run(self._call(_checked(request)))
 
-    def query(self, data: bytes, finish: Finish) -> Any:
-        return self.style.run(self._query(_checked(data), finish))
+    def query(self, request: Request) -> Any:
+        return self.style.run(self._query(_checked(request), request.finish))
 
-    def watch(self, data: bytes, unless: bytes | None, wait_s: float) -> Any:
-        if unless is None:
-            return self.query(data, lambda reply: reply)
-        return self.style.run(self._ask(data, self._timeout_s, unless, min(wait_s, WATCH_S)))
+    def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
+        if unless is None and wait_s <= 0:
+            return self.style.run(self._query(request, lambda reply: reply))
+        return self.style.run(self._ask(request, self._timeout_s, unless, 0 if unless is None else min(wait_s, WATCH_S)))
 
     def read(self, function: Callable[[Any], Any]) -> Any:  # noqa: ARG002 (it cannot be sent)
         raise TypeError("look needs the state, which a process that uses connect does not have; call a @query method")
 
-    async def _call(self, data: bytes, finish: Finish) -> Any:
+    async def _call(self, request: Request) -> Any:
         deadline = self.style.now() + self._timeout_s
-        async with self._gate():
-            reply = await self._process.get().writer.write(self._open_session, data, deadline, self._timeout_s)
+        async with contextlib.nullcontext() if request.method.is_renewal else self._gate():
+            sending = _SENDING.set(request)
+            try:
+                reply = await self._process.get().writer.write(self._open_session, request.data, deadline, self._timeout_s)
+            finally:
+                with contextlib.suppress(ValueError):  # the coroutine is closed outside its task
+                    _SENDING.reset(sending)
         assert isinstance(reply, Reply), reply
-        return finish(reply)
+        return request.finish(reply)
 
-    async def _query(self, data: bytes, finish: Finish) -> Any:
+    async def _query(self, request: Request, finish: Callable[[Reply], Any]) -> Any:
         deadline = self.style.now() + self._timeout_s
         async with self._gate():
             left_s = deadline - self.style.now()
             if left_s <= 0:
                 raise Overloaded(not_taken(self._timeout_s))
-            return finish(await self._ask(data, left_s, None, 0))
+            return finish(await self._ask(request, left_s, None, 0))
 
     def _gate(self) -> AbstractAsyncContextManager[object]:
         """Return what limits the calls in progress. Threads limit themselves."""
@@ -100,8 +114,10 @@ class RemoteClient:
 
     async def _send(self, data: bytes, limit_s: float) -> WriteOutcome:
         """Make one attempt of a session's write. Members do not report its log id."""
+        numbered = split_data(data)
+        plain = None if numbered is None else lambda: write_data(*numbered[:3], _SENDING.get().plain())
         try:
-            reply = await self._process.get().endpoints.post("/v1/commands", {"data": data}, limit_s)
+            reply = await self._process.get().endpoints.post("/v1/commands", {"data": data}, limit_s, plain=plain)
         except SessionExpired:
             return WriteOutcome(BEFORE_LOG, Expired(0))
         except NotYetSupported as error:
@@ -111,25 +127,53 @@ class RemoteClient:
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
         return WriteOutcome(BEFORE_LOG, msgspec.msgpack.decode(reply.value) if data == OPEN else reply)
 
-    async def _ask(self, data: bytes, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
+    async def _ask(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
         watch_until = time.monotonic() + watch_s
 
         async def send(query: bytes, limit_s: float) -> Reply:
             left_s = max(0.0, watch_until - time.monotonic())
-            body = {"data": query, "unless": unless, "watch_ms": int(left_s * 1000 + 0.999)}
-            return await self._process.get().endpoints.post("/v1/queries", body, limit_s, left_s)
+            body: dict[str, object] = {"data": query, "unless": unless, "watch_ms": int(left_s * 1000 + 0.999)}
+            endpoints = self._process.get().endpoints
+            for _ in range(len(endpoints) - 1):  # one member is enough for a query, so try each
+                with contextlib.suppress(NotYetSupported):
+                    return await endpoints.post("/v1/queries", body, limit_s, left_s, plain=request.plain)
+                endpoints.move_on()
+            return await endpoints.post("/v1/queries", body, limit_s, left_s, plain=request.plain)
 
         try:
-            return (await until_answered(send, data, timeout_s + watch_s, lambda: "", self.style))[0]
+            return (await until_answered(send, request.data, timeout_s + watch_s, lambda: "", self.style))[0]
         except OutcomeUnknown as error:  # a query has no effect
             detail = f"no member answered the query in time: {error.refusal.detail.partition(';')[0]}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
 
 
-def _checked(data: bytes) -> bytes:
-    if len(data) > CALL_BYTES_MAX:
-        raise Rejected(f"the call has {len(data)} bytes; connect sends at most {CALL_BYTES_MAX}, so split it")
-    return data
+def _checked(request: Request) -> Request:
+    if len(request.data) > CALL_BYTES_MAX:
+        raise Rejected(f"the call has {len(request.data)} bytes; connect sends at most {CALL_BYTES_MAX}, so split it")
+    return request
+
+
+def _without_state(kind: type[Machine], machine: Machine) -> type[Machine]:
+    """Return a subclass that warns if the empty state is read, and hides the engine's methods from completion."""
+    built_in = {name for name, method in machine.raft_state.commands.items() if method.is_built_in}
+    hidden = {*RESERVED, *dir(Replicated), *vars(machine), *built_in}
+
+    def names(self: object) -> list[str]:
+        return [name for name in object.__dir__(self) if name[:2] == "__" or not (name in hidden or name[:5] == "raft_")]
+
+    def empty(name: str) -> property:
+        def read(self: object) -> object:
+            text = f"{kind.__name__}.{name} is always empty in a process that uses connect; read it in a @query method"
+            warnings.warn(text, RuntimeWarning, stacklevel=2)
+            return vars(self)[name]
+
+        return property(read, lambda self, value: vars(self).update({name: value}))
+
+    members = {"__dir__": names, "__module__": kind.__module__, "__qualname__": kind.__qualname__, "__doc__": kind.__doc__}
+    subclass = types.new_class(kind.__name__, (kind,), exec_body=lambda body: body.update(members))
+    for name in declared(kind).keys() & vars(machine).keys():
+        setattr(subclass, name, empty(name))
+    return subclass
 
 
 def connected(
@@ -148,6 +192,10 @@ def connected(
     """Do what `connect` does, for either style of calls."""
     if not (isinstance(kind, type) and issubclass(kind, Replicated)):
         raise TypeError(f"connect takes a class derived from Replicated, such as Shared, not {type(kind).__name__} {kind!r}")
+    if style is BLOCKING and issubclass(kind, Awaited):
+        raise TypeError(
+            f"{kind.__name__} is derived from Awaited; pass it to raft_engine.connect, or pass its base class here"
+        )
     if token is not None and token_file is not None:
         raise ConfigError("pass either token or token_file")
     if not 0 < timeout_s <= 600:
@@ -159,12 +207,31 @@ def connected(
     )
     importlib.import_module("httpx")  # now, and not in the first call, which may be on an event loop
     machine = kind()
+    machine.__class__ = _without_state(kind, machine)
     machine.raft_connect(RemoteClient(urls, Access(token, *files), style, timeout_s))
     return machine
 
 
+class _Options(TypedDict, total=False):
+    token: str | None
+    token_file: str | Path | None
+    ca_file: str | Path | None
+    cert_file: str | Path | None
+    key_file: str | Path | None
+    timeout_s: float
+    insecure_allow_plaintext: bool
+
+
+@overload
+def connect(kind: type[AwaitedMachine], endpoints: str | Sequence[str], **options: Unpack[_Options]) -> AwaitedMachine: ...
+
+
+@overload
+def connect(kind: type[Replicated], endpoints: str | Sequence[str], **options: Unpack[_Options]) -> Any: ...
+
+
 def connect(
-    kind: type[Machine],
+    kind: Any,
     endpoints: str | Sequence[str],
     *,
     token: str | None = None,
@@ -174,7 +241,7 @@ def connect(
     key_file: str | Path | None = None,
     timeout_s: float = 10,
     insecure_allow_plaintext: bool = False,
-) -> Machine:
+) -> Any:
     """Return an object whose commands, queries and locks are carried out by a cluster.
 
     This function does no I/O and is not awaited, so it may be called at import and before a fork.
@@ -182,7 +249,8 @@ def connect(
     object needs no closing, and its attributes stay empty: read the state with `@query` methods.
 
     Args:
-        kind: The class that the members run, or a base class of it, such as `Shared`.
+        kind: The class that the members run, or a base class of it, such as `Shared`. A type
+            checker knows the types of the calls if the class is also derived from `Awaited`.
         endpoints: The URLs of the members' management endpoints, as a list or separated by commas.
             They are tried in this order.
         token: A token with the role `write`, or `read` for queries alone.

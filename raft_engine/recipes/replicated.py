@@ -24,20 +24,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
+import decimal
 import functools
-import hashlib
-import inspect
-import time
-from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from threading import get_ident
-from typing import Any, ClassVar, Final, Protocol, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TypeVar, cast
 
 import msgspec
 
-from raft_engine.api.call_style import AWAITED, BLOCKING, Style
+from raft_engine.api.call_style import Style
 from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import Damaged, RaftError, Rejected
-from raft_engine.recipes.attributes import check_definition, declared
+from raft_engine.management.control import Application
+from raft_engine.recipes.admission import check_fit, decoded, plain_method
+from raft_engine.recipes.announcing import ANNOUNCEMENT, RECIPES_VERSION, REPORT, TIME_NOTE, Announcer, Report
+from raft_engine.recipes.attributes import check_definition
 from raft_engine.recipes.calls import (
     OTHER_VERSION,
     Call,
@@ -49,33 +51,30 @@ from raft_engine.recipes.calls import (
     UnknownCall,
     as_reply,
     command,
-    decode_call,
     encode_call,
     failure_of,
+    origin_of,
     query,
-    reply_to_command,
 )
+from raft_engine.recipes.codec import Codec, ExactCall, Neutral, Request, decode_any_call
+from raft_engine.recipes.conforming import Role, conformed
+from raft_engine.recipes.conversion import convert
 from raft_engine.recipes.encoding import encode, encode_in_order
-from raft_engine.recipes.once import OnceWriter
-from raft_engine.recipes.state import CLUSTER, EXACT, SORTED, State, detached
+from raft_engine.recipes.kinds import SortedSet
+from raft_engine.recipes.leases import Lease, TimeNote
+from raft_engine.recipes.member import MemberClient, RemoteCalls
+from raft_engine.recipes.state import CLUSTER, EXACT, SORTED, Announcement, State, detached
+from raft_engine.recipes.styles import styled
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.reply import Reply
 
-__all__ = ["Client", "NotYetSupported", "Replicated", "UnknownCall", "command", "query"]
+__all__ = ["RECIPES_VERSION", "Client", "NotYetSupported", "Replicated", "UnknownCall", "command", "query"]
 
-RETRY_S: Final = 1.0
-RECIPES_VERSION: Final = 3
-"""Of the entries of this package. 1: commands. 2: also sessions, and locks with a queue.
-3: exact snapshots, and the commands marked with `recipe_command(since=3)`."""
 FAILURES_MAX: Final = 100
-_VERSION: Final = ""
-"""The name of the command with which a node reports what it knows."""
-
-
-Finish = Callable[[Reply | Failure], Any]
-"""Decodes an outcome: returns the caller's result, or raises the caller's exception."""
+_OWN_ENTRIES: Final[dict[str, type]] = {REPORT: Report, ANNOUNCEMENT: Announcement, TIME_NOTE: TimeNote}
+T = TypeVar("T")
 
 
 class Client(Protocol):
@@ -86,79 +85,19 @@ class Client(Protocol):
     @property
     def style(self) -> Style: ...
 
-    def watch(self, data: bytes, unless: bytes | None, wait_s: float) -> Any:
-        """Run an encoded query. Return its `Reply` when the encoded result is not `unless`, or at
-        the latest after `wait_s`. It may return earlier.
+    def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
+        """Run a query. Return its `Reply` when the encoded result is not `unless`, or at the latest
+        after `wait_s`. It may return earlier.
         """
 
-    def call(self, data: bytes, finish: Finish) -> Any:
-        """Carry out an encoded command exactly once. Return `finish` of its reply."""
+    def call(self, request: Request) -> Any:
+        """Carry out a command exactly once, and return its result."""
 
-    def query(self, data: bytes, finish: Finish) -> Any:
-        """Run an encoded query, linearizably. Return `finish` of its reply."""
+    def query(self, request: Request) -> Any:
+        """Run a query linearizably, and return its result."""
 
     def read(self, function: Callable[[Any], Any]) -> Any:
         """Call `function` with the state. Only a member can do this."""
-
-
-class Handle(Protocol):
-    """The part of an engine's handle, with or without asyncio, that `MemberClient` needs."""
-
-    def run(self, work: Callable[[Any], Coroutine[Any, Any, Any]]) -> Any:
-        """Run a coroutine with the asyncio handle, on the engine's loop. Return its result."""
-
-    def read(self, function: Callable[[Any], Any]) -> Any: ...
-
-    def metrics(self) -> Any: ...
-
-
-class MemberClient:
-    """The `Client` of the process that runs the engine."""
-
-    def __init__(self, machine: Replicated, handle: Handle) -> None:
-        self.handle = handle
-        self.style: Style = AWAITED if inspect.iscoroutinefunction(handle.run) else BLOCKING
-        self._once = OnceWriter(lambda raft: machine.has_sessions or machine.raft_all_know(2, _members(raft)))
-
-    def all_know_sessions(self) -> Any:
-        """Return whether every member knows version 2 of the entries, also before the first one."""
-        return self.handle.run(self._once.all_know_sessions)
-
-    def watch(self, data: bytes, unless: bytes | None, wait_s: float) -> Any:
-        return self.handle.run(lambda raft: raft.watch_query(data, unless, wait_s))
-
-    def call(self, data: bytes, finish: Finish) -> Any:
-        """Carry out a command. Its result is a copy already, so it needs no decoding."""
-
-        async def write(raft: Any) -> Any:
-            result = await self._once.write(raft, data)
-            return finish(result) if isinstance(result, Failure) else result
-
-        return self.handle.run(write)
-
-    def query(self, data: bytes, finish: Finish) -> Any:
-        async def read(raft: Any) -> Any:
-            return finish(await raft.read(lambda machine: machine.raft_outcome(data)))
-
-        return self.handle.run(read)
-
-    def read(self, function: Callable[[Any], Any]) -> Any:
-        return self.handle.read(lambda machine: detached(machine.raft_reading(function), machine))
-
-
-def _members(handle: Handle) -> Collection[int]:
-    nodes: Collection[int] = handle.metrics().membership.membership.nodes
-    return nodes
-
-
-class Report(msgspec.Struct, frozen=True):
-    """The arguments of a node's report: see `Replicated.raft_versions`. Version 3 of the state
-    begins with the first report after which all of its `members` know that version.
-    """
-
-    node: int
-    version: int
-    members: tuple[int, ...] = ()
 
 
 class Replicated(ServedMachine):
@@ -168,8 +107,9 @@ class Replicated(ServedMachine):
     A subclass with its own `__init__` calls `super().__init__()` first.
 
     Attributes:
-        now_ms: the time of the current command, from the callers' clocks. It never goes back.
-            Commands must not use any other clock.
+        now_ms: the time of the current command, from the clock of the member that took the call. It
+            never goes back. Commands must not use any other clock. A query sees the time of the
+            latest command.
         index: the index of the current entry.
         raft_local: the names of attributes that belong to this process and are in no snapshot.
 
@@ -180,8 +120,13 @@ class Replicated(ServedMachine):
     now_ms: int
     raft_local: ClassVar[tuple[str, ...]] = ()
     snapshot_in_thread = True  # encoding a large state takes too long for an event loop
-    _raft_commands: ClassVar[dict[str, Command]] = {}
-    _raft_queries: ClassVar[dict[str, Query]] = {}
+    _raft_commands: ClassVar[dict[str, Command[..., Any]]] = {}
+    _raft_queries: ClassVar[dict[str, Query[..., Any]]] = {}
+    _raft_plain_names: ClassVar[dict[str, Command[..., Any]]] = {}
+    _raft_definition: ClassVar[tuple[int, contextvars.Context]] = (0, contextvars.Context())
+    """The thread that has defined the class, and its context."""
+    _raft_sets: Collection[str] = ()
+    _raft_has_run_plain = False
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
@@ -189,6 +134,9 @@ class Replicated(ServedMachine):
         found = [value for base in reversed(cls.__mro__) for value in vars(base).values()]
         cls._raft_commands = {value.name: value for value in found if isinstance(value, Command)}
         cls._raft_queries = {value.name: value for value in found if isinstance(value, Query)}
+        cls._raft_plain_names = {value.plain_name: value for value in found if isinstance(value, Command)}
+        decimal.getcontext()  # creates it, so that the copy sees what the module sets below the class
+        cls._raft_definition = get_ident(), contextvars.copy_context()
 
     def __init__(self) -> None:
         self.raft_readers: set[int] = set()
@@ -199,10 +147,23 @@ class Replicated(ServedMachine):
         self._raft_failures: dict[tuple[int, int], Failure] = {}
         """The latest ones by session and number. They are no part of the state, as their texts may
         differ between versions of Python."""
-        self.raft_state = State(self)
+        thread, context = self._raft_definition
+        self._raft_context = contextvars.copy_context() if thread == get_ident() else context.copy()
+        """Commands and queries run in copies of it, on whichever thread."""
+        self.raft_state = State(self, self._raft_commands, self._raft_queries)
+        self._raft_sets = frozenset(self.raft_state.sets)
+        self.raft_codec = Codec(self.raft_state)
+        self.raft_announcer = Announcer(self.raft_state, self.raft_leases)
         self.raft_versions = self.raft_state.versions
         """Node -> the latest version of the application's commands that it knows, if that is not 1.
         -Node -> the same for `RECIPES_VERSION`. It is also `versions`, unless the class has its own."""
+
+    if not TYPE_CHECKING:  # a type checker would accept any attribute
+
+        def __setattr__(self, name, value):  # noqa: ANN001, ANN204
+            if name in self._raft_sets and type(value) is set and self.raft_state.is_recorded:
+                value = SortedSet(value)
+            super().__setattr__(name, value)
 
     # -- the application's side --------------------------------------------------------------------
 
@@ -233,35 +194,33 @@ class Replicated(ServedMachine):
 
     def raft_all_know(self, version: int, members: Collection[int]) -> bool:
         """Return whether all `members` have reported this `RECIPES_VERSION` or a later one."""
-        return bool(members) and all(self.raft_versions.get(-node_id, 1) >= version for node_id in members)
+        return self.raft_state.all_know(version, members)
 
-    def raft_send(self, what: Method, /, *args: Any, **kwargs: Any) -> Any:
+    def raft_send(self, what: Method[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Send a command or query. Return its result, or raise its error."""
-        client = self.raft_client
-        arguments = what.arguments(self, args, kwargs)
-        if not isinstance(what, Command):
-            return client.query(what.encode(arguments, 0), what.finish)
-        if isinstance(client, MemberClient) and (what.since > 1 or what.recipes_since > 1):
-            self._raft_must_be_supported(what, _members(client.handle))
-        return client.call(what.encode(arguments, time.time_ns() // 1_000_000), what.finish)
+        return self._raft_send(what, what.arguments(self, args, kwargs), None)
 
     call = raft_send
 
-    def raft_ask(self, what: Query, args: tuple[Any, ...], then: Callable[[Any], Any]) -> Any:
+    def raft_ask(self, what: Query[..., Any], args: tuple[Any, ...], then: Callable[[Any], Any]) -> Any:
         """Run a query, and return `then` of its result: awaitable with asyncio, else immediate."""
-        if self.applying_thread == get_ident() or get_ident() in self.raft_readers:
+        if self.raft_is_inside:
             return then(what.method(self, *args))
-        data = what.encode(what.arguments(self, args, {}), 0)
-        return self.raft_client.query(data, lambda outcome: then(what.finish(outcome)))
+        return self._raft_send(what, what.arguments(self, args, {}), then)
 
-    def _raft_must_be_supported(self, what: Command, members: Collection[int]) -> None:
-        """Raises: NotYetSupported: a member does not know the command."""
-        older = sorted(node_id for node_id in members if self.raft_versions.get(node_id, 1) < what.since)
-        if older:
-            raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {older}")
-        older = sorted(node_id for node_id in members if self.raft_versions.get(-node_id, 1) < what.recipes_since)
-        if older:
-            raise NotYetSupported(f"{what.name.lstrip('_')} needs a later raft_engine on every member; not yet on {older}")
+    def _raft_send(self, what: Method[..., Any], arguments: dict[str, Any], then: Callable[[Any], Any] | None) -> Any:
+        client = self.raft_client
+        try:
+            request = Request(self.raft_codec, what, arguments)
+        except Rejected as error:  # like a member's refusal, it is raised where the call is awaited
+            return client.style.run(_raise(error))
+        request.then = then
+        return client.call(request) if isinstance(what, Command) else client.query(request)
+
+    @property
+    def raft_is_inside(self) -> bool:
+        """Whether this thread runs a command, a query or the function of `look`."""
+        return self.applying_thread == get_ident() or get_ident() in self.raft_readers
 
     @staticmethod
     def encode(name: str, arguments: dict[str, Any], *, now_ms: int) -> bytes:
@@ -274,6 +233,7 @@ class Replicated(ServedMachine):
         """
         return encode_call(name, arguments, now_ms)
 
+    @styled
     def look(self, function: Callable[[Any], Any]) -> Any:
         """Read the state linearizably, on any member.
 
@@ -283,29 +243,39 @@ class Replicated(ServedMachine):
         Returns:
             A copy of what `function` returns. With asyncio, await it.
         """
-        if self.applying_thread == get_ident() or get_ident() in self.raft_readers:
+        if self.raft_is_inside:
             return function(self)
         return self.raft_client.read(function)
 
-    async def announce(self, raft: Any) -> None:
-        """Report to the other nodes which commands this node knows. Runs on the engine's loop until
-        all members know this `RECIPES_VERSION`.
-        """
-        node_id = int(raft.node_id)
-        own = max((item.since for item in self._raft_commands.values()), default=1)
-        has_reported = False
-        while not raft.is_closed:
-            try:
-                if not has_reported or self.raft_all_know(EXACT, _members(raft)):
-                    await _report(raft, node_id, own)
-                    has_reported = True
-                if self.raft_state.is_exact:
-                    return
-            except RaftError:
-                pass
-            await asyncio.sleep(RETRY_S)
-
     # -- the engine's side -------------------------------------------------------------------------
+
+    async def announce(self, raft: Any) -> None:
+        """Write what the cluster needs to know of this node. Runs on the engine's loop."""
+        await self.raft_announcer.run(raft)
+
+    def raft_application(self, raft: Any) -> Application:
+        return RemoteCalls(self, raft)
+
+    def raft_leases(self) -> Iterable[Lease]:
+        """Return the leases in the state, whose ages are recorded."""
+        return ()
+
+    def raft_time_noted(self) -> None:
+        """Act on the recorded ages of the leases, as part of the entry that has changed them."""
+
+    @functools.cached_property
+    def _raft_decimal(self) -> decimal.Context:
+        """The context of `decimal` at the start of the engine. Unlike other variables, it is changed in place."""
+        return self._raft_context.copy().run(decimal.getcontext).copy()
+
+    def _raft_in_context(self, function: Callable[..., T], *args: Any) -> T:
+        """Call code of the application. It sees the same context variables on every node and thread."""
+
+        def run() -> T:
+            decimal.setcontext(self._raft_decimal.copy())
+            return function(*args)
+
+        return self._raft_context.copy().run(run)
 
     def raft_reading(self, function: Callable[[Any], Any]) -> Any:
         """Return `function` of this object. The queries that it calls run directly."""
@@ -315,30 +285,51 @@ class Replicated(ServedMachine):
         finally:
             self.raft_readers.discard(get_ident())
 
-    def raft_outcome(self, data: bytes) -> Reply | Failure:
-        """Run an encoded query while no entry is applied. Raises: Rejected: it is not valid."""
+    def raft_outcome(self, data: bytes, members: Collection[int] = ()) -> Reply | Failure:
+        """Run an encoded query while no entry is applied.
+
+        Raises:
+            Rejected: The query is not valid.
+            NotYetSupported: Only others of `members` can run it.
+        """
+        call = decoded(data)
+        if isinstance(call, ExactCall):
+            check_fit(self.raft_codec, call, members, is_command=False)
+        what = (
+            self._raft_queries[call.name]
+            if isinstance(call, ExactCall)
+            else plain_method(self.raft_codec, call, members, is_command=False)
+        )
         try:
-            call = decode_call(data)
-            what = self._raft_query(call.name)
-            typed = what.checked(call.arguments, len(data))
+            typed = (
+                self.raft_codec.arguments(call) if isinstance(call, ExactCall) else what.checked(call.arguments, len(data))
+            )
         except Exception as error:
             raise Rejected(f"the state machine refuses the query: {error}") from error
         try:
-            return Reply(encode_in_order(self.raft_reading(functools.partial(what.run, typed=typed))))
+            result = self._raft_in_context(self.raft_reading, functools.partial(what.run, typed=typed))
+            return Reply(self._raft_encoded(result, is_plain=isinstance(call, Call)))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
             return self._raft_failure(error) or Failure(cast("Exception", error))
+
+    def _raft_encoded(self, result: object, *, is_plain: bool) -> bytes:
+        """Encode a result. What the exact form cannot hold may still be plain data to msgspec."""
+        if not is_plain:
+            with contextlib.suppress(TypeError):
+                return self.raft_codec.encode_result(result)
+        return encode_in_order(result)
 
     def raft_prepare(self) -> None:
         if "raft_state" not in vars(self):
             raise TypeError(f"{type(self).__name__}.__init__ must call super().__init__() first")
         self.raft_state.prepare()
+        self._raft_in_context(bool)
 
     def raft_content(self) -> Iterator[bytes]:
         return self.raft_state.content()
 
     def raft_program(self) -> str:
-        names = (sorted(self._raft_commands), sorted(self._raft_queries), sorted(declared(type(self))))
-        return hashlib.sha256(encode(names)).hexdigest()[:12]
+        return self.raft_state.program.id
 
     def raft_is_upgrading(self) -> bool:
         return self.raft_versions.get(CLUSTER) == SORTED
@@ -346,44 +337,24 @@ class Replicated(ServedMachine):
     def raft_query(self, data: bytes) -> Reply:
         return as_reply(self.raft_outcome(data))
 
-    def raft_admit(self, data: bytes, members: Collection[int]) -> None:
-        numbered = None if data == OPEN else split_data(data)
-        if (data == OPEN or numbered is not None) and not (self.has_sessions or self.raft_all_know(2, members)):
-            raise NotYetSupported("not every member has reported that it knows sessions")
-        if data == OPEN:
-            return
-        try:
-            what = self._raft_command(decode_call(data if numbered is None else numbered[3]).name)
-        except (UnknownCall, msgspec.MsgspecError, RecursionError) as error:
-            raise Rejected(f"the state machine refuses the write: {error}") from error
-        self._raft_must_be_supported(what, members)
-
-    def raft_reply(self, result: object) -> Reply:
-        if isinstance(result, Expired):
-            return Reply(error="SessionExpired", text=f"session {result.session} is no longer known")
-        return reply_to_command(result)
-
     def check(self, data: bytes) -> None:
         if data == OPEN:
             return
         numbered = split_data(data)
-        call = decode_call(data if numbered is None else numbered[3])
-        if call.name == _VERSION:
-            msgspec.convert(call.arguments, Report)
-            return
-        self._raft_command(call.name).checked(call.arguments, len(data))
+        call = decode_any_call(data if numbered is None else numbered[3])
+        if isinstance(call, ExactCall):
+            if not call.program:
+                raise ValueError("no member has checked the arguments")
+        elif call.name in _OWN_ENTRIES:
+            msgspec.convert(call.arguments, _OWN_ENTRIES[call.name])
+        else:
+            self._raft_command(call).checked(call.arguments, len(data))
 
-    def _raft_command(self, name: str) -> Command:
-        try:
-            return self._raft_commands[name]
-        except KeyError:
-            raise UnknownCall(f"{type(self).__name__} has no command {name!r} here; {OTHER_VERSION}") from None
-
-    def _raft_query(self, name: str) -> Query:
-        try:
-            return self._raft_queries[name]
-        except KeyError:
-            raise UnknownCall(f"{type(self).__name__} has no query {name!r} here; {OTHER_VERSION}") from None
+    def _raft_command(self, call: Call | ExactCall) -> Command[..., Any]:
+        found = (isinstance(call, Call) and self._raft_plain_names.get(call.name)) or self._raft_commands.get(call.name)
+        if not found:
+            raise UnknownCall(f"{type(self).__name__} has no command {call.name!r} here; {OTHER_VERSION}")
+        return found
 
     def applied(self) -> LogId:
         return BEFORE_LOG
@@ -393,47 +364,55 @@ class Replicated(ServedMachine):
         return [self._raft_apply_one(entry) if entry.kind == EntryKind.NORMAL else None for entry in entries]
 
     def _raft_apply_one(self, entry: Entry) -> object:
-        numbered = split(entry)
+        numbered, sessions = split(entry), self.raft_state.sessions
         if numbered is None:
             if entry.data != OPEN:
-                return self._raft_run(decode_call(entry.data), entry.index)
-            self.raft_state.sessions.open(entry.index)
+                return self._raft_run(decode_any_call(entry.data), entry.index)
+            sessions.open(entry.index)
             return int(entry.index)
         session, serial, floor, data = numbered
-        call = decode_call(data)
-        is_answered, kept = self.raft_state.sessions.find(session, serial, floor)
+        call = decode_any_call(data)
+        is_answered, kept = sessions.find(session, serial, floor)
         if not is_answered:
             result = self._raft_run(call, entry.index)
-            self.raft_state.sessions.keep(session, serial, _kept(result))
+            sessions.keep(session, serial, _kept(result, is_exact=isinstance(call, ExactCall)))
             if isinstance(result, Failure):
                 self._raft_failures[session, serial] = result
                 if len(self._raft_failures) > FAILURES_MAX:
                     del self._raft_failures[next(iter(self._raft_failures))]
             return result
-        if isinstance(kept, Expired):
-            return kept
-        known = self._raft_commands.get(call.name)
-        return self._raft_failures.get((session, serial)) or (known.result_again(kept) if known is not None else None)
+        if isinstance(kept, Expired) or (isinstance(call, Call) and call.name in _OWN_ENTRIES):
+            return kept if isinstance(kept, Expired) else None
+        what = self._raft_command(call)
+        again = self._raft_failures.get((session, serial)) or what.result_again(kept)
+        return (
+            self.raft_codec.decode_result(what, again.value)
+            if isinstance(again, Reply) and isinstance(call, Call)
+            else again
+        )
 
-    def _raft_run(self, call: Call, index: int) -> object:
-        if call.name == _VERSION:
-            self._raft_note(msgspec.convert(call.arguments, Report))
+    def _raft_run(self, call: Call | ExactCall, index: int) -> object:
+        """Apply a call. The result of an exact one is a `Reply` if it can be encoded."""
+        state = self.raft_state
+        if isinstance(call, Call) and call.name in _OWN_ENTRIES:
+            self._raft_note(msgspec.convert(call.arguments, _OWN_ENTRIES[call.name]), index)
             return None
         # A member that cannot carry out the call must stop here, or its state would differ.
-        what = self._raft_command(call.name)
-        what.must_fit(call.arguments)
-        try:
-            typed = what.typed(call.arguments)
-        except msgspec.ValidationError as error:
-            raise UnknownCall(f"{error}; {OTHER_VERSION}") from error
+        what = self._raft_command(call)
+        typed = self._raft_exact_arguments(call) if isinstance(call, ExactCall) else _plain_arguments(what, call)
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
-        is_exact = self.raft_state.is_exact
+        self._raft_has_run_plain |= not state.is_recorded
+        is_exact = state.is_exact
         if is_exact:
             what.make_repeatable(typed)
         self.applying_thread = get_ident()
         try:
-            return detached(what.run(self, typed), self)
+            if isinstance(call, ExactCall) and (call.without or call.program != state.program.id):
+                with state.set_aside(state.unknown_to(call.program, call.without)):
+                    result = self._raft_in_context(what.run, self, typed)
+            else:
+                result = self._raft_in_context(what.run, self, typed)
         except BaseException as error:
             failure = self._raft_failure(error)
             if failure is None:
@@ -442,7 +421,17 @@ class Replicated(ServedMachine):
         finally:
             self.applying_thread = None
             if is_exact:
-                self.raft_state.after_command()
+                state.after_command()
+        if isinstance(call, ExactCall):
+            with contextlib.suppress(TypeError, OverflowError, UnicodeError, RecursionError):
+                return Reply(encode_in_order(result) if call.wants_plain else self.raft_codec.encode_result(result))
+        return detached(result, self)
+
+    def _raft_exact_arguments(self, call: ExactCall) -> dict[str, Any]:
+        program = self.raft_state.program
+        if call.program != program.id and (problem := Neutral(call, self.raft_state).problem(program, is_command=True)):
+            raise UnknownCall(f"{problem} here; {OTHER_VERSION}")
+        return self.raft_codec.arguments(call)
 
     def _raft_failure(self, error: BaseException) -> Failure | None:
         """Return `failure_of` an error, which then has no reference into the state."""
@@ -451,11 +440,19 @@ class Replicated(ServedMachine):
         vars(error).update({name: detached(value, self) for name, value in vars(error).items()})
         return failure_of(error)
 
-    def _raft_note(self, report: Report) -> None:
-        if report.node != CLUSTER or not self.raft_state.is_exact:
-            self.raft_versions[report.node] = report.version
-        if not self.raft_state.is_exact and self.raft_all_know(EXACT, report.members):
-            self.raft_state.become_exact()
+    def _raft_note(self, note: Report | Announcement | TimeNote, index: int) -> None:
+        state = self.raft_state
+        if isinstance(note, Announcement):
+            state.wants_snapshot |= self._raft_has_run_plain and not state.is_recorded
+            state.record(note)
+        elif isinstance(note, TimeNote):
+            state.leases.apply(note, index, self.raft_leases())
+            self.raft_time_noted()
+        else:
+            if note.node != CLUSTER or not state.is_exact:
+                self.raft_versions[note.node] = note.version
+            if not state.is_exact and self.raft_all_know(EXACT, note.members):
+                state.become_exact()
 
     def snapshot(self) -> Iterator[bytes]:
         return self.raft_state.snapshot()
@@ -469,26 +466,37 @@ class Replicated(ServedMachine):
             raise Damaged(f"it is not a state of {type(self).__name__}: {error}", path=f"snapshot {last_log_id}") from error
 
 
-async def _report(raft: Any, node_id: int, own: int) -> None:
-    """Write the reports that the state lacks. `own`: the version of the application."""
-    known = await raft.read(lambda machine: {**machine.raft_versions})
-    members = tuple(_members(raft))
-    reports = [] if known.get(node_id, 1) == own else [Report(node_id, own)]
-    is_new = known.get(-node_id, 1) != RECIPES_VERSION
-    if is_new and CLUSTER not in known and raft.metrics().snapshot.index > 0:
-        reports.append(Report(CLUSTER, SORTED))
-    if is_new or (known.get(CLUSTER) != EXACT and all(known.get(-member, 1) >= EXACT for member in members)):
-        reports.append(Report(-node_id, RECIPES_VERSION, members))
-    for report in reports:
-        await raft.client_write(encode_call(_VERSION, msgspec.structs.asdict(report), 0), forward=True)
+async def _raise(error: Exception) -> None:
+    raise error
 
 
-def _kept(result: object) -> bytes | str | None:
+def _plain_arguments(what: Command[..., Any], call: Call) -> dict[str, Any]:
+    """Convert the arguments of a plain entry, as the release that wrote it did.
+
+    A validator may refuse today what it accepted then, so the second attempt calls none.
+
+    Raises:
+        UnknownCall: They do not fit the command.
+    """
+    what.must_fit(call.arguments)
+    try:
+        return what.typed(call.arguments)
+    except Exception as error:
+        with contextlib.suppress(Exception):
+            types = {name: what.types.get(name, Any) for name in call.arguments}
+            typed = {name: convert(value, types[name]) for name, value in call.arguments.items()}
+            return {name: conformed(value, types[name], Role.ARGUMENT) for name, value in typed.items()}
+        raise UnknownCall(f"{error}; {OTHER_VERSION}") from error
+
+
+def _kept(result: object, *, is_exact: bool) -> bytes | str | None:
     """Return what the sessions keep of a result: its encoding, or the type of an error. None: it
     cannot be encoded.
     """
     if isinstance(result, Failure):
-        return type(result.error).__name__
+        return origin_of(result.error) if is_exact else type(result.error).__name__
+    if is_exact and isinstance(result, Reply):
+        return result.value
     try:
         return encode(result)
     except Exception:  # noqa: BLE001 (`result_again` reports it)

@@ -1,18 +1,24 @@
-"""The state of a `Replicated` object: its attributes, the members' versions and the sessions, and
-their snapshots (docs/formats.md).
+"""The state of a `Replicated` object, and its snapshots (docs/formats.md).
 
-Version 3 of a snapshot is exact. Version 2 sorts dicts and takes all types from the annotations.
-As long as a member may need version 2, a snapshot has both, and digests are those of version 2.
+Besides the attributes, the state has the members' versions and programs, the sessions, and the ages
+of leases. A restore keeps attributes that this version of the class lacks, and fails if any other
+data would be lost.
+
+Versions 3 and 4 of a snapshot are exact. Version 2 sorts dicts and takes all types from the
+annotations. As long as a member may need version 2, a snapshot has both, and digests are those of
+version 2.
 """
 
 from __future__ import annotations
 
 import contextlib
 import copy
+import functools
 import gc
 import logging
+import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain
 from types import FunctionType, UnionType
 from typing import Any, Final, Union, get_args, get_origin
@@ -22,27 +28,42 @@ import msgspec
 from raft_engine.api.exactly_once import SessionTable
 from raft_engine.errors import NewerFormat
 from raft_engine.recipes import attributes
+from raft_engine.recipes.calls import Method
+from raft_engine.recipes.conforming import Role, conformed
 from raft_engine.recipes.conversion import convert, like
 from raft_engine.recipes.encoding import encode_in_order, encode_in_slices
-from raft_engine.recipes.exact import CannotKeep, Reader, Writer
-from raft_engine.recipes.kinds import SCALARS, Names, SortedSet
+from raft_engine.recipes.exact import CannotKeep, Foreign, Purpose, Reader, Shape, Writer
+from raft_engine.recipes.kinds import SCALARS, SortedSet
+from raft_engine.recipes.leases import Leases, Recorded
+from raft_engine.recipes.names import Names
+from raft_engine.recipes.program import Program, Programs, describe
 
 SESSIONS_MAX: Final = 1000
 """Each process has one. Beyond this, the one unused for longest is dropped."""
+FIRST_VALUES_BYTES_MAX: Final = 8 * 1024 * 1024
 CLUSTER: Final = 0
-"""The key in `versions` for the state itself. Its value is `SORTED`, `EXACT`, or absent."""
+"""The key in `versions` for the state itself. Its value is `SORTED`, `EXACT`, `RECORDED`, or absent."""
 SORTED: Final = 2
 """Some member has a snapshot of version 2, so the order of dicts may differ between the members."""
 EXACT: Final = 3
 """All members know version 3, and their states are exactly the same."""
+RECORDED: Final = 4
+"""All members know version 4: they announce their programs, and calls are exact."""
 MARK: Final = b"\xc1"
 """Begins a snapshot of version 3 or later, before the version. No msgpack begins with it."""
 _SESSIONS: Final = "-sessions"
 _VERSIONS: Final = "-versions"
+_PROGRAMS: Final = "-programs"
+_LEASES: Final = "-leases"
 _EXACT: Final = "-exact"
+_PLAIN: Final = "?"
+"""In place of an annotation: the value is plain data from a state of version 2."""
 _ABSENT: Final = object()
 _NOT_VERSION_2: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError, msgspec.MsgspecError)
 _CHANGED_HINT: Final = "if its type was changed, change it back and give the new attribute another name"
+_LOST_HINT: Final = "start this node with a version of the class that has it"
+
+Methods = Mapping[str, Method[..., Any]]
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -61,13 +82,38 @@ def _without_collections() -> Iterator[None]:
             gc.enable()
 
 
+class Announcement(msgspec.Struct, frozen=True):
+    """The arguments of the entry with which a member announces its program.
+
+    Attributes:
+        members: The members that it knows. The programs of other nodes are dropped.
+        first_values: Those that the cluster has not settled yet, encoded as in a snapshot.
+    """
+
+    node: int
+    members: tuple[int, ...]
+    program: bytes
+    first_values: bytes
+
+
 class State:
     """Reads and replaces the state of one object."""
 
-    def __init__(self, machine: Any) -> None:
-        """Give the attributes their first values. Raises: TypeError: one cannot be kept."""
+    def __init__(self, machine: Any, commands: Methods, queries: Methods) -> None:
+        """Give the attributes their first values.
+
+        Raises:
+            TypeError: An attribute cannot be kept.
+        """
         self.versions: dict[int, int] = {}
         self.sessions = SessionTable(SESSIONS_MAX)
+        self.programs = Programs()
+        self.leases = Leases()
+        self.commands, self.queries = commands, queries
+        self.owner = type(machine).__name__
+        self.wants_snapshot = False
+        """Whether this node has applied commands before version 4, and should not do so again. Their
+        effects depend on first values and constructors, which the next program may change."""
         self._machine = machine
         self._types = attributes.declared(type(machine))
         if self._types.get("versions", dict[int, int]) == dict[int, int]:
@@ -75,8 +121,13 @@ class State:
             machine.versions = self.versions
         for name, annotation in self._types.items():
             setattr(machine, name, attributes.first_value(type(machine), name, annotation))
-        self._sets = [name for name, annotation in self._types.items() if _may_be_set(annotation)]
-        self._names: Names | None = None
+        self.sets = [name for name, annotation in self._types.items() if _may_be_set(annotation)]
+        self._is_prepared = False
+        self._factories: dict[str, FunctionType] = {}
+        self._assigned: list[str] = []
+        """The undeclared attributes that are certainly state, as commands assign them."""
+        self._foreign: dict[str, tuple[str, Any]] = {}
+        """Annotation and value of the attributes that only other versions of the class have."""
         self._first: dict[str, list[bytes] | None] = {}
         """The encoded first value of each attribute, also of undeclared ones. None: it had none."""
         self._warned: set[str] = set()
@@ -85,41 +136,102 @@ class State:
     def is_exact(self) -> bool:
         return self.versions.get(CLUSTER, 0) >= EXACT
 
+    @property
+    def is_recorded(self) -> bool:
+        return self.versions.get(CLUSTER, 0) >= RECORDED
+
+    def all_know(self, version: int, members: Collection[int]) -> bool:
+        """Return whether all `members` have reported this version of the recipes or a later one."""
+        return bool(members) and all(self.versions.get(-node_id, 1) >= version for node_id in members)
+
+    def all_know_sessions(self, members: Collection[int]) -> bool:
+        return len(self.sessions) > 0 or self.all_know(2, members)
+
+    def methods(self, *, is_command: bool) -> Methods:
+        return self.commands if is_command else self.queries
+
+    @functools.cached_property
+    def names(self) -> Names:
+        return Names(type(self._machine))
+
+    @functools.cached_property
+    def _names_of_version_3(self) -> Names:
+        names = Names(type(self._machine), is_version_3=True)
+        for name, factory in self._factories.items():
+            names.add_function(name, factory)
+        return names
+
+    def _names_of(self, *, is_recorded: bool) -> Names:
+        names = self.prepare()
+        return names if is_recorded else self._names_of_version_3
+
+    def _writer(self, purpose: Purpose) -> Writer:
+        return Writer(self._names_of(is_recorded=self.is_recorded), purpose if self.is_recorded else Purpose.VERSION_3)
+
+    @functools.cached_property
+    def program(self) -> Program:
+        """The description of this version of the class."""
+        return describe(type(self._machine), self.commands.values(), self.queries.values(), self._types, self.names)
+
+    def renamed(self, shape: Shape) -> Any:
+        """Return the class that has replaced one of a recorded program, or None."""
+        return self.names.find(self.programs.name_in(self.program, shape.name or "") or "")
+
     def prepare(self) -> Names:
-        """Record the first values, now that `__init__` has run. Raises: TypeError."""
-        if self._names is not None:
-            return self._names
-        machine, cls = self._machine, type(self._machine)
+        """Record the first values, now that `__init__` has run.
+
+        Raises:
+            TypeError: A first value cannot be kept.
+        """
+        if self._is_prepared:
+            return self.names
+        machine = self._machine
+        cls: Any = type(machine)
         for name, meaning in attributes.ENGINES_NUMBERS.items():
             if not isinstance(getattr(machine, name), int):
                 raise TypeError(f"{cls.__name__}.{name}: Replicated sets this to {meaning}; choose another name")
-        read, assigned = attributes.used_by_commands(cls)
+        read, assigned, own, *_ = attributes.used_by_commands(cls)
         undeclared = sorted(name for name in read | assigned if self._may_be_state(name, is_assigned=name in assigned))
-        names = Names(cls)
+        names = self.names
         for name in (*self._types, *undeclared):
             value = getattr(machine, name, _ABSENT)
             if isinstance(value, defaultdict) and isinstance(value.default_factory, FunctionType):
                 names.add_function(name, value.default_factory)
+                self._factories[name] = value.default_factory
             try:
                 self._first[name] = None if value is _ABSENT else _encoded(value, names)
             except CannotKeep as error:
                 if name in self._types:
                     raise TypeError(f"{cls.__name__}.{name}: {error}; {attributes.LOCAL_HINT}") from None
-        self._names = names
+                self._leave_out(name, error)
+        self._assigned = [name for name in undeclared if name in own and name in self._first]
+        self._is_prepared = True
         return names
+
+    def _leave_out(self, name: str, error: Exception) -> None:
+        """Warn that an undeclared attribute cannot be kept.
+
+        Raises:
+            CannotKeep: It holds data, so a node that restarts would differ from the others.
+        """
+        owner = self.owner
+        if isinstance(error, CannotKeep) and attributes.holds_data(error.value):
+            raise CannotKeep(f"{owner}.{name}: {error}; use an int or plain data, or {attributes.LOCAL_HINT}") from None
+        if name not in self._warned:
+            self._warned.add(name)
+            logger.warning("%s.%s is left out of snapshots: %s; %s", owner, name, error, attributes.LOCAL_HINT)
 
     def _may_be_state(self, name: str, *, is_assigned: bool) -> bool:
         """Return whether commands may change this undeclared attribute."""
         machine, cls = self._machine, type(self._machine)
-        is_engines = name in attributes.RESERVED or name == "index" or name.lstrip("_").startswith("raft_")
-        if is_engines or name in self._types or name in cls.raft_local or hasattr(getattr(cls, name, None), "__get__"):
+        if name in self._types or not attributes.may_be_state(cls, name):
             return False
         value = getattr(machine, name, None)
         return value is not self.versions and (is_assigned or type(value) not in SCALARS)
 
     def after_command(self) -> None:
         """Make the attributes that are sets iterate in sorted order."""
-        for name in self._sets:
+        for name in self.sets:
             value = getattr(self._machine, name, None)
             if type(value) is set:
                 setattr(self._machine, name, SortedSet(value))
@@ -137,13 +249,86 @@ class State:
         self.versions[CLUSTER] = EXACT
         self.after_command()
 
+    def unknown_to(self, program_id: str, without: Collection[str]) -> list[str]:
+        """Return the attributes that some member lacked when an entry was written.
+
+        Args:
+            program_id: That of the member which wrote the entry.
+            without: Its attributes that other members lacked.
+        """
+        writer = self.programs.by_id.get(program_id, self.program)
+        return [
+            name
+            for name in self._first
+            if name in without or (name in self.program.attributes and name not in writer.attributes)
+        ]
+
+    @contextlib.contextmanager
+    def set_aside(self, names: Iterable[str]) -> Iterator[None]:
+        """Give attributes their first values for one command, and undo what it does to them.
+
+        A command may maintain an attribute that the previous version lacks. Without this, a node that
+        applies earlier entries again would differ from one that restores a snapshot.
+        """
+        kept = {name: getattr(self._machine, name, _ABSENT) for name in names}
+        self._assign({name: self._first_value(name) for name in kept})
+        try:
+            yield
+        finally:
+            self._assign(kept)
+
+    def _assign(self, values: dict[str, Any]) -> None:
+        for name, value in values.items():
+            if value is _ABSENT:
+                vars(self._machine).pop(name, None)
+            else:
+                setattr(self._machine, name, value)
+
+    # -- first values ------------------------------------------------------------------------------
+
+    def _is_untouched(self, name: str) -> bool:
+        value = getattr(self._machine, name, _ABSENT)
+        try:
+            return value is not _ABSENT and _encoded(value, self.names) == self._first[name]
+        except CannotKeep:
+            return False
+
+    def unsettled_values(self) -> bytes:
+        """Return `Announcement.first_values`. An attribute that has changed already has its name alone."""
+        self.prepare()
+        unsettled = sorted({*self._types, *self._assigned} - {*self.programs.attributes})
+        writer, untouched = Writer(self.names, Purpose.SNAPSHOT), [*filter(self._is_untouched, unsettled)]
+        self._write(writer, {name: getattr(self._machine, name) for name in untouched}, with_types=True)
+        data = b"".join(writer.finish())
+        if len(data) > FIRST_VALUES_BYTES_MAX:
+            logger.warning("the first values of %s are too large to be recorded; do not change them", self.owner)
+        return msgspec.msgpack.encode((unsettled, data if len(data) <= FIRST_VALUES_BYTES_MAX else b""))
+
+    def record(self, announcement: Announcement) -> None:
+        """Apply an announcement. The first one that names an attribute settles its first value, so a
+        later version with another one does not change what the earlier entries did.
+        """
+        unsettled, data = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
+        settled = {*self.programs.attributes}
+        self.programs = self.programs.with_member(announcement.node, announcement.program, announcement.members, unsettled)
+        self.versions[CLUSTER] = RECORDED
+        values, foreign = self._read_values([data], self.programs, None)
+        self._foreign = {name: kept for name, kept in foreign.items() if name not in settled} | self._foreign
+        values = {name: value for name, value in values.items() if name not in settled and self._is_untouched(name)}
+        if any(_encoded(value, self.names) != self._first[name] for name, value in values.items()):
+            for name, value in values.items():  # all of them, as they may share objects
+                setattr(self._machine, name, value)
+        self.after_command()
+
     # -- writing -----------------------------------------------------------------------------------
 
     @_without_collections()
     def snapshot(self) -> Iterator[bytes]:
         """Encode the state now. The iterator reads it back first, and raises if that fails."""
-        writer = self._written(self.values(), with_types=True)
-        chunks = [MARK + bytes([EXACT]), *writer.finish()]
+        writer = self._writer(Purpose.SNAPSHOT)
+        values = {**self._own(self.sessions.to_bytes()), **self.values()}
+        self._write(writer, values | {name: value for name, (_, value) in self._foreign.items()}, with_types=True)
+        chunks = [MARK + bytes([RECORDED if self.is_recorded else EXACT]), *writer.finish()]
         if not self.is_exact:
             with contextlib.suppress(*_NOT_VERSION_2):  # then no member of version 2 can run with this state
                 chunks = [*encode_in_slices({**self._version_2(), _EXACT: chunks})]
@@ -151,8 +336,10 @@ class State:
 
     def _read_back(self, writer: Writer, chunks: list[bytes]) -> Iterator[bytes]:
         with _without_collections():
-            for _ in Reader(self.prepare(), only_check=writer).read(writer.frames):
-                pass
+            reader = Reader(writer.names, only_check=writer)
+            for _ in reader.read(writer.frames):
+                if reader.foreign and not self._foreign:
+                    raise ValueError(reader.foreign[0][1])
         yield from chunks
 
     @_without_collections()
@@ -166,7 +353,18 @@ class State:
             return self._exact_content()
 
     def _exact_content(self) -> Iterator[bytes]:
-        return iter(self._written(self._declared(), with_types=False).finish())
+        sessions = self.sessions.to_bytes()
+        if self.is_recorded:  # the results depend on the version of the class that computed them
+            sessions = msgspec.msgpack.encode([(*head, [*kept]) for *head, kept in msgspec.msgpack.decode(sessions)])
+        writer = self._writer(Purpose.DIGEST)
+        self._write(writer, {**self._own(sessions), **self._declared()}, with_types=False)
+        return iter(writer.finish())
+
+    def _own(self, sessions: bytes) -> dict[str, Any]:
+        """Return the parts of the state that are no attributes."""
+        own = {_VERSIONS: tuple(sorted(self.versions.items())), _SESSIONS: sessions}
+        recorded = {_PROGRAMS: self.programs, _LEASES: self.leases.recorded} if self.is_recorded else {}
+        return own | {name: msgspec.msgpack.encode(value) for name, value in recorded.items()}
 
     def values(self) -> dict[str, Any]:
         """Return the attributes that a snapshot has."""
@@ -176,31 +374,28 @@ class State:
         return {name: getattr(self._machine, name) for name in sorted(self._types) if hasattr(self._machine, name)}
 
     def _undeclared(self) -> dict[str, Any]:
-        """Return the attributes without an annotation that commands use, if they have changed."""
+        """Return the attributes without an annotation that commands use, if they have changed or
+        their first value is settled.
+        """
         names, changed = self.prepare(), {}
         for name, first in self._first.items():
             value = _ABSENT if name in self._types else getattr(self._machine, name, _ABSENT)
             try:
-                if value is not _ABSENT and _encoded(value, names) != first:
+                if value is not _ABSENT and (_encoded(value, names) != first or name in self.programs.attributes):
                     changed[name] = value
             except (CannotKeep, RuntimeError) as error:  # callbacks, or what another thread changes
-                if name not in self._warned:
-                    self._warned.add(name)
-                    owner = type(self._machine).__name__
-                    logger.warning("%s.%s is left out of snapshots: %s; %s", owner, name, error, attributes.LOCAL_HINT)
+                self._leave_out(name, error)
         return changed
 
-    def _written(self, values: dict[str, Any], *, with_types: bool) -> Writer:
-        writer = Writer(self.prepare())
-        values = {_VERSIONS: tuple(sorted(self.versions.items())), _SESSIONS: self.sessions.to_bytes(), **values}
+    def _write(self, writer: Writer, values: dict[str, Any], *, with_types: bool) -> None:
         for name, value in values.items():
+            described = attributes.describe(self._types[name]) if name in self._types else self._foreign.get(name, ("",))[0]
             writer.write(name)
-            writer.write(attributes.describe(self._types[name]) if with_types and name in self._types else "")
+            writer.write(described if with_types else "")
             try:
                 writer.write(value)
             except CannotKeep as error:
                 raise CannotKeep(f"{type(self._machine).__name__}.{name}: {error}") from None
-        return writer
 
     def _version_2(self) -> dict[str, Any]:
         state = self._declared()
@@ -219,59 +414,108 @@ class State:
         while len(head) < 2 and (chunk := next(rest, None)) is not None:
             head += chunk
         if head.startswith(MARK):
-            values = self._read_exact(head, rest)
+            values, foreign = self._read_exact(head, rest)
         else:
             state = msgspec.msgpack.decode(b"".join((head, *rest)), type=dict[str, Any])
-            values = (
-                self._read_exact(state[_EXACT][0], state[_EXACT][1:]) if _EXACT in state else self._read_version_2(state)
-            )
+            exact = state.get(_EXACT)
+            values, foreign = self._read_version_2(state) if exact is None else self._read_exact(exact[0], exact[1:])
+        leases = msgspec.msgpack.decode(values[_LEASES], type=Recorded) if _LEASES in values else Recorded()
         sessions = SessionTable(SESSIONS_MAX)
         if _SESSIONS in values:
             sessions.replace(values[_SESSIONS])
         versions = msgspec.convert(dict(values[_VERSIONS]), dict[int, int])
-        for name in (self._types.keys() | self._undeclared().keys()) - values.keys():
-            values[name] = self._first_value(name)
-        self.sessions = sessions
+        for name in self._first.keys() - values.keys():
+            if name in self._types or self._has_changed(name):
+                values[name] = self._first_value(name)
+        self.sessions, self._foreign, self.programs = sessions, foreign, values.get(_PROGRAMS, Programs())
+        self.leases.replace(leases)
         self.versions.clear()
         self.versions.update(versions)
-        for name in self._first:
-            if values.get(name) is _ABSENT:
-                vars(self._machine).pop(name, None)
-            elif name in values:
-                setattr(self._machine, name, values[name])
+        self._assign({name: values[name] for name in self._first if name in values})
         if self.is_exact:
             self.after_command()
 
-    def _read_exact(self, head: bytes, rest: Iterable[bytes]) -> dict[str, Any]:
-        if head[1] != EXACT:
-            raise NewerFormat(f"the state has version {head[1]}; this program reads up to {EXACT}", path="snapshot")
-        reader = Reader(self.prepare())
-        items, values = reader.read(chain((head[2:],), rest)), {}
-        for name, described, value in zip(items, items, items, strict=True):
-            has_changed = name in self._types and described not in ("", attributes.describe(self._types[name]))
-            values[name] = value
-            if has_changed or (reader.unknown and name in self._types):
-                values[name] = self._of_changed_type(name, value, reader.unknown)
-            reader.unknown.clear()
-        return values
-
-    def _of_changed_type(self, name: str, value: Any, unknown: set[str]) -> Any:
-        classes = [found for found in unknown if not found.endswith("()")]  # a factory is replaced by the present one
-        if classes and not attributes.mentions_record(self._types[name]):
-            raise ValueError(f"{name}: the program no longer has the class {min(classes)}")
+    def _has_changed(self, name: str) -> bool:
+        """Return whether an undeclared attribute has a value that a snapshot of this object would keep."""
         try:
-            plain = msgspec.msgpack.decode(encode_in_order(value))
-        except (TypeError, OverflowError):
-            plain = value
-        return self._converted(name, plain)
+            return hasattr(self._machine, name) and _encoded(getattr(self._machine, name), self.names) != self._first[name]
+        except (CannotKeep, RuntimeError) as error:
+            return attributes.holds_data(getattr(error, "value", None))
 
-    def _read_version_2(self, state: dict[str, Any]) -> dict[str, Any]:
+    def _read_exact(self, head: bytes, rest: Iterable[bytes]) -> tuple[dict[str, Any], dict[str, tuple[str, Any]]]:
+        if head[1] not in (EXACT, RECORDED):
+            raise NewerFormat(f"the state has version {head[1]}; this program reads up to {RECORDED}", path="snapshot")
+        chunks = chain((head[2:],), rest)
+        return (
+            self._read_values([*chunks], Programs(), {}) if head[1] == EXACT else self._read_values(chunks, Programs(), None)
+        )
+
+    def _read_values(
+        self, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None
+    ) -> tuple[dict[str, Any], dict[str, tuple[str, Any]]]:
+        """Return the values that this class has a place for, and the others with their annotations.
+
+        Args:
+            programs: Those that may have written the data, unless it has them itself.
+            renames: For version 3, the classes that an earlier pass has found. That version records no
+                program, so a renamed class is recognised only in an attribute whose annotation leads to it.
+        """
+        name = described = ""
+
+        def renamed(shape: Shape) -> Any:
+            if renames and shape.name in renames:
+                return renames[shape.name]
+            if programs.knows(shape.name or ""):
+                return self.names.find(programs.name_in(self.program, shape.name or "") or "")
+            old_names = {*re.findall(r"\w+", described), *(known.name or "" for known in reader.shapes)}
+            return self.names.find(self.program.successor_of_shape(shape, name, old_names) or "")
+
+        reader = Reader(self._names_of(is_recorded=renames is None), renamed=renamed)
+        items, values, foreign = reader.read(chunks), {}, {}
+        for name in items:
+            described = next(items)
+            value = next(items)
+            if name == _PROGRAMS:
+                values[name] = programs = msgspec.msgpack.decode(value, type=Programs)
+            elif name in self._first or name.startswith("-"):
+                if renames is not None:
+                    shapes = {found.shape for found, _ in reader.foreign if isinstance(found.shape, Shape)}
+                    later = {
+                        str(shape.name): cls for shape in shapes if shape.name not in renames and (cls := renamed(shape))
+                    }
+                    if later:
+                        return self._read_values(chunks, programs, renames | later)
+                values[name] = self._adapted(name, described, value, reader.foreign)
+            elif name not in self._machine.raft_local:
+                foreign[name] = described, value
+            reader.foreign.clear()
+        return values, foreign
+
+    def _adapted(self, name: str, described: str, value: Any, unknown: list[tuple[Foreign, str]]) -> Any:
+        """Return the value of an attribute that another version of the class may have written."""
+        for found, problem in unknown:
+            if not (isinstance(found.shape, str) and found.shape.endswith("()")):
+                raise ValueError(f"{name}: {problem}; {_LOST_HINT}")
+        if len(unknown) == 1 and isinstance(value, defaultdict) and value.default_factory is unknown[0][0]:
+            value.default_factory, unknown = getattr(self._first_value(name), "default_factory", None), []
+        if name not in self._types or (not unknown and described in ("", attributes.describe(self._types[name]))):
+            return value
+        if not unknown and described != _PLAIN:
+            with contextlib.suppress(*_NOT_VERSION_2):
+                return conformed(value, self._types[name], Role.STORED)
+        with contextlib.suppress(TypeError, OverflowError):
+            value = msgspec.msgpack.decode(encode_in_order(value))
+        return self._converted(name, value)
+
+    def _read_version_2(self, state: dict[str, Any]) -> tuple[dict[str, Any], dict[str, tuple[str, Any]]]:
         # An attribute of the application with this name got the members' reports mixed in.
         mixed = state.pop("versions", {})
         versions = {key: item for key, item in mixed.items() if type(key) is int and type(item) is int}
         state["versions"] = {key: item for key, item in mixed.items() if key not in versions}
         values = {name: self._converted(name, value) for name, value in state.items() if name in self._types}
-        return {**values, _VERSIONS: versions, **({_SESSIONS: state[_SESSIONS]} if _SESSIONS in state else {})}
+        known = {*self._first, *self._machine.raft_local, "versions", _SESSIONS}
+        foreign = {name: (_PLAIN, value) for name, value in state.items() if name not in known}
+        return {**values, _VERSIONS: versions, **({_SESSIONS: state[_SESSIONS]} if _SESSIONS in state else {})}, foreign
 
     def _converted(self, name: str, plain: Any) -> Any:
         try:

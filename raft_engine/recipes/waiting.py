@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol, Self
 from raft_engine.api.call_style import Style
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import Refused
-from raft_engine.recipes.calls import Query
+from raft_engine.recipes.codec import Request
 from raft_engine.types.reply import Reply
 
 RETRY_S: Final = 0.1
@@ -59,6 +59,8 @@ class Place:
         """
         self.signal = style.signal()
         """Set when this caller has become the first, or is woken by name."""
+        self.renewed_at = 0.0
+        """When the line's lease was last renewed. The first caller passes that on to the next one."""
         self._topic = topic
         self._name = id(self) if name is None else name
         self._lines = _LINES.get()
@@ -90,7 +92,7 @@ class Place:
                 del self._lines.by_topic[self._topic]
             if first is None or first.is_first:
                 return
-            first.is_first = True
+            first.is_first, first.renewed_at = True, max(first.renewed_at, self.renewed_at)
         first.signal.set()
 
     def __enter__(self) -> Self:
@@ -106,19 +108,18 @@ class Watcher(Protocol):
     @property
     def style(self) -> Style: ...
 
-    def watch(self, data: bytes, unless: bytes | None, wait_s: float) -> Any:
-        """Run an encoded query. Return its reply when the encoded result is not `unless`, or at
-        the latest after `wait_s`. It may return earlier.
+    def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
+        """Run a query. Return its reply when the encoded result is not `unless`, or at the latest
+        after `wait_s`. It may return earlier.
         """
 
 
 class Watch:
     """The successive results of one query."""
 
-    def __init__(self, client: Watcher, what: Query, **arguments: object) -> None:
+    def __init__(self, client: Watcher, request: Request) -> None:
         self._client = client
-        self._what = what
-        self._data = what.encode(arguments, 0)
+        self._request = request
         self._last: bytes | None = None
 
     async def now(self) -> Any:
@@ -145,30 +146,6 @@ class Watch:
         self._last = None
 
     async def _result(self, wait_s: float) -> Any:
-        reply: Reply = await self._client.style.result(self._client.watch(self._data, self._last, wait_s))
+        reply: Reply = await self._client.style.result(self._client.watch(self._request, self._last, wait_s))
         self._last = reply.value
-        return self._what.finish(reply)
-
-
-class Expiry:
-    """When this node first saw each lock and claim in its present state.
-
-    That was after the holder had sent its request, so no lease ends here before it ends for its
-    holder, and no clocks need to agree. It is no part of the replicated state.
-    """
-
-    def __init__(self) -> None:
-        self._seen: dict[Hashable, tuple[int, float]] = {}
-
-    def note(self, lease: Hashable, changed: int) -> float:
-        """Return when the lease was first seen as the entry `changed` has left it."""
-        seen = self._seen.get(lease)
-        if seen is None or seen[0] != changed:
-            seen = self._seen[lease] = changed, time.monotonic()
-        return seen[1]
-
-    def is_over(self, lease: Hashable, changed: int, ttl_ms: int) -> bool:
-        return self.note(lease, changed) + ttl_ms / 1000 <= time.monotonic()
-
-    def forget(self, lease: Hashable) -> None:
-        self._seen.pop(lease, None)
+        return self._request.finish(reply)

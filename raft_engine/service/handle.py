@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Coroutine
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from raft_engine.api.engine_view import check_in_service
 from raft_engine.api.pending_write import timed_out
 from raft_engine.api.raft import Raft
 from raft_engine.api.session import Session
@@ -24,13 +23,11 @@ from raft_engine.service.write_queue import HandedOverWrites
 from raft_engine.storage.interface import StateMachine
 from raft_engine.types.metrics import Alarm, ServerState
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, RefusalCode, WriteOutcome
-from raft_engine.types.reply import Reply
 
 if TYPE_CHECKING:
     from raft_engine.service.forwarder import Forwarder
 
 T = TypeVar("T")
-WATCH_MAX_S = 60.0
 
 
 class Look(Protocol):
@@ -214,15 +211,6 @@ class ServiceRaft(Raft):
             return await self._home.run(lambda: self.read(function, timeout_s=timeout_s))
         await self.forwarder.until_readable(timeout_s)
         return await self.look(function)
-
-    async def watch_query(self, data: bytes, unless: bytes | None, wait_s: float, timeout_s: float = 10) -> Reply:
-        """Do `recipes.replicated.Client.watch`, on the engine's loop."""
-        reply: Reply = await self.read(lambda machine: machine.raft_query(data), timeout_s=timeout_s)
-        if reply.value != unless or wait_s <= 0:
-            return reply
-        changed = await self.queries.changed(data, reply.value, min(wait_s, WATCH_MAX_S))
-        check_in_service(self.metrics())
-        return changed or reply
 
     async def wait_admitted(self) -> None:
         """Wait until this node is a member of its cluster.

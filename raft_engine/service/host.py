@@ -9,11 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from raft_engine.api.exactly_once import Expired
 from raft_engine.api.raft import Raft
-from raft_engine.errors import RaftError, Rejected, SessionExpired
+from raft_engine.errors import RaftError, Rejected
 from raft_engine.management.control import Application
-from raft_engine.management.problems import ProblemError
 from raft_engine.runtime.cross_thread import Home
 from raft_engine.server.node import Host
 from raft_engine.service.addresses import differing_addresses
@@ -27,7 +25,6 @@ from raft_engine.service.state_machine import MachineMaker, MachineSource, Serve
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
-from raft_engine.types.reply import Reply
 
 if TYPE_CHECKING:
     from raft_engine.management.app import ManagementApp
@@ -81,7 +78,9 @@ class ApplicationHost(Host):
     def application(self) -> Application | None:
         machine = None if self._machine is None else self._machine.inner
         return (
-            _RemoteCalls(self._handle, machine) if self._handle is not None and isinstance(machine, ServedMachine) else None
+            machine.raft_application(self._handle)
+            if self._handle is not None and isinstance(machine, ServedMachine)
+            else None
         )
 
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
@@ -156,35 +155,3 @@ class ApplicationHost(Host):
     async def close(self) -> None:
         if self._app is not None:
             await self._app.close()
-
-
-class _RemoteCalls:
-    """The `Application` of a replicated class."""
-
-    def __init__(self, raft: ServiceRaft, machine: ServedMachine) -> None:
-        self._raft = raft
-        self._machine = machine
-
-    async def command(self, data: bytes, timeout_s: float) -> Reply:
-        if self._why_not_yet(data):
-            # this node may not have applied the members' reports
-            await self._raft.read(lambda _: None, timeout_s=timeout_s)
-            if why := self._why_not_yet(data):
-                raise ProblemError("not_yet_supported", why)
-        result = (await self._raft.client_write(data, timeout_s=timeout_s, forward=True)).result
-        if isinstance(result, Expired):
-            raise SessionExpired(f"session {result.session}, or this number in it, is no longer known")
-        return self._machine.raft_reply(result)
-
-    def _why_not_yet(self, data: bytes) -> str:
-        """Return why the members cannot all apply `data`, if so. Raises: Rejected."""
-        try:
-            self._machine.raft_admit(data, self._raft.metrics().membership.membership.nodes)
-        except Rejected:
-            raise
-        except RaftError as error:
-            return str(error)
-        return ""
-
-    async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:
-        return await self._raft.watch_query(data, unless, watch_s, timeout_s)

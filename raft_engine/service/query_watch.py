@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
 from raft_engine.service.local_results import LocalResults
+from raft_engine.service.state_machine import InThread
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import ServerState
 from raft_engine.types.reply import Reply
@@ -33,6 +34,7 @@ class _Waiting(NamedTuple):
     data: bytes
     unless: bytes
     leader: NodeId | None
+    may_take_long: bool
 
 
 class QueryWatch:
@@ -49,7 +51,7 @@ class QueryWatch:
         self._waiting: dict[asyncio.Future[Reply | None], _Waiting] = {}
         self._task: asyncio.Task[None] | None = None
 
-    async def changed(self, data: bytes, unless: bytes, wait_s: float) -> Reply | None:
+    async def changed(self, data: bytes, unless: bytes, wait_s: float, may_take_long: bool) -> Reply | None:
         """Return the reply to a query when its result is no longer `unless`. Call this after a
         linearizable read.
 
@@ -57,7 +59,7 @@ class QueryWatch:
             None if the time is up, or if this node may miss changes, as its leader is gone.
         """
         changed: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
-        self._waiting[changed] = _Waiting(data, unless, self._raft.metrics().leader)
+        self._waiting[changed] = _Waiting(data, unless, self._raft.metrics().leader, may_take_long)
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run(), name="raft-queries")
         try:
@@ -77,7 +79,8 @@ class QueryWatch:
             seen = self._raft.metrics()
             leader = None if seen.state is ServerState.SHUTDOWN else seen.leader
             applied, waiting = self._results.watch(), dict(self._waiting)
-            replies, spent_s = await self._look(functools.partial(_replies, waiting=waiting))
+            ask = functools.partial(_replies, waiting=waiting)
+            replies, spent_s = await self._look(InThread(ask) if any(one.may_take_long for one in waiting.values()) else ask)
             for changed, query in waiting.items():
                 reply = replies[query.data] if leader is not None and leader == query.leader else None
                 if not changed.done() and (reply is None or reply.value != query.unless):

@@ -11,15 +11,16 @@ import asyncio
 import inspect
 import logging
 from abc import abstractmethod
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from threading import Lock, get_ident
 from time import monotonic
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred
 from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.operator_keys import MARK, OperatorKeys, is_marked
+from raft_engine.management.control import Application
 from raft_engine.service.local_results import LocalResults
 from raft_engine.storage.directory.data_dir import KEYS_FILE
 from raft_engine.storage.files import Files
@@ -32,6 +33,8 @@ MachineSource = StateMachine | Callable[[], StateMachine] | Callable[[Path], Sta
 _BLANK = int(EntryKind.BLANK)
 SLOW_S = 0.02
 """Less than a heartbeat interval."""
+LARGE_BYTES = 64 * 1024
+"""A call of a replicated class beyond this size may take longer than `SLOW_S` to decode."""
 T = TypeVar("T")
 _OPTIONAL = ("may_take_long", "watch_failure", "check")
 
@@ -50,7 +53,7 @@ class ServedMachine:
 
     @abstractmethod
     async def announce(self, raft: Any) -> None:
-        """Report this node's versions. It runs on the engine's loop after each start."""
+        """Write what the cluster needs to know of this node. It runs on the engine's loop after each start."""
 
     @abstractmethod
     def raft_prepare(self) -> None:
@@ -69,20 +72,22 @@ class ServedMachine:
         """Return whether the next entries may convert the whole state, which takes long."""
 
     @abstractmethod
-    def raft_admit(self, data: bytes, members: Collection[int]) -> None:
-        """Check a write of another process, before `client_write` does its own checks.
-
-        Raises: Rejected: it is no command of the application. NotYetSupported: one of `members`
-        does not know it.
-        """
-
-    @abstractmethod
-    def raft_reply(self, result: object) -> Reply:
-        """Encode the result of such a write. An expired session is the error `SessionExpired`."""
+    def raft_application(self, raft: Any) -> Application:
+        """Return what carries out the calls of other processes, through the handle `raft`."""
 
     @abstractmethod
     def raft_query(self, data: bytes) -> Reply:
         """Run an encoded query, inside `raft.read`. Raises: Rejected: it is not valid."""
+
+
+class InThread(Generic[T]):
+    """A function for `ServiceMachine.look` that may take long, and so never runs on the event loop."""
+
+    def __init__(self, function: Callable[[Any], T]) -> None:
+        self._function = function
+
+    def __call__(self, machine: Any) -> T:
+        return self._function(machine)
 
 
 class ServiceMachine:
@@ -115,6 +120,8 @@ class ServiceMachine:
         self._loop_thread = get_ident() if views_in_thread else None
         self.keys = OperatorKeys(self._take_content, views_in_thread=views_in_thread)
         self._gate = Lock()  # a digest may be requested while a thread applies entries
+        self._turn = asyncio.Lock()
+        """Held while `look` uses a thread. Further reads wait here, and take no threads of the loop."""
         self.is_slow = False
         self._inner_applied = BEFORE_LOG
         """The last entry that the application has. `keys.last_applied` follows once its digest is
@@ -139,8 +146,10 @@ class ServiceMachine:
         blanks = [at for at, entry in enumerate(entries) if entry.kind == _BLANK]
         ours = [at for at in blanks if is_marked(entries[at]) or entries[at].data == MARK_DATA]
         results: list[object] = []
-        is_upgrading = self._served is not None and self._served.raft_is_upgrading()
-        if is_upgrading or self._gate.locked() or any(entries[at].data == MARK_DATA for at in ours):
+        takes_long = self._served is not None and (
+            self._served.raft_is_upgrading() or any(len(entry.record) > LARGE_BYTES for entry in entries)
+        )
+        if takes_long or self._turn.locked() or self._gate.locked() or any(entries[at].data == MARK_DATA for at in ours):
             self._leave_loop()
         start = 0
         for at in ours:
@@ -179,12 +188,20 @@ class ServiceMachine:
             with self._gate:
                 return function(self.inner)
 
-        if self.is_slow or not self._gate.acquire(blocking=False):
-            return await asyncio.to_thread(locked)
+        if self.is_slow or isinstance(function, InThread) or not self._gate.acquire(blocking=False):
+            await self._turn.acquire()
+            work = asyncio.ensure_future(asyncio.to_thread(locked))
+            work.add_done_callback(self._end_turn)
+            return await asyncio.shield(work)  # the thread goes on if the caller is cancelled
         try:
             return function(self.inner)
         finally:
             self._gate.release()
+
+    def _end_turn(self, work: asyncio.Future[Any]) -> None:
+        self._turn.release()
+        if not work.cancelled():
+            work.exception()  # the caller may be gone
 
     def _leave_loop(self) -> None:
         """Raises: NeedsThread: this is the event loop, and the next step may take long."""

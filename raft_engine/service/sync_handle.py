@@ -13,6 +13,7 @@ from raft_engine.api.leader_watch import leads_since
 from raft_engine.errors import RaftError, Stopped
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.handle import ServiceRaft
+from raft_engine.service.state_machine import InThread
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import WriteOutcome
 
@@ -74,7 +75,9 @@ class SyncRaft:
             finally:
                 self._reading.reset(before)
 
-        return self.run(lambda raft: raft.read(reading, timeout_s=timeout_s))
+        return self.run(
+            lambda raft: raft.read(InThread(reading) if isinstance(function, InThread) else reading, timeout_s=timeout_s)
+        )
 
     def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine in the engine's thread: `raft.run(lambda raft: raft.trigger.snapshot())`.

@@ -1,46 +1,48 @@
-"""Checks that a `Replicated` class is the same on every node, without ports or directories."""
+"""Tests a `Replicated` class without ports or directories: its logic, its determinism, and its upgrades."""
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import random
-from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, date, datetime, time, timedelta
-from decimal import Decimal
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
-from typing import Any, Final
-from uuid import UUID
+from typing import Any, Final, TypeVar
 
-import msgspec
-from msgspec import inspect as info
+from raft_engine.errors import Damaged, Rejected
+from raft_engine.recipes.calls import Command, Failure, NotYetSupported, UnknownCall
+from raft_engine.recipes.codec import Request
+from raft_engine.recipes.exact import CannotKeep, Purpose, Writer
+from raft_engine.recipes.replicated import Replicated
+from raft_engine.testing.drawn_arguments import CannotDraw, draw
+from raft_engine.testing.memory_cluster import Clock, MemoryClient, MemoryCluster, Snapshot
+from raft_engine.types.reply import Reply
 
-from raft_engine.recipes.calls import Command, Failure, Method, encode_call
-from raft_engine.recipes.exact import CannotKeep, Writer
-from raft_engine.recipes.kinds import Names
-from raft_engine.recipes.replicated import RECIPES_VERSION, Replicated
-from raft_engine.types.entry import EntryKind, make_entry
-from raft_engine.types.ids import LogIndex, NodeId, Term
-from raft_engine.types.log_id import LogId
+__all__ = ["Clock", "check_replicated", "check_upgrade", "in_memory"]
 
 RESTART_CHANCE: Final = 0.2
 SHOWN_CALLS: Final = 8
-_WORDS: Final = ("pears", "apples", "melons", "figs", "dates", "limes")
-_SAMPLES: Final[dict[type, Sequence[Any]]] = {
-    info.AnyType: (*_WORDS[:3], 0, 1, 2, None, [1, "a"], {"b": 1, "a": 2}),
-    info.NoneType: (None,),
-    info.BoolType: (False, True),
-    info.IntType: (0, 1, 2, 3, 8, 100, -1),
-    info.FloatType: (0.0, 0.5, 1.0, -2.25),
-    info.StrType: _WORDS,
-    info.BytesType: (b"", b"a", b"\xff"),
-    info.ByteArrayType: (b"", b"a"),
-    info.DecimalType: (Decimal("0.10"), Decimal(5)),
-    info.UUIDType: (UUID(int=2), UUID(int=1), UUID(int=3)),
-    info.DateTimeType: (datetime(2030, 5, 1, 12, tzinfo=UTC), datetime(2030, 1, 1, tzinfo=UTC)),
-    info.DateType: (date(2030, 5, 1), date(2030, 1, 1)),
-    info.TimeType: (time(12), time(8, 30)),
-    info.TimeDeltaType: (timedelta(days=1), timedelta(seconds=5)),
-}
+
+Machine = TypeVar("Machine", bound=Replicated)
+Make = Callable[[], Replicated]
+
+
+def in_memory(make: Callable[[], Machine], clock: Clock | None = None) -> Machine:
+    """Return an object of a class whose calls are carried out at once, for unit tests.
+
+    Its calls block, or are awaited if the class is derived from `Awaited`. Arguments and results are
+    encoded as in a cluster, and a test may read its attributes.
+
+    Args:
+        make: The class, or a function that returns a new object of it.
+        clock: Gives `now_ms`, and the time of locks, claims and delays.
+
+    Raises:
+        TypeError: The class is refused.
+    """
+    machine = make()
+    machine.raft_connect(MemoryClient(MemoryCluster({1: lambda: machine}, clock), 1, machine))
+    return machine
 
 
 def check_replicated(
@@ -59,7 +61,7 @@ def check_replicated(
 
     Args:
         make: The class, or a function that returns a new object of it.
-        examples: The values to draw for parameters of these names.
+        examples: The values to draw for parameters and fields of these names.
         seed: The same seed gives the same calls.
         runs: How often to begin with an empty state.
         calls: The number of calls in each run.
@@ -69,83 +71,162 @@ def check_replicated(
         TypeError: The class is refused, or a parameter needs `examples`.
     """
     for run in range(runs):
-        _Run(make, examples or {}, random.Random(f"{seed}/{run}")).check(calls)  # noqa: S311
+        test = _Run({1: make, 2: make}, examples, f"{seed}/{run}")
+        for _ in range(calls):
+            test.call(test.cluster.nodes[1], 1)
+            if test.chance.random() < RESTART_CHANCE:
+                test.restart(2, make, "node 2 restarts")
+            test.compare(1, 2)
+        test.restart(2, make, "node 2 restarts")
+        test.compare(1, 2)
+
+
+def check_upgrade(
+    old: Make,
+    new: Make,
+    *,
+    examples: Mapping[str, Sequence[Any]] | None = None,
+    seed: int = 0,
+    runs: int = 5,
+    calls: int = 20,
+) -> None:
+    """Check that a running cluster can go from one version of a class to another, and back.
+
+    Three nodes are upgraded one after the other, rolled back, and upgraded again, with random calls
+    between the steps. Some nodes restart from a snapshot, and others replay the log. Until the
+    rollback is complete, only clients of the old version call. Afterwards both versions do, and one
+    node is rolled back once more; it may refuse to start then, but must not lose data.
+
+    Args:
+        old: The class that runs, or a function that returns a new object of it.
+        new: The same for the next version.
+        examples: The values to draw for parameters and fields of these names.
+        seed: The same seed gives the same calls.
+        runs: How often to begin with an empty state.
+        calls: The number of calls after each step.
+
+    Raises:
+        AssertionError: The nodes differ, a node stops, or a client of the old version is refused.
+            The message says what differs, and names the last steps.
+        TypeError: A class is refused, or a parameter needs `examples`.
+    """
+    for run in range(runs):
+        test = _Run({1: old, 2: old, 3: old}, examples, f"{seed}/{run}")
+        clients = [old()]
+        test.work(clients, calls)
+        for make, what in ((new, "is upgraded"), (old, "is rolled back"), (new, "is upgraded again")):
+            if what == "is upgraded again":
+                clients.append(new())
+            for node in (1, 2, 3):
+                test.restart(node, make, f"node {node} {what}", replays=node == 1)
+                test.work(clients, calls)
+            test.compare(1, 2, 3)
+        with contextlib.suppress(Damaged):
+            test.cluster.restart(3, old, test.cluster.snapshot(3))
+            test.history.append("node 3 is rolled back after clients of the new version have called")
+            test.work(clients, calls)
+            test.restart(3, new, "node 3 is upgraded again")
+        test.compare(1, 2, 3)
 
 
 class _Run:
-    def __init__(self, make: Callable[[], Replicated], examples: Mapping[str, Sequence[Any]], chance: random.Random) -> None:
-        self._make = make
-        self._examples = examples
-        self._chance = chance
-        self._steady, self._restarted = make(), make()
-        self._names = Names(type(self._steady))
-        self._index = 0
-        self._history: list[str] = []
+    """A cluster in memory that gets random calls."""
 
-    def check(self, calls: int) -> None:
-        cls = type(self._steady)
-        methods = [member for name in dir(cls) if isinstance(member := getattr(cls, name, None), Method)]
-        methods = [method for method in methods if not method.method.__module__.startswith("raft_engine.")] or methods
-        self._steady.raft_prepare()
-        self._apply(encode_call("", {"node": -1, "version": RECIPES_VERSION, "members": [1]}, 0))
-        for _ in range(calls if methods else 0):
-            self._call(self._chance.choice(methods))
-            if self._chance.random() < RESTART_CHANCE:
-                self._restart()
-            self._compare_states()
-        self._restart()
-        self._compare_states()
+    def __init__(self, makers: dict[int, Make], examples: Mapping[str, Sequence[Any]] | None, seed: str) -> None:
+        self.cluster = MemoryCluster(makers)
+        self.chance = random.Random(seed)  # noqa: S311
+        self.history: list[str] = []
+        self._examples = examples or {}
 
-    def _call(self, method: Method) -> None:
-        wanted = [name for name in sorted(method.parameters) if name in method.required or self._chance.random() < 0.5]
-        arguments = {name: self._argument(method, name) for name in wanted}
-        data = method.encode(arguments, self._index * 1000)
-        if not isinstance(method, Command):
-            self._history.append(f"{method.name}({_listed(arguments)}), on one node")
-            self._steady.raft_outcome(data)
+    def work(self, clients: list[Replicated], calls: int) -> None:
+        """Let each call come from any of `clients`. Only the first one must never be refused."""
+        for _ in range(calls):
+            client = self.chance.choice(clients)
+            self.call(client, self.chance.choice([*self.cluster.nodes]), may_wait=client is not clients[0])
+
+    def call(self, client: Replicated, node: int, *, may_wait: bool = False) -> None:
+        request = self._request(client)
+        if request is None:
             return
+        self.cluster.clock.advance(1)
         try:
-            self._steady.check(data)
-        except (ValueError, msgspec.ValidationError):  # it would not get into the log
+            if not isinstance(request.method, Command):
+                self.history[-1] += ", on one node"
+                self.cluster.nodes[node].raft_outcome(request.data, self.cluster.nodes)
+                return
+            results = self.cluster.call(node, request.data)
+        except (NotYetSupported, Rejected, UnknownCall) as error:
+            programs = {machine.raft_program() for machine in self.cluster.nodes.values()}
+            if not (may_wait and isinstance(error, NotYetSupported) and programs != {client.raft_program()}):
+                raise self._failed(f"the call is refused: {error}") from error
+            self.history.pop()
             return
-        self._history.append(f"{method.name}({_listed(arguments)})")
-        one, other = self._apply(data)
-        if self._comparable(one) != self._comparable(other):
-            raise self._failed(f"the results differ between the nodes: {one!r:.200} and {other!r:.200}")
+        own = self.cluster.nodes[node].raft_program()
+        same = [other for other, machine in self.cluster.nodes.items() if machine.raft_program() == own]
+        for other in same:
+            if self._comparable(other, results[other]) != self._comparable(node, results[node]):
+                one, two = (_shown(request, results[each]) for each in (node, other))
+                raise self._failed(f"the results differ between the nodes: {one!r:.200} and {two!r:.200}")
 
-    def _argument(self, method: Method, name: str) -> Any:
-        if name in self._examples:
-            return self._chance.choice(self._examples[name])
+    def _request(self, client: Replicated) -> Request | None:
+        """Draw a call. None: the caller's own code has refused it."""
+        methods = [*client.raft_state.commands.values(), *client.raft_state.queries.values()]
+        methods = sorted([method for method in methods if not method.is_built_in] or methods, key=lambda method: method.name)
+        if not methods:
+            return None
+        method = self.chance.choice(methods)
+        wanted = [name for name in sorted(method.parameters) if name in method.required or self.chance.random() < 0.5]
+        arguments, types = {}, method.types
+        for name in wanted:
+            try:
+                given = self._examples.get(name)
+                arguments[name] = (
+                    self.chance.choice(given) if given else draw(types.get(name, Any), self.chance, self._examples)
+                )
+            except CannotDraw:
+                raise TypeError(f"cannot draw {name} of {method.name}; pass examples={{{name!r}: [...]}}") from None
+            except Exception:  # noqa: BLE001 (a validator of the application may raise anything)
+                return None
         try:
-            return _draw(info.type_info(method.types.get(name, Any)), self._chance, 3)
-        except (KeyError, TypeError):
-            raise TypeError(f"cannot draw {name} of {method.name}; pass examples={{{name!r}: [...]}}") from None
+            request = Request(client.raft_codec, method, arguments)
+        except Rejected:
+            return None
+        self.history.append(f"{method.name}({', '.join(f'{name}={value!r}' for name, value in arguments.items())})")
+        return request
 
-    def _apply(self, data: bytes) -> list[object]:
-        self._index += 1
-        entry = make_entry(Term(1), NodeId(1), LogIndex(self._index), EntryKind.NORMAL, data)
-        return [machine.apply([entry])[0] for machine in (self._steady, self._restarted)]
+    def restart(self, node: int, make: Make, what: str, *, replays: bool = False) -> None:
+        self.history.append(f"{what}, and {'replays the log' if replays else 'restores a snapshot'}")
+        snapshot: Snapshot | None = None
+        with self._failing("the snapshot fails"):
+            snapshot = None if replays else self.cluster.snapshot(node)
+        with self._failing("the node does not start"):
+            self.cluster.restart(node, make, snapshot)
+        _reorder_sets(self.cluster.nodes[node].raft_state.values().values())
 
-    def _restart(self) -> None:
-        self._history.append("one node restarts from a snapshot")
+    @contextlib.contextmanager
+    def _failing(self, what: str) -> Iterator[None]:
         try:
-            chunks = [*self._restarted.snapshot()]
-            self._restarted = self._make()
-            self._restarted.restore(chunks, LogId(Term(1), NodeId(1), LogIndex(self._index)))
+            yield
         except Exception as error:
-            raise self._failed(f"the snapshot fails: {error}") from error
-        _reorder_sets(self._restarted.raft_state.values().values())
+            raise self._failed(f"{what}: {error}") from error
 
-    def _compare_states(self) -> None:
-        one, other = self._steady.raft_state.values(), self._restarted.raft_state.values()
-        for name in sorted(one.keys() | other.keys()):
-            if self._comparable(one.get(name)) != self._comparable(other.get(name)):
-                raise self._failed(f"{name} differs between the nodes: {one.get(name)!r:.200} and {other.get(name)!r:.200}")
+    def compare(self, first: int, *others: int) -> None:
+        """Compare nodes that run the same version."""
+        one = self.cluster.nodes[first].raft_state.values()
+        for node in others:
+            other = self.cluster.nodes[node].raft_state.values()
+            for name in sorted(one.keys() | other.keys()):
+                if self._comparable(first, one.get(name)) != self._comparable(node, other.get(name)):
+                    raise self._failed(
+                        f"{name} differs between the nodes: {one.get(name)!r:.200} and {other.get(name)!r:.200}"
+                    )
+            if self._comparable(first, dict(sorted(one.items()))) != self._comparable(node, dict(sorted(other.items()))):
+                raise self._failed("the attributes are equal, but they share other objects on each node")
 
-    def _comparable(self, value: object) -> object:
-        if isinstance(value, Failure):
-            return type(value.error)
-        writer = Writer(self._names)
+    def _comparable(self, node: int, value: object) -> object:
+        if isinstance(value, Failure | Reply):
+            return type(value.error).__name__ if isinstance(value, Failure) else value.value
+        writer = Writer(self.cluster.nodes[node].raft_state.names, Purpose.DIGEST)
         try:
             writer.write(value)
         except CannotKeep:
@@ -153,40 +234,14 @@ class _Run:
         return writer.finish()
 
     def _failed(self, problem: str) -> AssertionError:
-        steps = "".join(f"\n  {step}" for step in self._history[-SHOWN_CALLS:])
-        return AssertionError(f"{type(self._steady).__name__}: {problem}\nthe last steps:{steps}")
+        steps = "".join(f"\n  {step}" for step in self.history[-SHOWN_CALLS:])
+        return AssertionError(f"{self.cluster.nodes[1].raft_state.owner}: {problem}\nthe last steps:{steps}")
 
 
-def _listed(arguments: dict[str, Any]) -> str:
-    return ", ".join(f"{name}={value!r}" for name, value in arguments.items())
-
-
-def _draw(kind: Any, chance: random.Random, depth: int) -> Any:
-    """Return plain data that converts to this type.
-
-    Raises:
-        KeyError: The type is unknown.
-    """
-
-    def inner(of: Any) -> Any:
-        return _draw(of, chance, depth - 1)
-
-    count = chance.randrange(4) if depth > 0 else 0
-    match kind:
-        case info.Metadata():
-            return inner(kind.type)
-        case info.UnionType():
-            return None if depth <= 0 and kind.includes_none else inner(chance.choice(kind.types))
-        case info.EnumType() | info.LiteralType():
-            return chance.choice([*kind.cls] if isinstance(kind, info.EnumType) else kind.values)
-        case info.CollectionType() | info.TupleType():
-            return [*map(inner, kind.item_types if isinstance(kind, info.TupleType) else [kind.item_type] * count)]
-        case info.DictType():
-            return {inner(kind.key_type): inner(kind.value_type) for _ in range(count)}
-        case info.DataclassType() | info.TypedDictType() | info.StructType() | info.NamedTupleType():
-            return kind.cls(**{field.name: inner(field.type) for field in kind.fields})
-        case _:
-            return chance.choice(_SAMPLES[type(kind)])
+def _shown(request: Request, outcome: object) -> object:
+    return (
+        outcome.error if isinstance(outcome, Failure) else request.finish(outcome) if isinstance(outcome, Reply) else outcome
+    )
 
 
 def _reorder_sets(values: Any) -> None:

@@ -14,11 +14,13 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     """A result or an exception.
 
     Attributes:
-        value: the msgpack of the result. It is empty if there is an error.
+        value: the encoded result. It is empty if there is an error.
         error: the name of the exception's type, or empty.
         text: the exception's message.
+        origin: `module:name` of the exception's type; empty before 0.4.0.
     """
 
     value: bytes = b""
     error: str = ""
     text: str = ""
+    origin: str = ""

@@ -1,4 +1,4 @@
-"""Processes of 0.2.0 with a replicated class are upgraded one by one, and never disagree."""
+"""Processes of earlier releases with a replicated class are upgraded one by one, and never disagree."""
 
 from __future__ import annotations
 
@@ -96,6 +96,63 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(make_shops, tmp_path):
     shops.assert_equal_digests()
     assert len(sums) == shops.ask(2, "shop.counter('hits').value()")
     assert shops.ask(1, "shop.counter('hits').delete()")
+
+
+CLIENT = """
+import sys
+from decimal import Decimal
+from raft_engine.sync import connect
+from shop import Order, Shop
+shop = connect(Shop, sys.argv[1], timeout_s=120)
+shop.order(sys.argv[2], "1.50")
+shop.queue("jobs").put(Order("figs", Decimal(2)))
+with shop.lock("nightly", ttl_s=60):
+    claim = shop.queue("jobs").claim(ttl_s=600)
+    assert ({"item": "figs", "price": "2", "size": "s"}, True) == (claim.item, shop.queue("jobs").ack(claim.token))
+assert shop.serve_oldest() == shop.queue("served").take() == sys.argv[2]
+shop.set("tags").add(8)
+print(shop.set("tags").items())
+"""
+
+
+def test_members_and_clients_of_0_3_0_work_with_those_of_this_release(make_shops, tmp_path):
+    old, shops = source_of("488896d", tmp_path), make_shops("Shop", 3)
+
+    def let_clients_call(node):
+        for source in (old, ROOT):
+            words = [sys.executable, "-c", CLIENT, f"http://127.0.0.1:{shops.ports[2 * node - 1]}", "pears"]
+            environment = {**os.environ, "PYTHONPATH": str(source)}
+            done = subprocess.run(words, cwd=PROGRAM.parent, env=environment, capture_output=True, text=True, check=False)
+            assert (0, "{8}\n") == (done.returncode, done.stdout), done.stderr
+
+    def restart(node, source):
+        shops.stop(node)
+        shops.start(node, source)
+        shops.ask(node, "shop.counter('restarts').add()")
+
+    for node in (1, 2, 3):
+        shops.start(node, old)
+    assert "0.3.0" == shops.ask(1, "__import__('raft_engine').__version__")
+    shops.ask(3, "load.start()")
+    let_clients_call(1)
+    assert shops.ask(2, SNAPSHOT)
+    for node in (1, 2):
+        restart(node, ROOT)
+    let_clients_call(1)
+    assert "NotYetSupported" == shops.ask(1, "shop.lock('nightly').revoke()")
+    assert shops.ask(2, SNAPSHOT)
+    shops.assert_equal_digests()
+    restart(2, old)  # until the last member is upgraded, there is a way back
+    shops.assert_equal_digests()
+    restart(2, ROOT)
+    sums = shops.ask(3, "ending.set() or load.join() or sums")
+    assert [*range(1, len(sums) + 1)] == sums
+
+    restart(3, ROOT)
+    assert shops.ask(1, "raft.run(lambda raft: raft.wait(60).metrics(lambda seen: seen.snapshot.index, 'a snapshot')).term")
+    let_clients_call(2)
+    assert (False, len(sums)) == shops.ask(1, "shop.lock('nightly').revoke(), shop.counter('hits').value()")
+    shops.assert_equal_digests()
 
 
 DEEP = "__import__('json').loads('[' * 600 + ']' * 600)"

@@ -7,6 +7,7 @@ saw to a ledger. All processes of a machine share the monotonic clock.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import multiprocessing
 import os
@@ -47,7 +48,7 @@ def visit(_number: int = 0) -> None:
     jobs.put(item)
     claim = jobs.claim(ttl_s=600, wait_s=None)
     note("acked", claim.item, jobs.ack(claim.token))
-    with shared.lock("only one", ttl_s=TTL_S) as lock:
+    with contextlib.suppress(LockLost), shared.lock("only one", ttl_s=TTL_S) as lock:
         since = time.monotonic()
         note_held(lock, since)
         shared.counter("visits").value()  # it waits while there is no leader

@@ -21,7 +21,8 @@ import pytest
 from raft_engine import BEFORE_LOG, Refused, Rejected
 from raft_engine.errors import Damaged
 from raft_engine.recipes import NotYetSupported, Replicated, Shared, command, query
-from raft_engine.recipes.encoding import NESTING_MAX
+from raft_engine.recipes.admission import entry_for
+from raft_engine.recipes.exact import NESTING_MAX
 from raft_engine.testing.replicated import check_replicated
 from tests.recipes.nodes import Node
 from tests.service.services import Services
@@ -281,7 +282,7 @@ def test_deleting_waits_for_every_member():
     node = Node(Shared, is_exact=False)
     node.call("", node=-1, version=3, members=[1, 2])
     with pytest.raises(NotYetSupported, match=r"not yet on \[2\]"):
-        node.machine.raft_admit(Shared.encode("_delete_name", {"kind": "sets", "name": "a"}, now_ms=1), [1, 2])
+        entry_for(node.machine.raft_codec, Shared.encode("_delete_name", {"kind": "sets", "name": "a"}, now_ms=1), [1, 2], 1)
 
 
 async def test_a_snapshot_that_fails_is_an_alarm_until_one_succeeds(raft):

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft_engine.recipes import encoding, kinds
-from raft_engine.recipes.locks import LockState, Waiter
+from raft_engine.recipes.shared_state import LockState, Waiter
 from tests.properties import examples
 
 KEYS = st.text(max_size=3) | st.integers(-5, 300)

@@ -95,6 +95,13 @@ async def test_the_lock_of_a_dead_process_expires_and_its_other_requests_with_it
         assert [] == waiting_for(two, "nightly")
 
 
+async def test_the_leader_removes_a_dead_waiter(three):
+    one, two, _ = three
+    async with one.lock("nightly", ttl_s=600):
+        await two._lock_wait("nightly", "gone.1", 300, 0)
+        await until_waiting(two, 0)
+
+
 async def test_a_try_lock_is_refused_and_leaves_the_queue(three):
     one, two, _ = three
     async with one.lock("nightly", ttl_s=60, wait_s=0):

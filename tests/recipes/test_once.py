@@ -12,7 +12,7 @@ from msgspec import ValidationError
 from raft_engine import ExactlyOnce, Fatal, ForwardToLeader, OutcomeUnknown, Overloaded, Refusal, RefusalCode, StorageFailed
 from raft_engine.api.call_style import AWAITED
 from raft_engine.api.exactly_once import OPEN, Expired, write_data
-from raft_engine.recipes import Replicated, Shared, command, once
+from raft_engine.recipes import Replicated, Shared, announcing, command, once
 from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection
 from tests.core.builder import at, entry
 from tests.recipes.golden import make_states
@@ -121,7 +121,7 @@ class Older(Shared):
 
 
 async def test_sessions_begin_when_every_member_knows_them(tmp_path, monkeypatch):
-    monkeypatch.setattr(once, "REPORTS_S", 0.1)
+    monkeypatch.setattr(announcing, "REPORTS_S", 0.1)
     services = Services(tmp_path)
     await asyncio.gather(services.start(1, 2, state_machine=Shared), services.start(3, state_machine=Older))
     new = services.rafts[1].state_machine

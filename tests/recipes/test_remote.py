@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
@@ -13,8 +15,8 @@ import pytest
 
 from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnknown, Rejected, connect, sync
 from raft_engine.management.access import hash_token
-from raft_engine.recipes import LockBusy, Shared, command, query, while_leading
-from raft_engine.recipes.endpoints import Endpoints
+from raft_engine.recipes import LockBusy, NotYetSupported, Shared, command, query, while_leading
+from raft_engine.recipes.endpoints import CALLS_MAX, Endpoints
 from raft_engine.types.reply import CALL_BYTES_MAX
 from tests.ports import free_ports
 from tests.service.services import Counter, Services
@@ -97,6 +99,60 @@ async def test_routes_refuse_what_is_no_call(start, path):
     for data in (b"", b"\xc1", b"\x91" * 100_000, report):
         with pytest.raises(Rejected):
             await connect(Shop, url).raft_client._process.get().endpoints.post(path, {"data": data}, 30)
+
+
+async def test_a_query_goes_to_a_member_that_has_it_and_a_command_waits_for_all(tmp_path):
+    services = Services(tmp_path, 2)
+    await asyncio.gather(services.start(1, state_machine=Shop), services.start(2, state_machine=NewerShop))
+    try:
+        for first in (1, 2):
+            shop = connect(NewerShop, [services.url(node, "") for node in (first, 3 - first)], timeout_s=120)
+            with pytest.raises(NotYetSupported, match=r"no command 'close'; not yet on \[1\]"):
+                await shop.close()
+            assert await shop.is_open()
+    finally:
+        await services.stop()
+
+
+async def test_the_loop_of_a_member_goes_on_during_a_query(start):
+    begun, may_end = threading.Event(), threading.Event()
+
+    class Slow(Shop):
+        @query
+        def report(self) -> bool:
+            begun.set()
+            return may_end.wait(60)
+
+    services, urls = await start(machine=Slow())
+    raft = services.rafts[1]
+    await raft.state_machine.add("apples", 1)
+    report = asyncio.ensure_future(connect(Slow, urls, timeout_s=120).report())
+    await asyncio.to_thread(begun.wait)
+    before, adding = raft.metrics().committed.index, asyncio.ensure_future(raft.state_machine.add("apples", 1))
+    await raft.wait(60).metrics(lambda seen: seen.committed.index > before, "the commit of the command")
+    may_end.set()
+    assert (True, 2) == (await report, await adding)
+
+
+async def test_renewals_do_not_wait_behind_other_calls(start):
+    _, urls = await start()
+    shop = connect(Shop, urls, timeout_s=120)
+    await shop.queue("jobs").put(1)
+    claim = await shop.queue("jobs").claim(ttl_s=600)
+    async with shop.lock("nightly", ttl_s=600) as lock, contextlib.AsyncExitStack() as busy:
+        for _ in range(CALLS_MAX):
+            await busy.enter_async_context(shop.raft_client._gate())
+        async with asyncio.timeout(60):
+            assert await shop.queue("jobs").renew(claim.token)
+            assert lock.token == (await shop.lock_take("nightly", lock._holder.owner, 600_000, 0)).token
+            await shop._lock_stay("nightly", "other.1", 1)
+
+
+async def test_the_empty_state_of_a_client_warns_and_the_engine_is_hidden():
+    shop = connect(Shop, "http://127.0.0.1:9")
+    with pytest.warns(RuntimeWarning, match=r"Shop\.goods is always empty"):
+        assert {} == shop.goods
+    assert ["add", "counter", "dict", "lock", "names", "queue", "set"] == [name for name in dir(shop) if name[0] != "_"]
 
 
 async def test_calls_take_no_idempotency_key(start):
@@ -204,7 +260,8 @@ def test_wrong_arguments_are_refused_at_once(endpoints, options, words):
 
 
 def test_both_kinds_of_connect_have_the_same_parameters():
-    assert inspect.signature(connect) == inspect.signature(sync.connect)
+    awaited, blocking = ([*inspect.signature(one).parameters.values()] for one in (connect, sync.connect))
+    assert (awaited[0].name, awaited[1:]) == (blocking[0].name, blocking[1:])
 
 
 @pytest.mark.exhaustive

@@ -36,7 +36,7 @@ def sell(self):
 @pytest.mark.parametrize("error", [SoldOut("figs", 0), Unknown("fig"), Overdrawn("ann", 5), KeyError("fig"), ValueError()])
 def test_an_exception_keeps_its_type_and_text(error):
     with pytest.raises(type(error)) as raised:
-        sell.finish(as_reply(Failure(error)))
+        raise sell.error_of(as_reply(Failure(error)))
     for arrived in (raised.value, pickle.loads(pickle.dumps(raised.value))):
         assert isinstance(arrived, type(error))
         assert str(arrived) == str(error)

@@ -1,4 +1,4 @@
-"""States of earlier versions are read, and version 3 begins alike on all nodes: recipes/state.py."""
+"""States of earlier versions are read, and each version begins alike on all nodes: recipes/state.py."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from decimal import Decimal
 import msgspec
 import pytest
 
-from tests.core.builder import at
+from raft_engine.testing.memory_cluster import MemoryCluster
+from tests.core.builder import at, entry
+from tests.recipes.golden import make_theatre
 from tests.recipes.golden.make_shops import made, path_of
 from tests.recipes.golden.shop import Fatal, Order, Shop, Unreadable
 from tests.recipes.nodes import Node
@@ -38,6 +40,30 @@ def test_a_state_that_does_not_fit_its_annotations_is_read(version):
 @pytest.mark.parametrize("cls", [Shop, Unreadable])
 def test_version_3_is_written_unchanged(cls):
     assert path_of(cls, 3).read_bytes() == b"".join(made(cls, 3).snapshot()) == b"".join(golden(cls, 3).snapshot())
+
+
+def test_version_4_is_written_unchanged_and_read():
+    cluster, log, state = make_theatre.made(), make_theatre.LOG.read_bytes(), make_theatre.STATE.read_bytes()
+    assert log == msgspec.msgpack.encode([entry.data for entry in cluster.log])
+    assert state == b"".join(cluster.snapshot(1)[1])
+
+
+def test_the_golden_log_and_state_of_version_4_give_the_same_state():
+    replayed, restored = make_theatre.Theatre(), make_theatre.Theatre()
+    for index, data in enumerate(msgspec.msgpack.decode(make_theatre.LOG.read_bytes()), start=1):
+        replayed.apply([entry(1, index, data)])
+    restored.restore([make_theatre.STATE.read_bytes()], at(1, index))
+    assert [*replayed.raft_content()] == [*restored.raft_content()]
+    assert (make_theatre.TICKET, True) == (restored.tickets[0], restored.tickets[0] is restored.by_seat["1A"])
+    assert 4000 <= restored.raft_state.leases.age_ms(restored.locks["job"].changed)
+
+
+def test_a_node_takes_a_snapshot_when_version_4_begins_only_if_it_has_applied_commands_before():
+    for calls in (0, 1):
+        cluster = MemoryCluster({})
+        cluster.log = [entry(1, 1, Shop.encode("counter_add", {"name": "a", "number": 1}, now_ms=1))] * calls
+        cluster.restart(1, Shop, None)
+        assert bool(calls) == cluster.nodes[1].raft_state.wants_snapshot
 
 
 def test_until_all_members_know_version_3_digests_and_snapshots_are_those_of_version_2():

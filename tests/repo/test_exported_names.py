@@ -22,7 +22,7 @@ RELEASED = {
     """,
     "raft_engine.kv.commands": "encode_put encode_delete encode_operations Put Delete Check Condition",
     "raft_engine.kv.memory_store": "MemoryStore",
-    "raft_engine.recipes": "Replicated Shared command while_leading",
+    "raft_engine.recipes": "Claim LockBusy LockLost NotYetSupported Replicated Shared command query while_leading",
     "raft_engine.storage.files": "Files",
     "raft_engine.storage.interface": "LogRun LogState WorksBeside",
     "raft_engine.sync": "open_raft",

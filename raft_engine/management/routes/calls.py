@@ -21,35 +21,50 @@ from raft_engine.types import reply as outcome
 BODY_BYTES_MAX: Final = outcome.CALL_BYTES_MAX * 4 // 3 + 4096
 """A call in base64, and the other fields."""
 WATCH_MS_MAX: Final = 30_000
-_ANY_CALL: Final = ("rejected", "not_supported", "no_leader", "no_quorum", "overloaded", "raft_stopped", "shutting_down")
+_Version = Annotated[int, Meta(ge=1, le=4)]
+"""A member refuses a version that it cannot read as `malformed`, and the client sends an earlier one."""
+_ANY_CALL: Final = (
+    "rejected",
+    "unknown_call",
+    "not_yet_supported",
+    "not_supported",
+    "no_leader",
+    "no_quorum",
+    "overloaded",
+    "raft_stopped",
+    "shutting_down",
+)
 
 
 class CommandRequest(Mutation, frozen=True, kw_only=True):
     """`data`: the data of the entry: a command, the same with a session and a number, or the
-    request for a session.
+    request for a session. `version`: that of the command's encoding, if it is not plain.
     """
 
     data: bytes
+    version: _Version = 3
 
 
 class QueryRequest(Mutation, frozen=True, kw_only=True):
     """`data`: the encoded query. While its encoded result is `unless`, the reply is held back for
-    up to `watch_ms`.
+    up to `watch_ms`. `version`: as for a command.
     """
 
     data: bytes
     unless: bytes | None = None
     watch_ms: Annotated[int, Meta(ge=0, le=WATCH_MS_MAX)] = 0
+    version: _Version = 3
 
 
 class CallReply(Struct, frozen=True, omit_defaults=True):
-    """`value`: the result in msgpack. If the method raised an exception, `error` is the name of
-    its type and `text` its message.
+    """`value`: the encoded result. If the method raised an exception, `error` is the name of its
+    type, `origin` is `module:name` of that type, and `text` is its message.
     """
 
     value: bytes = b""
     error: str = ""
     text: str = ""
+    origin: str = ""
 
 
 async def command(call: Call) -> Reply:
@@ -81,7 +96,7 @@ def _application(call: Call) -> Application:
 
 
 def _reply(result: outcome.Reply) -> Reply:
-    return json_reply(CallReply(result.value, result.error, result.text))
+    return json_reply(CallReply(result.value, result.error, result.text, result.origin))
 
 
 CALL_ENDPOINTS: Final = (
@@ -95,7 +110,7 @@ CALL_ENDPOINTS: Final = (
         body_bytes_max=BODY_BYTES_MAX,
         query=("wait",),
         replies={200: CallReply},
-        codes=(*_ANY_CALL, "not_yet_supported", "session_expired", "outcome_unknown", "timed_out"),
+        codes=(*_ANY_CALL, "session_expired", "outcome_unknown", "timed_out"),
         is_call=True,
     ),
     Endpoint(

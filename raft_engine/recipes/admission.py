@@ -1,0 +1,182 @@
+"""Decides whether all members can apply a call, and makes the entry for it.
+
+The member that takes a call does this, for its own process and for clients. It also puts its own
+time into the entry, so a client's clock has no effect on the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, Final
+
+import msgspec
+
+from raft_engine.api.exactly_once import OPEN, split_data, write_data
+from raft_engine.errors import Rejected
+from raft_engine.recipes.calls import OTHER_VERSION, Call, Method, NoSuchCall, NotYetSupported, UnknownCall
+from raft_engine.recipes.codec import Codec, ExactCall, Neutral, decode_any_call
+from raft_engine.recipes.program import Program
+from raft_engine.recipes.state import CLUSTER, State
+
+_MIXED: Final = "the members run different versions of the class"
+_decode_raw: Final = msgspec.msgpack.Decoder(tuple[str, int, msgspec.Raw]).decode
+
+
+class PlainOnly(NotYetSupported):
+    """Some member reads only the plain form of calls, so the caller has to send that."""
+
+
+def entry_for(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
+    """Return the data of the entry for a command, which may be numbered, or for `OPEN`.
+
+    Raises:
+        Rejected: The data is no call that any member takes.
+        NotYetSupported: Some member could not apply it exactly.
+    """
+    numbered = split_data(data)
+    if (data == OPEN or numbered is not None) and not codec.state.all_know_sessions(members):
+        raise NotYetSupported("not every member has reported that it knows sessions")
+    if data == OPEN:
+        return data
+    if numbered is not None:
+        return write_data(*numbered[:3], _stamped(codec, numbered[3], members, now_ms))
+    return _stamped(codec, data, members, now_ms)
+
+
+def decoded(data: bytes) -> Call | ExactCall:
+    """Decode the call of another process.
+
+    Raises:
+        Rejected: The data is no call.
+    """
+    try:
+        return decode_any_call(data)
+    except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
+        raise Rejected(f"the data is no call: {error}") from error
+
+
+def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
+    state, call = codec.state, decoded(data)
+    if isinstance(call, ExactCall) and not state.is_recorded:
+        raise PlainOnly(f"{call.name.lstrip('_')} needs a later raft_engine on every member")
+    if isinstance(call, Call):
+        what = plain_method(codec, call, members, is_command=True)
+        exact = _made_exact(codec, what, call, data, members) if state.is_recorded else None
+        if exact is None:
+            _check_versions(state, what, members)
+            return msgspec.msgpack.encode((call.name, now_ms, _decode_raw(data)[2]))
+        call = exact
+    check_fit(codec, call, members, is_command=True)
+    _check_versions(state, state.commands[call.name], members)
+    without = _not_everywhere(state, call.name, members)
+    return msgspec.structs.replace(call, now_ms=now_ms, program=state.program.id, without=without).encoded()
+
+
+def _not_everywhere(state: State, command: str, members: Collection[int]) -> list[str]:
+    """Return this node's attributes that another member lacks.
+
+    Raises:
+        NotYetSupported: In some member's version, the command changes an attribute that another lacks.
+    """
+    programs = _programs(state, members)
+    if all(program.id == state.program.id for program in programs.values()):
+        return []
+    for name in sorted({name for program in programs.values() for name in program.changes.get(command, ())}):
+        if lacking := [node for node, program in programs.items() if name not in program.attributes]:
+            raise NotYetSupported(f"{_MIXED}: {command} changes the attribute {name}; not yet on {lacking}")
+    return sorted({name for program in programs.values() for name in state.program.attributes.keys() - program.attributes})
+
+
+def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_command: bool) -> Method[..., Any]:
+    """Return the command or query that a new call in the plain form names.
+
+    Raises:
+        Rejected: No member has it, or several methods have that name in the plain form.
+        NotYetSupported: Another member has it.
+    """
+    methods = codec.state.methods(is_command=is_command)
+    found = [method for method in methods.values() if method.plain_name == call.name]
+    if found and not codec.has_plain_name(found[0]):
+        raise Rejected(
+            f"several methods are called {call.name!r} in raft_engine 0.3.0; use functools.wraps in their decorator"
+        )
+    if found or call.name in methods:
+        return found[0] if found else methods[call.name]
+    problem = f"{codec.state.owner} has no {'command' if is_command else 'query'} {call.name!r:.100} here"
+    programs = _programs(codec.state, members).values()
+    if any(call.name in (program.commands if is_command else program.queries) for program in programs):
+        raise NotYetSupported(f"{problem}; other members have it")
+    raise Rejected(f"{problem}; {OTHER_VERSION}")
+
+
+def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, members: Collection[int]) -> ExactCall | None:
+    """Convert the call of an earlier client here, so that the entry needs no constructor later.
+
+    Returns:
+        None if only the plain form can hold the arguments, and all members have one program.
+    """
+    own = codec.state.program
+    others = [program for program in _programs(codec.state, members).values() if program.id != own.id]
+    for name, record in (item for program in others for item in program.classes.items() if item[0] in own.classes):
+        for field in record.fields.types.keys() - own.classes[name].fields.types.keys():
+            if msgspec.msgpack.encode(field) in data:  # the conversion would skip it
+                raise NotYetSupported(f"{name} has no field {field} here; other members have it")
+    try:
+        typed = what.checked(call.arguments, len(data))
+    except Exception as error:
+        raise (NotYetSupported if others and isinstance(error, UnknownCall) else Rejected)(str(error)) from error
+    try:
+        return msgspec.structs.replace(codec.call(what, typed), wants_plain=True)
+    except (TypeError, Rejected) as error:
+        if others:
+            raise NotYetSupported(f"{error}; the call needs the same version of the class on every member") from error
+        return None
+
+
+def _programs(state: State, members: Collection[int]) -> dict[int, Program]:
+    """Return the program of each member. One that has announced none is still joining, and is left out."""
+    programs = state.programs
+    return {node: programs.by_id[name] for node, name in programs.of_members.items() if node in members}
+
+
+def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_command: bool) -> None:
+    """Check a command against the programs of all members, or a query against that of this node.
+
+    Raises:
+        NoSuchCall: The call fits no member.
+        NotYetSupported: It fits only some of them.
+        Rejected: The data is invalid.
+    """
+    state = codec.state
+    neutral, programs = Neutral(call, state), _programs(state, members)
+    own = neutral.problem(state.program, is_command=is_command)
+    if own or (is_command and any(program.id != state.program.id for program in programs.values())):
+        problems = {
+            node: own if program.id == state.program.id else neutral.problem(program, is_command=is_command)
+            for node, program in programs.items()
+        }
+        lacking = [node for node, problem in problems.items() if problem]
+        if own and len(lacking) == len(problems):
+            raise NoSuchCall(f"{own}; {OTHER_VERSION}")
+        if own or lacking:
+            where = f"; not yet on {lacking}" if lacking else ""
+            raise NotYetSupported(f"{_MIXED}: {own or problems[lacking[0]]}{where}")
+    if neutral.objects and is_command:
+        try:
+            codec.arguments(call)
+        except Exception as error:
+            raise Rejected(f"the arguments of {call.name} cannot be read: {error!r:.200}") from error
+
+
+def _check_versions(state: State, what: Method[..., Any], members: Collection[int]) -> None:
+    """Raise `NotYetSupported` if a member has reported a version before that of the command."""
+    versions = state.versions
+    if what.since == 1 and what.recipes_since <= versions.get(CLUSTER, 1):
+        return
+    if state.is_exact:  # from then on, a member without a report is one that is still joining
+        members = [node for node in members if -node in versions]
+    if older := sorted(node for node in members if versions.get(node, 1) < what.since):
+        raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {older}")
+    older = sorted(node for node in members if versions.get(-node, 1) < what.recipes_since)
+    if older and versions.get(CLUSTER, 0) < what.recipes_since:
+        raise NotYetSupported(f"{what.name.lstrip('_')} needs a later raft_engine on every member; not yet on {older}")

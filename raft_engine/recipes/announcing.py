@@ -1,0 +1,173 @@
+"""The entries that a member writes by itself: its versions, its program, and the ages of leases.
+
+A member first reports the versions that it knows, in a form that all releases read. Once every
+member has reported version 4, each one announces its program. The first announcement begins
+version 4 of the state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Collection, Iterable
+from typing import Any, Final
+
+import msgspec
+
+from raft_engine.errors import RaftError, Rejected, WaitTimeout
+from raft_engine.recipes.calls import encode_call
+from raft_engine.recipes.leases import Lease
+from raft_engine.recipes.state import CLUSTER, EXACT, RECORDED, SORTED, Announcement, State
+from raft_engine.service.handle import ServiceRaft
+
+RECIPES_VERSION: Final = RECORDED
+"""Of the entries of this package. 1: commands. 2: also sessions, and locks with a queue.
+3: exact snapshots, and claims. 4: exact calls, programs, and the ages of leases."""
+REPORT: Final = ""
+ANNOUNCEMENT: Final = "-program"
+TIME_NOTE: Final = "-time"
+"""The names of these entries, which no command can have."""
+REPORTS_S: Final = 1.0
+"""How long the first call waits for the reports of the other members, which arrive when a new
+cluster has just elected its leader."""
+PAUSE_S: Final = 0.5
+"""Between two checks of the leases."""
+BUSY_PAUSE: Final = 100
+"""The pause is at least this multiple of the processor time of a check."""
+
+logger = logging.getLogger("raft_engine.recipes")
+
+
+class Report(msgspec.Struct, frozen=True):
+    """The arguments of a node's report: see `Replicated.raft_versions`. Version 3 of the state
+    begins with the first report after which all of its `members` know that version.
+    """
+
+    node: int
+    version: int
+    members: tuple[int, ...] = ()
+
+
+def entry_of(name: str, arguments: msgspec.Struct) -> bytes:
+    """Return the data of one of these entries."""
+    return encode_call(name, msgspec.structs.asdict(arguments), 0)
+
+
+def members_of(raft: Any) -> Collection[int]:
+    """Return the ids of the voters and learners."""
+    nodes: Collection[int] = raft.metrics().membership.membership.nodes
+    return nodes
+
+
+def due_entries(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[bytes]:
+    """Return the entries that the state lacks of a node. Others may be due after them."""
+    known = state.versions
+    own = max((command.since for command in state.commands.values()), default=1)
+    reports = [] if known.get(node, 1) == own else [Report(node, own)]
+    is_new = known.get(-node, 1) != RECIPES_VERSION
+    if is_new and CLUSTER not in known and has_snapshot:
+        reports.append(Report(CLUSTER, SORTED))
+    if is_new or (not state.is_exact and state.all_know(EXACT, members)):
+        reports.append(Report(-node, RECIPES_VERSION, tuple(members)))
+    entries = [entry_of(REPORT, report) for report in reports]
+    if _lacks_program(state, node, members) and (state.is_recorded or not reports):
+        announcement = Announcement(node, tuple(members), state.program.encoded, state.unsettled_values())
+        entries.insert(0, entry_of(ANNOUNCEMENT, announcement))
+    return entries
+
+
+def _lacks_program(state: State, node: int, members: Collection[int]) -> bool:
+    """Return whether this node can announce its program, and has not done so."""
+    may_announce = state.is_recorded or state.all_know(RECORDED, members)
+    return may_announce and state.programs.of_members.get(node) != state.program.id
+
+
+class Announcer:
+    """Writes these entries for one member. Used on the engine's event loop."""
+
+    def __init__(self, state: State, leases: Callable[[], Iterable[Lease]]) -> None:
+        self._state = state
+        self._leases = leases
+        self._has_waited = False
+
+    def _is_due(self, raft: ServiceRaft) -> bool:
+        state, members = self._state, members_of(raft)
+        may_be_exact = not state.is_exact and state.all_know(EXACT, members)
+        return may_be_exact or (raft.node_id in members and _lacks_program(state, raft.node_id, members))
+
+    async def run(self, raft: ServiceRaft) -> None:
+        """Write what is due until the engine ends."""
+        self._has_waited = has_reported = False
+        pause_s = PAUSE_S
+        while not raft.is_closed:
+            try:
+                if not has_reported or self._is_due(raft):
+                    await self._report(raft)
+                    has_reported = True
+                pause_s = max(PAUSE_S, BUSY_PAUSE * await self._keep_time(raft))
+                if not self._state.is_recorded and not self._is_due(raft):
+                    await raft.wait(pause_s).metrics(lambda _: self._is_due(raft), "the reports of all members")
+                    continue
+            except WaitTimeout:
+                continue
+            except Rejected:
+                logger.exception("the leader refuses what node %s reports about its class", raft.node_id)
+            except RaftError:
+                pass
+            await asyncio.sleep(pause_s)
+
+    async def _report(self, raft: ServiceRaft) -> None:
+        def due(_machine: object) -> list[bytes]:
+            return due_entries(self._state, raft.node_id, members_of(raft), has_snapshot=raft.metrics().snapshot.index > 0)
+
+        for _ in range(3):  # the versions, the beginning of version 3, the program
+            entries = await raft.read(due)
+            for data in entries:
+                await raft.client_write(data, forward=True)
+            if not (entries and self._is_due(raft)):
+                return
+
+    async def _keep_time(self, raft: ServiceRaft) -> float:
+        """Check the leases, and let a leader record their ages. Return the processor time of the check."""
+
+        def check(_machine: object) -> tuple[Any, float]:
+            begun = time.thread_time()
+            return state.leases.due_note(self._leases()), time.thread_time() - begun
+
+        state = self._state
+        note, spent_s = await raft.look(check)
+        if note is not None and state.is_recorded and raft.is_leader:
+            await raft.client_write(entry_of(TIME_NOTE, note))
+        if state.wants_snapshot:
+            state.wants_snapshot = False
+            await raft.trigger.snapshot()
+        return spent_s
+
+    async def until_ready(self, raft: ServiceRaft, timeout_s: float) -> None:
+        """Wait until this node knows the programs of the members, and they know its own.
+
+        Raises:
+            Refused: There was no quorum in time.
+            Fatal: The engine has stopped.
+        """
+        if self._has_waited and not self._is_due(raft):
+            return
+        now = asyncio.get_running_loop().time
+        deadline = now() + timeout_s
+        await raft.read(lambda _: None, timeout_s=timeout_s)
+        if not self._has_waited:
+            with contextlib.suppress(WaitTimeout):
+                await raft.wait(min(REPORTS_S, timeout_s)).metrics(lambda _: self._has_heard_all(raft), "all reports")
+            self._has_waited = True
+        try:
+            await raft.wait(max(0.0, deadline - now())).metrics(lambda _: not self._is_due(raft), "this node's program")
+        except WaitTimeout as error:
+            raise raft.no_leader("no leader took this node's program in time; the call was not carried out") from error
+
+    def _has_heard_all(self, raft: ServiceRaft) -> bool:
+        state, members = self._state, members_of(raft)
+        if state.all_know(RECORDED, members):
+            return all(node in state.programs.of_members for node in members)
+        return state.all_know(2, members)

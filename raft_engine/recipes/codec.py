@@ -1,0 +1,262 @@
+"""The bytes of calls and results (docs/formats.md).
+
+From version 4 on, arguments and results have the exact encoding of snapshots. The plain form of
+earlier versions is still read, and is written for members and clients that know no other.
+"""
+
+from __future__ import annotations
+
+import functools
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import msgspec
+
+from raft_engine.errors import Rejected
+from raft_engine.recipes.calls import (
+    PLAIN_VERSION,
+    Call,
+    Command,
+    Failure,
+    Method,
+    NotYetSupported,
+    decode_call,
+    encode_call,
+    too_deep,
+)
+from raft_engine.recipes.conforming import Role, conformed
+from raft_engine.recipes.exact import NESTING_MAX, CannotKeep, Foreign, Purpose, Reader, Shape, Writer, frame_of, scalars_in
+from raft_engine.recipes.kinds import BUILT_IN, SCALARS
+from raft_engine.recipes.program import Check, Program, result_place
+from raft_engine.recipes.state import MARK, RECORDED, State
+from raft_engine.types.reply import Reply
+
+EXACT_MARK: Final = MARK + bytes([RECORDED])
+"""Begins a call or a result in the exact encoding."""
+
+
+class ExactCall(msgspec.Struct, frozen=True, array_like=True):
+    """An encoded command or query.
+
+    Attributes:
+        values: The arguments in the exact encoding, one for each of `parameters`.
+        now_ms: The wall clock of the member that wrote the entry.
+        program: The id of that member's program, which the arguments are known to fit.
+        wants_plain: Whether the caller reads only plain results.
+        without: The attributes of that program which another member lacks.
+    """
+
+    name: str
+    parameters: list[str]
+    values: bytes
+    now_ms: int = 0
+    program: str = ""
+    wants_plain: bool = False
+    without: list[str] = []
+
+    def encoded(self) -> bytes:
+        return EXACT_MARK + msgspec.msgpack.encode(self)
+
+
+_decode_exact: Final = msgspec.msgpack.Decoder(ExactCall).decode
+
+
+def decode_any_call(data: bytes) -> Call | ExactCall:
+    """Decode a call of any version, but not its exact arguments."""
+    return _decode_exact(data[len(EXACT_MARK) :]) if data.startswith(EXACT_MARK) else decode_call(data)
+
+
+class _Listed:
+    """A catalog of the built-in types and the given classes. It has no function."""
+
+    def __init__(self, classes: dict[str, Any]) -> None:
+        built_in = {name: cls for name, cls in BUILT_IN.items() if cls is not functools.partial}
+        self._by_name = built_in | {"bool": bool} | classes
+        self._names = {cls: name for name, cls in self._by_name.items()}
+
+    def name_of(self, found: Any) -> str:
+        if found not in self._names:
+            raise CannotKeep(f"no annotation of the class names {found.__qualname__}, or a base class of it")
+        return self._names[found]
+
+    def find(self, name: str) -> Any:
+        return self._by_name.get(name)
+
+
+_NEUTRAL: Final = _Listed({})
+
+
+class Neutral:
+    """The arguments of a call, decoded without any class of the application."""
+
+    def __init__(self, call: ExactCall, state: State) -> None:
+        """
+        Raises:
+            Rejected: The data is invalid.
+        """
+        self._name, self._state = call.name, state
+        self.objects: list[Foreign] = []
+        try:
+            values = scalars_in(call.values)
+            if values is None:
+                reader = Reader(_NEUTRAL, depth_max=NESTING_MAX)
+                values = [*reader.read([call.values])]
+                self.objects = [found for found, _ in reader.foreign]
+            self.arguments = dict(zip(call.parameters, values, strict=True))
+        except RecursionError:
+            raise Rejected(too_deep(call.name)) from None
+        except Exception as error:
+            raise Rejected(f"the arguments of {call.name:.100} cannot be read: {error!r:.200}") from error
+
+    def problem(self, program: Program, *, is_command: bool) -> str:
+        """Return why a program cannot carry out the call exactly, or an empty string."""
+        signature = (program.commands if is_command else program.queries).get(self._name)
+        if signature is None:
+            return f"{self._state.owner} has no {'command' if is_command else 'query'} {self._name!r:.100}"
+        check = Check(program, functools.partial(self._state.programs.name_in, program))
+        try:
+            return check.problem(self._name, signature, self.arguments, self.objects)
+        except Exception as error:  # a token has parts of the wrong kind
+            raise Rejected(f"the arguments of {self._name} cannot be read: {error!r:.200}") from error
+
+
+class Codec:
+    """Encodes and decodes the calls and results of one object."""
+
+    def __init__(self, state: State) -> None:
+        self.state = state
+
+    @functools.cached_property
+    def _named(self) -> _Listed:
+        names = sorted(self.state.program.named_classes(), key=lambda name: name not in self.state.names.aliases)
+        return _Listed({name: self.state.names.find(name) for name in names})
+
+    def has_plain_name(self, method: Method[..., Any]) -> bool:
+        """Return whether the name in a plain call stands for this method alone."""
+        others = self.state.methods(is_command=isinstance(method, Command)).values()
+        return all(other.method is method.method for other in others if other.plain_name == method.plain_name)
+
+    def call(self, method: Method[..., Any], arguments: dict[str, Any]) -> ExactCall:
+        """Convert arguments to their annotations and encode them.
+
+        Raises:
+            Rejected: An argument does not fit its annotation.
+            TypeError, OverflowError: An argument cannot be encoded.
+        """
+        types = method.types
+        if all(type(value) in SCALARS and types.get(name, Any) in (type(value), Any) for name, value in arguments.items()):
+            return ExactCall(method.name, [*arguments], frame_of([*arguments.values()]))
+        writer, values = Writer(self._named, Purpose.CALL), []
+        for name, value in arguments.items():
+            try:
+                values.append(conformed(value, types.get(name, Any), Role.ARGUMENT))
+                writer.write(values[-1])
+            except msgspec.ValidationError as error:
+                raise Rejected(f"{name} of {method.name}: {error}") from None
+            except RecursionError:
+                raise Rejected(too_deep(method.name)) from None
+            except (TypeError, OverflowError) as error:
+                kind = TypeError if isinstance(error, TypeError) else OverflowError
+                raise kind(f"the argument {name} of {method.name} cannot be sent: {error}") from None
+        return ExactCall(method.name, [*arguments], b"".join(writer.finish()))
+
+    def arguments(self, call: ExactCall) -> dict[str, Any]:
+        """Decode arguments that fit this program.
+
+        Raises:
+            ValueError: A class cannot hold its data.
+        """
+        if (scalars := scalars_in(call.values)) is not None:
+            return dict(zip(call.parameters, scalars, strict=True))
+        reader = Reader(self.state.names, renamed=self.state.renamed)
+        arguments = dict(zip(call.parameters, reader.read([call.values]), strict=True))
+        if reader.foreign:
+            raise ValueError(reader.foreign[0][1])
+        return arguments
+
+    def encode_result(self, result: object) -> bytes:
+        """
+        Raises:
+            CannotKeep: The result is no data.
+        """
+        if type(result) in SCALARS:
+            return EXACT_MARK + frame_of([result])
+        writer = Writer(self.state.names, Purpose.CALL)
+        writer.write(result)
+        return b"".join((EXACT_MARK, *writer.finish()))
+
+    def decode_result(self, method: Method[..., Any], data: bytes, *, is_own: bool = False) -> Any:
+        """Decode a result in either form.
+
+        Args:
+            is_own: Whether this process has computed the result. That of a command is not converted then.
+        """
+        if not data.startswith(EXACT_MARK):
+            return method.decode_plain_result(data)
+        (result,) = scalars_in(data[len(EXACT_MARK) :]) or self._read_result(method, data[len(EXACT_MARK) :])
+        if not (is_own and isinstance(method, Command)):
+            try:
+                return conformed(result, method.types.get("return", Any), Role.RESULT)
+            except RecursionError:
+                pass
+        return result
+
+    def _read_result(self, method: Method[..., Any], data: bytes) -> Iterator[Any]:
+        def renamed(shape: Shape) -> Any:
+            seen = [known.name or "" for known in reader.shapes]
+            return self.state.names.find(self.state.program.successor_of_shape(shape, result_place(method), seen) or "")
+
+        reader = Reader(self.state.names, renamed=renamed, is_lenient=True)
+        return reader.read([data])
+
+
+class Request:
+    """A call on its way to a member.
+
+    Attributes:
+        data: The call in the exact form.
+        then: Turns the result into that of the caller.
+    """
+
+    def __init__(self, codec: Codec, method: Method[..., Any], arguments: dict[str, Any]) -> None:
+        """
+        Raises:
+            Rejected: An argument does not fit its annotation.
+            TypeError, OverflowError: An argument cannot be encoded.
+        """
+        self.method = method
+        self.data = codec.call(method, arguments).encoded()
+        self.then: Callable[[Any], Any] | None = None
+        self._codec = codec
+        self._arguments = arguments
+
+    def plain(self) -> bytes:
+        """Return the call in the plain form, for members before version 4 of the recipes.
+
+        Raises:
+            NotYetSupported: That form cannot hold the call.
+        """
+        method = self.method
+        problem = f"{method.name.lstrip('_')} needs a later raft_engine on every member"
+        if method.recipes_since > PLAIN_VERSION:
+            raise NotYetSupported(problem)
+        if not self._codec.has_plain_name(method):
+            raise NotYetSupported(f"{problem}, or functools.wraps in its decorator")
+        try:
+            return encode_call(method.plain_name, self._arguments, time.time_ns() // 1_000_000)
+        except (TypeError, OverflowError, UnicodeError, RecursionError) as error:
+            raise NotYetSupported(f"{problem}: {error}") from None
+
+    def finish(self, outcome: Reply | Failure, *, is_own: bool = False) -> Any:
+        """Return the caller's result, or raise its exception.
+
+        Args:
+            is_own: Whether this process has computed the outcome.
+        """
+        if isinstance(outcome, Failure):
+            raise outcome.error
+        if outcome.error:
+            raise self.method.error_of(outcome)
+        result = self._codec.decode_result(self.method, outcome.value, is_own=is_own)
+        return result if self.then is None else self.then(result)

@@ -1,0 +1,225 @@
+"""Gives an argument or a result the type of its annotation, once, in the process of the caller.
+
+A value that has this type stays the very object, whatever its subclass, time zone or option of a
+union. Any other value is converted as msgspec converts plain data: "1.50" becomes a `Decimal`, and
+a dict becomes a dataclass. A value without an annotation becomes plain data, as nothing tells the
+other processes which classes to expect.
+"""
+
+from __future__ import annotations
+
+import copy
+import enum
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterable, Mapping
+from itertools import repeat
+from operator import is_
+from types import UnionType
+from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, is_typeddict
+
+import msgspec
+
+from raft_engine.recipes.encoding import encode_in_order
+from raft_engine.recipes.exact import is_plain
+from raft_engine.recipes.fields import declared_fields
+from raft_engine.recipes.hints import bare, hints_of
+from raft_engine.recipes.kinds import KINDS, SCALARS, in_order, kind_of
+
+SEQUENCES: Final = (list, tuple, set, frozenset, deque)
+MAPPINGS: Final = (dict, OrderedDict, Counter, defaultdict)
+_MISFITS: Final = (msgspec.ValidationError, TypeError, ValueError, OverflowError)
+
+
+class Role(enum.Enum):
+    """What a value is, which decides what happens to the parts that do not fit."""
+
+    ARGUMENT = enum.auto()
+    """A part that cannot be converted is an error."""
+    RESULT = enum.auto()
+    """A part that cannot be converted stays as it is, so the types of the others do not depend on it."""
+    STORED = enum.auto()
+    """The value of an attribute whose annotation has changed. None and objects stay as they are."""
+
+
+def conformed(value: Any, annotation: Any, role: Role) -> Any:
+    """Return `value` itself if it has the annotated type, else a converted copy.
+
+    Raises:
+        msgspec.ValidationError: The value cannot be converted.
+        TypeError: The value has no annotation, and is no data.
+        RecursionError: The value is nested too deeply.
+    """
+    if type(value) is annotation and annotation in SCALARS:
+        return value
+    return _Walk(role).visit(value, annotation)
+
+
+def is_abstract_collection(cls: type) -> bool:
+    """Return whether a class is `Sequence`, `Mapping` or the like."""
+    return cls.__module__ == "collections.abc" and issubclass(cls, Iterable)
+
+
+class _Walk:
+    def __init__(self, role: Role) -> None:
+        self._role = role
+        self._objects: dict[int, Any] = {}
+        """What each object has become, as it may be in two places or contain itself."""
+
+    def visit(self, value: Any, annotation: Any) -> Any:
+        if (type(value) is annotation and annotation in SCALARS) or (value is None and self._role is Role.STORED):
+            return value
+        try:
+            if type(value) is annotation and annotation not in KINDS and self._role is not Role.STORED:
+                return self._object(value)
+            if get_origin(annotation) is Annotated and is_plain(value) and _has_constraints(annotation):
+                _converted(value, annotation)
+            return self._visit(value, bare(annotation))
+        except _MISFITS:
+            if self._role is Role.RESULT:
+                return value
+            raise
+
+    def _visit(self, value: Any, annotation: Any) -> Any:
+        cls, arguments = get_origin(annotation) or annotation, get_args(annotation)
+        if cls in (Any, object):
+            return value if self._role is Role.STORED or is_plain(value) else _converted(value, Any)
+        if cls in (Union, UnionType):
+            return self._of_union(value, annotation)
+        if cls is Literal:
+            return value if _is_instance(value, annotation) else _converted(value, annotation)
+        if not isinstance(cls, type):  # a type variable, or an annotation that could not be resolved
+            return value
+        if (cls in MAPPINGS or is_typeddict(cls) or is_abstract_collection(cls)) and isinstance(value, dict):
+            return self._mapping(value, cls, arguments)
+        if (cls in SEQUENCES or is_abstract_collection(cls)) and isinstance(value, SEQUENCES):
+            return self._sequence(value, cls, arguments)
+        if not _is_instance(value, cls):
+            return _converted(value, annotation)
+        return value if cls in KINDS or self._role is Role.STORED else self._object(value)
+
+    def _of_union(self, value: Any, union: Any) -> Any:
+        """Take the option that the value has as it is, or else the first one that it converts to."""
+        options = sorted(get_args(union), key=lambda option: not _is_instance(value, bare(option)))
+        role, converted = self._role, list[Any]()
+        self._role = Role.ARGUMENT if role is Role.RESULT and not _is_instance(value, bare(options[0])) else role
+        try:
+            for option in options:
+                if converted and not _is_instance(value, bare(option)):
+                    break
+                try:
+                    converted.append(self.visit(value, option))
+                except _MISFITS:
+                    continue
+                if converted[-1] is value:
+                    return value
+        finally:
+            self._role = role
+        return converted[0] if converted else self.visit(_converted(value, union), union)
+
+    def _items(self, items: Iterable[Any], annotation: Any) -> list[Any]:
+        found = [*items]
+        is_scalar = annotation in (Any, *SCALARS)
+        if is_scalar and {*map(type, found)} <= (SCALARS if annotation is Any else {annotation}):
+            return found
+        return [*map(self.visit, found, repeat(annotation))]
+
+    def _sequence(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
+        if issubclass(cls, Mapping):
+            raise msgspec.ValidationError("Expected `object`, got `array`")
+        old = [*in_order(value)] if isinstance(value, set | frozenset) else [*value]
+        if cls is tuple and arguments and ... not in arguments:
+            if len(old) != len(arguments):
+                raise msgspec.ValidationError(f"Expected `array` of length {len(arguments)}, got {len(old)}")
+            new = [*map(self.visit, old, arguments)]
+        else:
+            new = self._items(old, arguments[0] if arguments else Any)
+        if cls not in SEQUENCES:
+            cls = (
+                type(value)
+                if type(value) in SEQUENCES and isinstance(value, cls)
+                else list
+                if issubclass(list, cls)
+                else set
+            )
+        is_kind = type(value) is cls or (self._role is Role.STORED and isinstance(value, cls))
+        if is_kind and all(map(is_, old, new)):
+            return value
+        return deque(new, getattr(value, "maxlen", None)) if cls is deque else cls(new)
+
+    def _mapping(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
+        if is_typeddict(cls):
+            hints = hints_of(cls)
+            if missing := cls.__required_keys__ - value.keys():
+                raise msgspec.ValidationError(f"Object missing required field `{min(missing)}`")
+            keys, items = [*value], [self.visit(item, hints.get(key, Any)) for key, item in value.items()]
+        else:
+            key_type, item_type = (*arguments, Any, Any)[:2]
+            keys = [*value] if key_type is Any and SCALARS.issuperset(map(type, value)) else self._keys(value, key_type)
+            items = self._items(value.values(), item_type)
+        cls = cls if cls in MAPPINGS else dict
+        is_kind = type(value) is cls or (self._role is Role.STORED and isinstance(value, cls))
+        if is_kind and all(map(is_, value, keys)) and all(map(is_, value.values(), items)):
+            return value
+        pairs = dict(zip(keys, items, strict=True))
+        if self._role is Role.STORED and type(value) in MAPPINGS and isinstance(value, cls):
+            cls = type(value)
+        return defaultdict(getattr(value, "default_factory", None), pairs) if cls is defaultdict else cls(pairs)
+
+    def _keys(self, value: Any, annotation: Any) -> list[Any]:
+        if annotation is Any and self._role is not Role.STORED:  # a plain key is a tuple where a value is a list
+            return [next(iter(_converted({key: None}, Any))) for key in value]
+        return self._items(value, annotation)
+
+    def _object(self, value: Any) -> Any:
+        """Return an object whose fields have their types. No constructor is called for a copy."""
+        if id(value) in self._objects:
+            return self._objects[id(value)]
+        cls: Any = type(value)
+        if isinstance(value, tuple) and hasattr(cls, "_fields"):
+            hints = hints_of(cls)
+            items = [*map(self.visit, value, (hints.get(name, Any) for name in cls._fields))]
+            return value if all(map(is_, value, items)) else tuple.__new__(cls, items)
+        self._objects[id(value)], changes = value, {}
+        for name, field in declared_fields(cls).items():
+            old = getattr(value, name)
+            if (type(old) is field.annotation and field.annotation in SCALARS) or old is field.default:
+                continue
+            may_be_chosen = hasattr(cls, "__post_init__") and not is_plain(old) and type(old) in KINDS
+            if field.is_default(old) or (may_be_chosen and not _is_instance(old, bare(field.annotation))):
+                continue
+            if (new := self.visit(old, field.annotation)) is not old:
+                changes[name] = new
+        if changes:
+            changed = self._objects[id(value)] = copy.copy(value)
+            for name, new in changes.items():
+                (msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__)(
+                    changed, name, new
+                )
+        return self._objects[id(value)]
+
+
+def _is_instance(value: object, annotation: Any) -> bool:
+    """Return whether a value has the outermost type of an annotation."""
+    cls = get_origin(annotation) or annotation
+    if cls is Literal:
+        return any(type(value) is type(option) and value == option for option in get_args(annotation))
+    if not isinstance(cls, type) or cls is Any or is_typeddict(cls):
+        return is_typeddict(cls) and isinstance(value, dict)
+    if cls in KINDS or cls in SCALARS:
+        return type(value) is cls
+    return cls in type(value).__mro__ or (kind_of(cls) is None and isinstance(value, cls))
+
+
+def _has_constraints(annotation: Any) -> bool:
+    return any(isinstance(extra, msgspec.Meta) for extra in annotation.__metadata__)
+
+
+def _converted(value: object, annotation: Any) -> Any:
+    base = next((base for base in (str, int, float) if isinstance(value, base)), None)
+    if base is not None and type(value) not in SCALARS and not isinstance(value, enum.Enum):
+        (value,) = KINDS[base].parts(value)
+    plain = msgspec.msgpack.decode(encode_in_order(value))
+    try:
+        return msgspec.convert(plain, annotation)
+    except TypeError:  # msgspec does not know the annotation
+        raise msgspec.ValidationError(f"Expected `{annotation}`, got `{type(value).__name__}`") from None

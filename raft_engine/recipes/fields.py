@@ -1,0 +1,126 @@
+"""The fields that a class declares, with their types and defaults: of dataclasses, structs, and the
+classes of attrs and Pydantic. Two versions of a class are compared by them.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import functools
+from collections.abc import Callable, Iterator
+from datetime import date, time
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raft_engine.recipes.hints import TWIN, hints_of, model_fields
+from raft_engine.recipes.kinds import rank
+
+NEEDED, DEFAULT, EXTRA = "-", "d", "x"
+"""The marks of an object's attributes: a field, a field that has its default, and no field."""
+NO_DEFAULT: Final = object()
+
+
+class Field(NamedTuple):
+    """A declared field.
+
+    Attributes:
+        annotation: `...` if it is unknown, or if the class validates its fields itself, like Pydantic.
+        default: `NO_DEFAULT` if there is none, or if it differs from call to call, like a new UUID.
+        make: Returns the default as a new object.
+    """
+
+    annotation: Any
+    default: Any
+    make: Callable[[], Any]
+
+    def is_default(self, value: object) -> bool:
+        return type(value) is type(self.default) and bool(value == self.default)
+
+
+@functools.lru_cache(maxsize=1024)
+def declared_fields(cls: Any) -> dict[str, Field]:
+    """Return the fields that each instance has, in the order of their declaration."""
+    found = [*_declarations(cls)]
+    hints = hints_of(cls, with_extras=True) if found and not model_fields(cls) else {}
+    return {name: _field(hints.get(name, ...), default, factory) for name, default, factory in found}
+
+
+def field_names(cls: type) -> list[str]:
+    """Return the names of `declared_fields`, without calling any factory."""
+    return [name for name, _, _ in _declarations(cls)]
+
+
+def _declarations(cls: Any) -> Iterator[tuple[str, Any, Any]]:
+    """Yield name, default and factory of each field."""
+    if dataclasses.is_dataclass(cls):
+        for field in dataclasses.fields(cls):
+            default = NO_DEFAULT if field.default is dataclasses.MISSING else field.default
+            factory = None if field.default_factory is dataclasses.MISSING else field.default_factory
+            if field.init or factory or (default is not NO_DEFAULT and "__slots__" in vars(cls)):
+                yield field.name, default, factory
+    elif issubclass(cls, msgspec.Struct):
+        defaults = dict(zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False))
+        for name in cls.__struct_fields__:
+            value = defaults.get(name, msgspec.NODEFAULT)
+            yield name, NO_DEFAULT if value is msgspec.NODEFAULT else value, getattr(value, "factory", None)
+    for own in getattr(cls, "__attrs_attrs__", ()):
+        is_nothing = type(own.default).__name__ == "_Nothing"
+        if own.init or not is_nothing:
+            yield own.name, NO_DEFAULT if is_nothing else own.default, getattr(own.default, "factory", None)
+    for name, info in model_fields(cls).items():
+        yield name, NO_DEFAULT if info.is_required() else info.default, info.default_factory
+
+
+def _field(annotation: Any, default: Any, factory: Any) -> Field:
+    if factory is None:
+        return Field(annotation, default, lambda: copy.deepcopy(default) if type(default) in (list, dict, set) else default)
+    try:
+        first = factory()
+        # A fixed number, text or time would need no function, so this one reads a clock or a counter.
+        may_vary = isinstance(first, int | float | str | date | time) and not isinstance(factory, type)
+        is_constant = not may_vary and rank(first) == rank(factory())
+    except Exception:  # noqa: BLE001 (it needs arguments, or something that this process lacks)
+        return Field(annotation, NO_DEFAULT, factory)
+    return Field(annotation, first if is_constant else NO_DEFAULT, factory)
+
+
+def marks_of(cls: type, fields: dict[str, Any]) -> str:
+    """Return one mark for each attribute of an object."""
+    declared, marks = declared_fields(cls), ""
+    for name, value in fields.items():
+        field = declared.get(name)
+        marks += (
+            EXTRA if field is None else DEFAULT if type(value) is type(field.default) and value == field.default else NEEDED
+        )
+    return marks
+
+
+def completed(cls: type, fields: dict[str, Any]) -> dict[str, Any]:
+    """Return `fields` with the defaults of those that the class has got since.
+
+    Raises:
+        ValueError: A new field has no default that is the same on every node.
+    """
+    declared = declared_fields(cls)
+    if declared.keys() <= fields.keys():
+        return fields
+    for name in declared.keys() - fields.keys():
+        if declared[name].default is NO_DEFAULT:
+            raise ValueError(f"the field {name} of {cls.__name__} is new, so it needs a default that is always the same")
+    return {name: None if name in fields else field.make() for name, field in declared.items()} | fields
+
+
+def new_struct(cls: Any, fields: dict[str, Any]) -> Any:
+    """Return a struct with these fields, without calling its `__post_init__`."""
+    if not hasattr(cls, "__post_init__"):
+        return cls(**fields)
+    value = _twin(cls)(**fields)
+    vars(object)["__class__"].__set__(value, cls)
+    return value
+
+
+@functools.cache
+def _twin(cls: Any) -> Any:
+    """Return a subclass whose `__post_init__` does nothing. msgspec cannot create an empty struct."""
+    return type(cls)(cls.__name__, (cls,), {"__post_init__": lambda _: None, TWIN: True})

@@ -1,0 +1,80 @@
+"""Reads annotations: which classes they mention, directly or through other classes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from types import NoneType
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    Final,
+    Literal,
+    NewType,
+    NotRequired,
+    Required,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+from raft_engine.recipes.kinds import is_record
+
+ANNOTATION_DEPTH: Final = 6
+"""How deeply annotations are read. An alias may contain itself."""
+TWIN: Final = "__raft_twin__"
+"""An attribute of the subclasses that only serve to restore a struct."""
+
+
+def hints_of(owner: Any, *, with_extras: bool = False) -> dict[str, Any]:
+    """Return the annotations of a class or function, or none if they cannot be resolved."""
+    try:
+        return get_type_hints(owner, include_extras=with_extras)
+    except Exception:  # noqa: BLE001 (an annotation is any expression)
+        return {}
+
+
+def bare(annotation: Any) -> Any:
+    """Return an annotation without `Annotated`, `Final`, `Required`, `NewType` or an alias around it."""
+    while True:
+        if get_origin(annotation) in (Annotated, Final, Required, NotRequired):
+            annotation = get_args(annotation)[0]
+        elif isinstance(annotation, NewType):
+            annotation = annotation.__supertype__
+        elif type(annotation).__name__ == "TypeAliasType":
+            annotation = annotation.__value__
+        else:
+            return NoneType if annotation is None else annotation
+
+
+def classes_in(annotation: Any, depth: int = ANNOTATION_DEPTH) -> Iterator[type]:
+    """Yield the classes that an annotation mentions."""
+    annotation = bare(annotation)
+    origin = get_origin(annotation) or annotation
+    if isinstance(origin, type):
+        yield origin
+    for argument in get_args(annotation) if depth else ():
+        yield from classes_in(type(argument) if origin is Literal else argument, depth - 1)
+
+
+def model_fields(cls: type) -> dict[str, Any]:
+    """Return the fields of a Pydantic model; none for any other class."""
+    found = getattr(cls, "model_fields", None) if hasattr(cls, "__pydantic_fields_set__") else None
+    return found if isinstance(found, dict) else {}
+
+
+def mentioned_by(cls: Any, *, with_constructor: bool = True) -> list[type]:
+    """Return the classes whose instances may stand in an instance of `cls`, or in its place.
+
+    Args:
+        with_constructor: Whether the parameters of an ordinary class count.
+    """
+    annotations = [info.annotation for info in model_fields(cls).values()] or [
+        *hints_of(cls).values(),
+        *(hints_of(cls.__init__).values() if with_constructor and not is_record(cls) else ()),
+    ]
+    subclasses: list[type] = type.__subclasses__(cls)
+    # `dataclass(slots=True)` replaces a class, and the first one stays until it is collected.
+    latest = {(found.__module__, found.__qualname__): found for found in subclasses if TWIN not in vars(found)}
+    held = [found for item in annotations if get_origin(item) is not ClassVar for found in classes_in(item)]
+    return [*held, *latest.values()]

@@ -1,0 +1,112 @@
+"""The ages of locks, claims and places in the queue of a lock.
+
+A lease is known by `changed`, the index of the entry that made or renewed it. It must not end on a
+node before it ends for its holder, who counts from the moment it sent its request. A deadline on
+the wall clock would need clocks that agree, and a timer in memory begins again at each restart.
+
+So a node counts on its monotonic clock from the moment it applied the entry, and the leader writes
+into the log from time to time how old the leases are at least. Both are lower bounds, whatever the
+clocks show, and a node takes the higher one. A restart loses only the time since the last note.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+NOTES_PER_TTL: Final = 8
+NOTE_MS_MIN: Final = 3000
+"""More than the time between two renewals of a lock with the default `ttl_s`, which so needs no notes."""
+NOTE_MS_MAX: Final = 30_000
+AGES_MAX: Final = 1000
+"""Of the leases that one note names."""
+
+Lease = tuple[int, int]
+"""`changed` and the time to live in milliseconds."""
+
+
+class TimeNote(msgspec.Struct, frozen=True):
+    """The arguments of the entry that records ages.
+
+    Attributes:
+        since: The index of the previous note.
+        passed_ms: The time since the writer applied that note. It is added to all recorded ages.
+        ages: The ages of some leases in milliseconds, by `changed`.
+    """
+
+    since: int
+    passed_ms: int
+    ages: dict[int, int]
+
+
+class Recorded(msgspec.Struct):
+    """The replicated part of the leases.
+
+    Attributes:
+        noted: The index of the latest note.
+        ages: In milliseconds, by `changed`.
+        waiters: For each lock, `changed` of the lease that the waiters of one process share.
+    """
+
+    noted: int = 0
+    ages: dict[int, int] = {}
+    waiters: dict[str, dict[str, int]] = {}
+
+
+class Leases:
+    """The ages of the leases, as one node knows them. Used while no entry is applied, or by one."""
+
+    def __init__(self) -> None:
+        self.now: Callable[[], float] = time.monotonic
+        self.recorded = Recorded()
+        self._born: dict[int, float] = {}
+        """`changed` -> the latest moment at which the lease can have begun."""
+        self._noted_at = 0.0
+
+    def replace(self, recorded: Recorded) -> None:
+        """Take the ages of a snapshot."""
+        self.recorded, self._born = recorded, {}
+        self._count_from_now()
+
+    def age_ms(self, changed: int) -> int:
+        """Return the least age of a lease. The first call for a new lease starts its time."""
+        now = self.now()
+        return int((now - self._born.setdefault(changed, now)) * 1000)
+
+    def is_over(self, changed: int, ttl_ms: int) -> bool:
+        return self.age_ms(changed) >= ttl_ms
+
+    def due_note(self, leases: Iterable[Lease]) -> TimeNote | None:
+        """Return the note that should be written now, if any. Forget all but these leases."""
+        due, born = {}, {}
+        for changed, ttl_ms in leases:
+            age_ms, recorded_ms = self.age_ms(changed), self.recorded.ages.get(changed, 0)
+            born[changed] = self._born[changed]
+            interval_ms = min(max(ttl_ms // NOTES_PER_TTL, NOTE_MS_MIN), NOTE_MS_MAX)
+            if recorded_ms < ttl_ms and age_ms >= min(ttl_ms, recorded_ms + interval_ms):
+                due[changed] = age_ms
+        self._born = born
+        if not due:
+            return None
+        passed_ms = int((self.now() - self._noted_at) * 1000) if self.recorded.ages else 0
+        return TimeNote(self.recorded.noted, passed_ms, dict(islice(due.items(), AGES_MAX)))
+
+    def apply(self, note: TimeNote, index: int, leases: Iterable[Lease]) -> None:
+        """Record the ages of `leases` after the note at `index`."""
+        old = self.recorded.ages
+        passed_ms = note.passed_ms if note.since == self.recorded.noted else 0
+        known = sorted({changed for changed, _ in leases if changed in old or changed in note.ages})
+        self.recorded.noted = index
+        self.recorded.ages = {
+            changed: max(old[changed] + passed_ms if changed in old else 0, note.ages.get(changed, 0)) for changed in known
+        }
+        self._count_from_now()
+
+    def _count_from_now(self) -> None:
+        now = self._noted_at = self.now()
+        for changed, age_ms in self.recorded.ages.items():
+            self._born[changed] = min(self._born.get(changed, now), now - age_ms / 1000)

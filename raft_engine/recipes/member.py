@@ -1,0 +1,195 @@
+"""Carries out calls on a member: those of its own process, and those that arrive from `connect`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import time
+from collections.abc import Callable, Collection, Coroutine, Iterator
+from typing import Any, Final, Protocol, TypeVar
+
+from raft_engine.api.call_style import AWAITED, BLOCKING, Style
+from raft_engine.api.engine_view import check_in_service
+from raft_engine.api.exactly_once import RESULTS_MAX, Expired
+from raft_engine.errors import SessionExpired
+from raft_engine.management.problems import ProblemError
+from raft_engine.recipes import once
+from raft_engine.recipes.admission import PlainOnly, decoded, entry_for
+from raft_engine.recipes.announcing import Announcer, members_of
+from raft_engine.recipes.calls import Failure, NoSuchCall, NotYetSupported, as_reply, decode_call, reply_to_command
+from raft_engine.recipes.codec import Codec, Request
+from raft_engine.recipes.state import detached
+from raft_engine.service.handle import ServiceRaft
+from raft_engine.service.state_machine import LARGE_BYTES, InThread
+from raft_engine.types.reply import Reply
+
+WATCH_MAX_S: Final = 60.0
+T = TypeVar("T")
+
+
+class Machine(Protocol):
+    """The part of `Replicated` that carries out calls."""
+
+    raft_codec: Codec
+    raft_announcer: Announcer
+
+    def raft_outcome(self, data: bytes, members: Collection[int] = ()) -> Reply | Failure: ...
+
+
+class Handle(Protocol):
+    """The part of an engine's handle, with or without asyncio, that `MemberClient` needs."""
+
+    def run(self, work: Callable[[Any], Coroutine[Any, Any, Any]]) -> Any:
+        """Run a coroutine with the asyncio handle, on the engine's loop. Return its result."""
+
+    def read(self, function: Callable[[Any], Any]) -> Any: ...
+
+    def metrics(self) -> Any: ...
+
+
+async def _admitted(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s: float) -> bytes:
+    """Return `entry_for` a command."""
+
+    def entry() -> bytes:
+        return entry_for(machine.raft_codec, data, members_of(raft), time.time_ns() // 1_000_000)
+
+    await machine.raft_announcer.until_ready(raft, timeout_s)
+    try:
+        return await _decoding(data, entry)
+    except PlainOnly:
+        raise
+    except NotYetSupported:  # this node may not have applied the latest announcements
+        await raft.read(lambda _: None, timeout_s=timeout_s)
+        return await _decoding(data, entry)
+
+
+async def _decoding(data: bytes, work: Callable[[], T]) -> T:
+    """Return the result of work that decodes `data`. With large data it runs in a thread, so heartbeats go on."""
+    return await asyncio.to_thread(work) if len(data) > LARGE_BYTES else work()
+
+
+async def _finished(request: Request, outcome: Reply | Failure) -> Any:
+    return await _decoding(
+        outcome.value if isinstance(outcome, Reply) else b"", lambda: request.finish(outcome, is_own=True)
+    )
+
+
+def _may_take_long(machine: Machine, data: bytes) -> bool:
+    """Return whether an encoded query runs code of the application."""
+    query = machine.raft_codec.state.queries.get(decoded(data).name)
+    return query is None or not query.is_built_in or len(data) > LARGE_BYTES
+
+
+async def _outcome(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s: float = 10) -> Reply | Failure:
+    """Run an encoded query linearizably. That of an application runs in a thread, so heartbeats go on."""
+
+    def run(_machine: object) -> Reply | Failure:
+        return machine.raft_outcome(data, members_of(raft))
+
+    return await raft.read(InThread(run) if _may_take_long(machine, data) else run, timeout_s=timeout_s)
+
+
+async def _watch(
+    machine: Machine, raft: ServiceRaft, data: bytes, unless: bytes | None, wait_s: float, timeout_s: float = 10
+) -> Reply:
+    reply = as_reply(await _outcome(machine, raft, data, timeout_s))
+    if reply.value != unless or wait_s <= 0:
+        return reply
+    changed = await raft.queries.changed(data, reply.value, min(wait_s, WATCH_MAX_S), _may_take_long(machine, data))
+    check_in_service(raft.metrics())
+    return changed or reply
+
+
+class MemberClient:
+    """The `Client` of the process that runs the engine."""
+
+    def __init__(self, machine: Machine, handle: Handle) -> None:
+        self.handle = handle
+        self.style: Style = AWAITED if inspect.iscoroutinefunction(handle.run) else BLOCKING
+        self._machine = machine
+        self._writer = once.SessionWriter(AWAITED)
+        self._in_progress = asyncio.Semaphore(RESULTS_MAX // 2)
+
+    @property
+    def all_know_sessions(self) -> bool:
+        """Whether every member knows version 2 of the entries."""
+        return self._machine.raft_codec.state.all_know_sessions(members_of(self.handle))
+
+    def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
+        return self.handle.run(lambda raft: _watch(self._machine, raft, request.data, unless, wait_s))
+
+    def call(self, request: Request) -> Any:
+        async def call(raft: ServiceRaft) -> Any:
+            result = await self._write(raft, request)
+            return await _finished(request, result) if isinstance(result, Reply | Failure) else result
+
+        return self.handle.run(call)
+
+    async def _write(self, raft: ServiceRaft, request: Request) -> object:
+        deadline = AWAITED.now() + once.WITHIN_S
+        async with contextlib.nullcontext() if request.method.is_renewal else self._in_progress:
+            try:
+                data = await _admitted(self._machine, raft, request.data, max(0.0, deadline - AWAITED.now()))
+            except PlainOnly:
+                data = await _admitted(self._machine, raft, self._plain(request), max(0.0, deadline - AWAITED.now()))
+            if not self.all_know_sessions:
+                return (await raft.client_write(data, forward=True, timeout_s=deadline - AWAITED.now())).result
+            return await self._writer.write(lambda left_s: raft.session(timeout_s=left_s), data, deadline, once.WITHIN_S)
+
+    def _plain(self, request: Request) -> bytes:
+        """Return the plain form. It may change the arguments only if a member is known to need it."""
+        data, machine = request.plain(), self._machine
+        if self.all_know_sessions:
+            return data
+        with contextlib.suppress(Exception):
+            if (
+                machine.raft_codec.call(request.method, request.method.typed(decode_call(data).arguments)).encoded()
+                == request.data
+            ):
+                return data
+        raise NotYetSupported(f"the arguments of {request.method.name} can be kept exactly once every member has run")
+
+    def query(self, request: Request) -> Any:
+        async def read(raft: ServiceRaft) -> Any:
+            return await _finished(request, await _outcome(self._machine, raft, request.data))
+
+        return self.handle.run(read)
+
+    def read(self, function: Callable[[Any], Any]) -> Any:
+        return self.handle.read(InThread(lambda machine: detached(machine.raft_reading(function), machine)))
+
+
+class RemoteCalls:
+    """The `Application` of a replicated class, which the routes of `connect` use."""
+
+    def __init__(self, machine: Machine, raft: ServiceRaft) -> None:
+        self._machine = machine
+        self._raft = raft
+
+    async def command(self, data: bytes, timeout_s: float) -> Reply:
+        deadline = AWAITED.now() + timeout_s
+        with _as_problems():
+            entry = await _admitted(self._machine, self._raft, data, timeout_s)
+        left_s = max(deadline - AWAITED.now(), timeout_s / 2)
+        result = (await self._raft.client_write(entry, timeout_s=left_s, forward=True)).result
+        if isinstance(result, Expired):
+            raise SessionExpired(f"session {result.session}, or this number in it, is no longer known")
+        return reply_to_command(result)
+
+    async def query(self, data: bytes, unless: bytes | None, watch_s: float, timeout_s: float) -> Reply:
+        with _as_problems():
+            return await _watch(self._machine, self._raft, data, unless, watch_s, timeout_s)
+
+
+@contextlib.contextmanager
+def _as_problems() -> Iterator[None]:
+    """Turn the refusals of a call into the codes of the HTTP API."""
+    try:
+        yield
+    except PlainOnly as error:  # a member of 0.3.0 refuses an exact call with the same code
+        raise ProblemError("malformed", str(error), hint="send the call in its plain form") from error
+    except NoSuchCall as error:
+        raise ProblemError("unknown_call", str(error)) from error
+    except NotYetSupported as error:
+        raise ProblemError("not_yet_supported", str(error)) from error

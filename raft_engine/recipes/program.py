@@ -1,0 +1,346 @@
+"""A description of one version of a replicated class, which its members announce in the log.
+
+Members run different versions during an upgrade, and each one applies every entry. If a member
+checked a call only against its own class, another member could stop at the entry, or skip a part of
+it. So the cluster records each member's `Program`, and a call is written only if it fits them all.
+
+A call is checked in a neutral form, in which every object of the application is a `Foreign`. That
+needs none of the other version's code, and nothing is built from a client's bytes before the check.
+
+A class whose name is gone was renamed if a new class stands in the same place, and is more like it
+than any other new one.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+from collections.abc import Callable, Collection, Iterable, Mapping
+from enum import Enum, Flag
+from types import UnionType
+from typing import Any, Final, Literal, Union, get_args, get_origin, is_typeddict
+
+import msgspec
+
+from raft_engine.recipes.attributes import may_be_state, used_by_commands
+from raft_engine.recipes.calls import Method
+from raft_engine.recipes.conforming import MAPPINGS, SEQUENCES, is_abstract_collection
+from raft_engine.recipes.exact import Foreign, Shape
+from raft_engine.recipes.fields import DEFAULT, NEEDED, NO_DEFAULT, declared_fields, field_names
+from raft_engine.recipes.hints import ANNOTATION_DEPTH, bare, classes_in, mentioned_by
+from raft_engine.recipes.kinds import ENUM, KINDS, OBJECT, SCALARS, STRUCT, Kind, is_record, kind_of
+from raft_engine.recipes.names import Names
+
+Type = list[Any] | None
+"""An annotation as data: None for any value, else the name of a class or one of the three signs
+below, followed by the arguments."""
+_ONE_OF, _LITERAL, _COLLECTION = "|", "=", "*"
+_UNNAMED: Final = ""
+"""The place of a class that only the module defines. A snapshot may hold it, but no call."""
+_encode: Final = msgspec.msgpack.Encoder(order="deterministic").encode
+
+
+class Signature(msgspec.Struct, frozen=True):
+    """The parameters of a command or query, or the fields of a class."""
+
+    types: dict[str, Type]
+    required: list[str]
+
+
+class Record(msgspec.Struct, frozen=True):
+    """A class of the application.
+
+    Attributes:
+        members: The values of an enum, or their names if the values are no scalars.
+        flags: The bits of a `Flag`.
+        bases: The names of the class and its base classes.
+        places: The attributes, parameters and results whose annotations lead to the class.
+    """
+
+    kind: str
+    fields: Signature
+    members: list[Any] = []
+    flags: int = 0
+    bases: list[str] = []
+    places: list[str] = []
+
+    @property
+    def contents(self) -> set[Any]:
+        return {*self.fields.types, *self.members}
+
+
+class Program(msgspec.Struct, frozen=True, dict=True):
+    """All that decides whether a version of a class can apply a call or hold a state.
+
+    Attributes:
+        attributes: The annotated ones, and any other that commands use.
+        changes: For each command of the application, the attributes that it may change.
+    """
+
+    commands: dict[str, Signature]
+    queries: dict[str, Signature]
+    attributes: dict[str, Type]
+    classes: dict[str, Record]
+    changes: dict[str, list[str]]
+
+    @functools.cached_property
+    def encoded(self) -> bytes:
+        return _encode(self)
+
+    @functools.cached_property
+    def id(self) -> str:
+        return _id_of(self.encoded)
+
+    def named_classes(self) -> list[str]:
+        """Return the classes that annotations lead to. Only these can be part of a call."""
+        return [name for name, record in self.classes.items() if record.places != [_UNNAMED]]
+
+    def successor(self, old: Record, old_names: Collection[str]) -> str | None:
+        """Return the one class of this program that takes the place of `old`, or None.
+
+        Args:
+            old_names: The classes of the program that has `old`.
+        """
+        distances = {
+            name: (len(own.contents ^ old.contents), abs(len(own.bases) - len(old.bases)))
+            for name, own in self.classes.items()
+            if name not in old_names and own.kind == old.kind and not {*own.places}.isdisjoint(old.places)
+            if own.contents & old.contents or not (own.contents and old.contents)
+        }
+        best = [name for name, distance in distances.items() if distance == min(distances.values())]
+        return best[0] if len(best) == 1 else None
+
+    def successor_of_shape(self, shape: Shape, place: str, old_names: Collection[str]) -> str | None:
+        """Do the same if the other program is not recorded, and only an object at `place` is known."""
+        old = Record(_kind_name(shape.kind), Signature(dict.fromkeys(shape.fields), []), places=[place])
+        return self.successor(old, old_names)
+
+
+def _id_of(encoded: bytes) -> str:
+    return hashlib.sha256(encoded).hexdigest()[:12]
+
+
+def _kind_name(kind: Kind) -> str:
+    """Return the name of a kind. A dataclass and a struct can replace each other."""
+    return (OBJECT if kind is STRUCT else kind).name
+
+
+# -- describing a class ----------------------------------------------------------------------------
+
+
+def result_place(method: Method[..., Any]) -> str:
+    """Return the place of a method's result, for `Record.places`."""
+    return f"{method.name}.return"
+
+
+def describe(
+    owner: Any,
+    commands: Iterable[Method[..., Any]],
+    queries: Iterable[Method[..., Any]],
+    attributes: Mapping[str, Any],
+    names: Names,
+) -> Program:
+    """Return the program of the class `owner`, which has these methods and annotated attributes."""
+    commands, queries, annotations = [*commands], [*queries], {**attributes}
+    for method in (*commands, *queries):
+        annotations |= {f"{method.name}.{name}": annotation for name, annotation in method.known_types.items()}
+    classes = names.classes()
+    places: dict[type, list[str]] = {cls: [] for cls in classes.values()}
+    mentioned = functools.cache(mentioned_by)
+    for place, annotation in sorted(annotations.items()):
+        todo = [*classes_in(annotation)]
+        while todo:
+            if (cls := todo.pop()) in places and place not in places[cls]:
+                places[cls].append(place)
+                todo += mentioned(cls)
+    for cls, found in places.items():
+        if not found and is_record(cls) and cls.__module__ in names.modules:
+            found.append(_UNNAMED)
+
+    def signature(method: Method[..., Any]) -> Signature:
+        types = {name: _type_of(method.known_types.get(name, Any), names) for name in method.parameters}
+        return Signature(types, sorted(method.required))
+
+    uses = used_by_commands(owner)
+    undeclared = {name for name in uses.own | uses.own_read if may_be_state(owner, name)}
+    mutable = {name for name, annotation in attributes.items() if annotation not in SCALARS}
+
+    def changes(method: Method[..., Any]) -> list[str]:
+        own = used_by_commands(owner, method.name)
+        return sorted((own.own & {*attributes, *undeclared}) | (own.opened & mutable))
+
+    return Program(
+        {method.name: signature(method) for method in commands},
+        {method.name: signature(method) for method in queries},
+        dict.fromkeys(undeclared) | {name: _type_of(annotation, names) for name, annotation in attributes.items()},
+        {name: _record_of(cls, places[cls], names) for name, cls in (names.aliases | classes).items() if places.get(cls)},
+        {method.name: changes(method) for method in commands if not method.is_built_in},
+    )
+
+
+def _record_of(cls: Any, places: list[str], names: Names) -> Record:
+    fields, kind = {} if places == [_UNNAMED] else declared_fields(cls), kind_of(cls)
+    assert kind is not None, "only such classes have names"
+    is_checked = not hasattr(cls, "__post_init__")  # that method may give a field any type
+    types: dict[str, Type] = dict.fromkeys(field_names(cls))
+    types |= {name: _type_of(field.annotation, names) for name, field in fields.items() if is_checked}
+    required = sorted(name for name, field in fields.items() if field.default is NO_DEFAULT)
+    members, flags = [], 0
+    if issubclass(cls, Enum):
+        members = [[*ENUM.parts(member)][-1] for member in cls.__members__.values()]
+        flags = functools.reduce(int.__or__, members, 0) if issubclass(cls, Flag) else 0
+    elif issubclass(cls, tuple) and hasattr(cls, "_fields"):
+        members, required = [*cls._fields], [name for name in cls._fields if name not in cls._field_defaults]
+    bases = [name for base in cls.__mro__ if (name := names.given_name(base))]
+    return Record(_kind_name(kind), Signature(types, required), members, flags, bases, places)
+
+
+def _type_of(annotation: Any, names: Names, depth: int = ANNOTATION_DEPTH) -> Type:
+    annotation = bare(annotation)
+    cls: Any = get_origin(annotation) or annotation
+    arguments = get_args(annotation)
+    if cls is Literal:
+        return [_LITERAL, *arguments] if SCALARS.issuperset(map(type, arguments)) else None
+    if depth == 0 or not (isinstance(cls, type) or cls == Union):
+        return None
+    inner = ["..." if argument is ... else _type_of(argument, names, depth - 1) for argument in arguments]
+    if cls in (Union, UnionType):
+        return [_ONE_OF, *inner]
+    if is_typeddict(cls):
+        return ["dict"]
+    if cls in SCALARS or cls in KINDS or is_abstract_collection(cls):
+        return [_COLLECTION if is_abstract_collection(cls) else cls.__name__, *inner]
+    name = names.given_name(cls)
+    return [name] if name else None
+
+
+# -- checking a call -------------------------------------------------------------------------------
+
+
+class Check:
+    """Decides whether one program can apply arguments in their neutral form exactly."""
+
+    def __init__(self, program: Program, own_name: Callable[[str], str | None]) -> None:
+        """
+        Args:
+            own_name: Returns this program's name for a class that a call names.
+        """
+        self._program = program
+        self._own_name = own_name
+
+    def problem(self, name: str, signature: Signature, arguments: dict[str, Any], objects: Iterable[Foreign]) -> str:
+        """Return why a call does not fit, or an empty string.
+
+        Args:
+            objects: All objects of the application in `arguments`.
+        """
+        if unknown := arguments.keys() - signature.types.keys():
+            return f"{name} does not take {', '.join(sorted(unknown))}"
+        if missing := [required for required in signature.required if required not in arguments]:
+            return f"{name} requires {', '.join(missing)}"
+        for found in objects:
+            if problem := self._problem_of_object(found):
+                return problem
+        wrong = [parameter for parameter, value in arguments.items() if not self._fits(value, signature.types[parameter])]
+        return f"{wrong[0]} of {name} does not take this value" if wrong else ""
+
+    def _record(self, found: Foreign) -> Record | None:
+        name = isinstance(found.shape, Shape) and found.shape.name and self._own_name(found.shape.name)
+        record = self._program.classes[name] if name else None
+        return None if record is None or record.places == [_UNNAMED] else record
+
+    def _problem_of_object(self, found: Foreign) -> str:
+        shape, record = found.shape, self._record(found)
+        if isinstance(shape, str) or record is None or record.kind != _kind_name(shape.kind):
+            return f"no annotation names {shape if isinstance(shape, str) else shape.name or shape.kind.name}"
+        types, parts = record.fields.types, found.parts[len(shape.fields) :]
+        if shape.kind is ENUM:
+            is_flags = record.flags and type(parts[-1]) is int and not parts[-1] & ~record.flags
+            return "" if is_flags or parts[-1] in record.members else f"{shape.name} has no member {parts[-1]!r:.100}"
+        if record.members:  # the fields of a named tuple
+            is_right = len(record.fields.required) <= len(parts) <= len(record.members)
+            return "" if is_right else f"{shape.name} does not take {len(parts)} fields"
+        for name, mark, value in zip(shape.fields, shape.marks, found.parts[: len(shape.fields)], strict=True):
+            if name not in types and mark == NEEDED:
+                return f"{shape.name} has no field {name}"
+            if name in types and mark != DEFAULT and not self._fits(value, types[name]):
+                return f"{name} of {shape.name} does not take this value"
+        missing = [name for name in record.fields.required if name not in shape.fields]
+        return f"{shape.name} requires {', '.join(missing)}" if missing else ""
+
+    def _fits(self, value: Any, wanted: Type) -> bool:
+        if wanted is None:
+            return True
+        head, cls = wanted[0], type(value)
+        if head == _ONE_OF:
+            return any(self._fits(value, option) for option in wanted[1:])
+        if head == _LITERAL:
+            return any(cls is type(option) and value == option for option in wanted[1:])
+        if cls is Foreign:
+            record = self._record(value)
+            return record is not None and (head in record.bases or head == _COLLECTION)
+        if head not in (cls.__name__, _COLLECTION):
+            return False
+        if cls in MAPPINGS:
+            return all(map(self._all_fit, (value, value.values()), wanted[1:]))
+        if cls is tuple and head != _COLLECTION and len(wanted) > 1 and wanted[-1] != "...":
+            return len(value) == len(wanted) - 1 and all(map(self._fits, value, wanted[1:]))
+        if cls in SEQUENCES:
+            return len(wanted) == 1 or self._all_fit(value, wanted[1])
+        return head != _COLLECTION or cls in (str, bytes, bytearray, range)
+
+    def _all_fit(self, items: Collection[Any], wanted: Type) -> bool:
+        if wanted is None or (len(wanted) == 1 and {cls.__name__ for cls in {*map(type, items)}} == {wanted[0]}):
+            return True
+        return all(self._fits(item, wanted) for item in items)
+
+
+# -- the record of the cluster ---------------------------------------------------------------------
+
+
+class Programs(msgspec.Struct, frozen=True, dict=True):
+    """The part of the state that records programs. It is replaced as a whole, so any thread may read it.
+
+    Attributes:
+        encoded: Every program that was announced, by its id, the oldest first. Clients, entries and
+            snapshots may still use the names of their classes.
+        of_members: The id of each member's program.
+        attributes: The attributes whose first value is settled.
+    """
+
+    encoded: dict[str, bytes] = {}
+    of_members: dict[int, str] = {}
+    attributes: tuple[str, ...] = ()
+
+    @functools.cached_property
+    def by_id(self) -> dict[str, Program]:
+        return {name: msgspec.msgpack.decode(data, type=Program) for name, data in self.encoded.items()}
+
+    def with_member(self, node: int, program: bytes, members: Collection[int], attributes: Iterable[str]) -> Programs:
+        """Return the record after an announcement. Nodes that are not among `members` are left out."""
+        staying = {member: name for member, name in self.of_members.items() if member in members}
+        return Programs(
+            self.encoded | {_id_of(program): program},
+            dict(sorted((staying | {node: _id_of(program)}).items())),
+            tuple(sorted({*self.attributes, *attributes})),
+        )
+
+    def knows(self, name: str) -> bool:
+        """Return whether some recorded program has a class of this name."""
+        return any(name in program.classes for program in self.by_id.values())
+
+    def name_in(self, target: Program, name: str) -> str | None:
+        """Return what `target` calls a class that some recorded program calls `name`, or None."""
+        if name in target.classes:
+            return name
+        for source in reversed(self.by_id.values()):
+            record = source.classes.get(name)
+            if record is None:
+                continue
+            aliases = [other for other in target.classes if other in source.classes and source.classes[other] == record]
+            if aliases:
+                return aliases[0]
+            found = target.successor(record, source.classes)
+            if found and source.successor(target.classes[found], target.classes) == name:
+                return found
+        return None

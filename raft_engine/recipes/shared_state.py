@@ -1,0 +1,441 @@
+"""What `Shared` does on every node: its attributes, commands and queries.
+
+The objects that callers use are in shared.py, locks.py and queues.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, Literal, NamedTuple, Self
+
+import msgspec
+
+from raft_engine.recipes.calls import recipe_command
+from raft_engine.recipes.codec import Request
+from raft_engine.recipes.encoding import encode_in_order
+from raft_engine.recipes.leases import Lease
+from raft_engine.recipes.replicated import Replicated, command, query
+from raft_engine.recipes.waiting import Watch
+
+CLAIMS: Final = "\0claims/"
+"""The claims of a queue are in `Shared.dicts`, under this prefix and the queue's name, so they need
+no attribute that the snapshots of earlier versions lack."""
+
+
+class Claim(msgspec.Struct, frozen=True):
+    """An item that `SharedQueue.claim` has handed out.
+
+    Attributes:
+        item: What was put into the queue.
+        token: Names this claim in `ack`, `renew` and `release`. It grows with each claim, so it is
+            also a fencing token.
+        attempt: 1 for the first claim of the item, 2 for the next, and so on.
+    """
+
+    item: Any
+    token: int
+    attempt: int
+
+
+class Claimed(NamedTuple):
+    """A claim in the state. `changed`: index of the entry that made or renewed it."""
+
+    item: Any
+    attempt: int
+    changed: int
+    ttl_ms: int
+
+
+class Waiter(msgspec.Struct, frozen=True):
+    """A holder that waits for its turn."""
+
+    owner: str
+    ttl_ms: int
+
+
+class LockState(msgspec.Struct, frozen=True, omit_defaults=True):
+    """`changed`: index of the entry that took or renewed the lock. `waiting`: the next one
+    first.
+    """
+
+    owner: str
+    token: int
+    changed: int
+    ttl_ms: int
+    waiting: tuple[Waiter, ...] = ()
+
+    def __deepcopy__(self, _memo: object) -> Self:
+        """Return this immutable state. It is the result of each renewal, with all waiters."""
+        return self
+
+
+class Turn(msgspec.Struct, frozen=True):
+    """What a waiter needs to know. Renewals, and the turns of other processes, do not change it.
+
+    Attributes:
+        must_ask: The lock is free, expired or the waiter's, or the waiter has lost its place.
+        expired: `changed` of a lock that has expired, else 0.
+        holder: The holder, if it is in the waiter's process.
+    """
+
+    must_ask: bool
+    expired: int = 0
+    holder: str = ""
+
+
+class LockInfo(msgspec.Struct, frozen=True):
+    """What `SharedLock.inspect` has found.
+
+    Attributes:
+        holder: The name of the holder; None if the lock is free or has expired. The part before the
+            dot stands for its process.
+        token: The holder's fencing token, or 0.
+        waiting: The names of the waiters, the next one first.
+    """
+
+    holder: str | None
+    token: int
+    waiting: tuple[str, ...]
+
+
+def process_of(owner: str) -> str:
+    """Return the part of a holder's name that stands for its process."""
+    return owner.partition(".")[0]
+
+
+Item = str | int
+Counters = dict[str, int]
+Dicts = dict[str, dict[str, Any]]
+Sets = dict[str, set[Item]]
+Queues = dict[str, list[Any]]
+Locks = dict[str, LockState]
+Values = dict[str, Any]
+Items = set[Item]
+Kind = Literal["counters", "dicts", "sets", "queues"]
+
+
+class SharedState(Replicated):
+    """The base class of `Shared`."""
+
+    counters: Counters
+    dicts: Dicts
+    sets: Sets
+    queues: Queues
+    locks: Locks
+
+    def raft_watch_lock(self, name: str, owner: str) -> Watch:
+        return Watch(self.raft_client, Request(self.raft_codec, SharedState._lock_turn, {"name": name, "owner": owner}))
+
+    def raft_watch_queue(self, name: str, *, with_claims: bool) -> Watch:
+        return Watch(
+            self.raft_client, Request(self.raft_codec, SharedState._queue_next, {"name": name, "with_claims": with_claims})
+        )
+
+    def raft_leases(self) -> Iterator[Lease]:
+        for held in self.locks.values():
+            if isinstance(held, LockState):
+                yield held.changed, held.ttl_ms
+        for places in self.raft_state.leases.recorded.waiters.values():
+            yield from ((changed, _ttl_of(key)) for key, changed in places.items())
+        for name, claims in self.dicts.items():
+            for claim in claims.values() if isinstance(name, str) and name.startswith(CLAIMS) else ():
+                if isinstance(claim, list) and [*map(type, claim[2:])] == [int, int]:
+                    yield claim[2], claim[3]
+
+    def raft_time_noted(self) -> None:
+        """Remove the waiters whose lease is recorded as over."""
+        recorded = self.raft_state.leases.recorded
+        for name, places in [*recorded.waiters.items()]:
+            over = {key for key, changed in places.items() if recorded.ages.get(changed, 0) >= _ttl_of(key)}
+            if name not in self.locks:
+                del recorded.waiters[name]
+            elif over:
+                self._raft_keep_waiters(name, [waiter for waiter in self.locks[name].waiting if _key_of(waiter) not in over])
+
+    def may_take_long(self) -> bool:
+        """Return False: each of its commands is short."""
+        return False
+
+    # -- reads. Their names are private, as a subclass may have any public one ----------------------
+
+    @query
+    def _counter_value(self, name: str) -> int:
+        return self.counters.get(name, 0)
+
+    @query
+    def _dict_get(self, name: str, key: str) -> list[Any]:
+        """Return a list with the value, or an empty one."""
+        values = self.dicts.get(name, {})
+        return [values[key]] if key in values else []
+
+    @query
+    def _dict_items(self, name: str) -> Values:
+        return {**self.dicts.get(name, {})}
+
+    @query
+    def _set_items(self, name: str) -> Items:
+        return {*self.sets.get(name, ())}
+
+    @query
+    def _queue_size(self, name: str) -> int:
+        return len(self.queues.get(name, ()))
+
+    @query
+    def _queue_claimed(self, name: str) -> int:
+        return len(self.dicts.get(CLAIMS + name, ()))
+
+    @query
+    def _queue_next(self, name: str, with_claims: bool) -> tuple[int, int] | None:
+        """Return token and `changed` of an expired claim, else (0, 0) if there are items."""
+        for token, (_, _, changed, ttl_ms) in self.dicts.get(CLAIMS + name, {}).items() if with_claims else ():
+            if self.raft_state.leases.is_over(changed, ttl_ms):
+                return int(token), changed
+        return (0, 0) if self.queues.get(name) else None
+
+    @query
+    def _lock_turn(self, name: str, owner: str) -> Turn:
+        held = self.locks.get(name)
+        if held is None or held.owner == owner:
+            return Turn(must_ask=True)
+        if self.raft_state.leases.is_over(held.changed, held.ttl_ms):
+            return Turn(must_ask=True, expired=held.changed)
+        has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
+        return Turn(has_lost_place, holder=held.owner if process_of(held.owner) == process_of(owner) else "")
+
+    @query
+    def _lock_info(self, name: str) -> LockInfo:
+        held, leases = self.locks.get(name), self.raft_state.leases
+        if held is None:
+            return LockInfo(None, 0, ())
+        over = {
+            key for key, changed in leases.recorded.waiters.get(name, {}).items() if leases.is_over(changed, _ttl_of(key))
+        }
+        waiting = tuple(waiter.owner for waiter in held.waiting if _key_of(waiter) not in over)
+        return (
+            LockInfo(None, 0, waiting)
+            if leases.is_over(held.changed, held.ttl_ms)
+            else LockInfo(held.owner, held.token, waiting)
+        )
+
+    # -- what happens on every node ----------------------------------------------------------------
+
+    @command
+    def counter_add(self, name: str, number: int) -> int:
+        total = self.counters.get(name, 0) + number
+        if abs(total) >= 1 << 63:
+            raise OverflowError(f"the counter {name!r} would have more than 63 bits")
+        self.counters[name] = total
+        return total
+
+    @command
+    def dict_set(self, name: str, key: str, value: Any) -> None:
+        self.dicts.setdefault(name, {})[key] = value
+
+    @command
+    def dict_pop(self, name: str, key: str) -> Any:
+        value = self.dicts.get(name, {}).pop(key, None)
+        self._forget_if_empty(self.dicts, name)
+        return value
+
+    @command
+    def dict_swap(self, name: str, key: str, old: Any, new: Any) -> bool:
+        known = self.dicts.setdefault(name, {})
+        found = known.get(key)
+        # NaN differs from itself, but its encoding does not
+        if found != old and not (self.raft_state.is_exact and encode_in_order(found) == encode_in_order(old)):
+            self._forget_if_empty(self.dicts, name)
+            return False
+        known[key] = new
+        return True
+
+    @command
+    def set_add(self, name: str, item: Item) -> bool:
+        items = self.sets.setdefault(name, {*()})
+        is_new = item not in items
+        items.add(item)
+        return is_new
+
+    @command
+    def set_discard(self, name: str, item: Item) -> bool:
+        items = self.sets.get(name, {*()})
+        had_it = item in items
+        items.discard(item)
+        self._forget_if_empty(self.sets, name)
+        return had_it
+
+    @command
+    def queue_put(self, name: str, item: Any) -> int:
+        items = self.queues.setdefault(name, [])
+        items.append(item)
+        return len(items)
+
+    @command
+    def queue_take(self, name: str) -> Any:
+        items = self.queues.get(name)
+        item = items.pop(0) if items else None
+        self._forget_if_empty(self.queues, name)
+        return item
+
+    @recipe_command(since=3)
+    def _delete_name(self, kind: Kind, name: str) -> bool:
+        claims = [*self.dicts.get(CLAIMS + name, ())] if kind == "queues" else []
+        for token in claims:
+            self._raft_set_claim(name, int(token), None)
+        return getattr(self, kind).pop(name, None) is not None or bool(claims)
+
+    def _forget_if_empty(self, values: Values, name: str) -> None:
+        if self.raft_state.is_exact and not values.get(name):  # members of version 2 keep the name
+            values.pop(name, None)
+
+    @recipe_command(since=3)
+    def _queue_claim(self, name: str, ttl_ms: int, token: int, expired: int) -> Claim | None:
+        """Take over the claim `token` if it has not changed since `expired`, else claim the oldest
+        item.
+        """
+        claimed = self._raft_claim(name, token)
+        if claimed is not None and claimed.changed == expired:
+            self._raft_set_claim(name, token, None)
+            item, attempt = claimed.item, claimed.attempt + 1
+        elif self.queues.get(name):
+            item, attempt = self.queue_take(name), 1
+        else:
+            return None
+        self._raft_set_claim(name, self.index, Claimed(item, attempt, self.index, ttl_ms))
+        return Claim(item, self.index, attempt)
+
+    @recipe_command(since=3)
+    def _queue_ack(self, name: str, token: int) -> bool:
+        return self._raft_set_claim(name, token, None)
+
+    @recipe_command(since=3, is_renewal=True)
+    def _queue_renew(self, name: str, token: int) -> bool:
+        claimed = self._raft_claim(name, token)
+        return claimed is not None and self._raft_set_claim(name, token, claimed._replace(changed=self.index))
+
+    @recipe_command(since=3)
+    def _queue_release(self, name: str, token: int, delay_ms: int) -> bool:
+        """Turn a claim into one of nobody, under the negative token, that lasts for `delay_ms`."""
+        claimed = self._raft_claim(name, token)
+        if claimed is None:
+            return False
+        self._raft_set_claim(name, -token, claimed._replace(changed=self.index, ttl_ms=delay_ms))
+        return self._raft_set_claim(name, token, None)
+
+    def _raft_claim(self, name: str, token: int) -> Claimed | None:
+        stored = self.dicts.get(CLAIMS + name, {}).get(str(token))
+        return None if stored is None else Claimed(*stored)
+
+    def _raft_set_claim(self, name: str, token: int, claimed: Claimed | None) -> bool:
+        """Store or remove a claim. Return whether it was there before."""
+        claims, key = self.dicts.setdefault(CLAIMS + name, {}), str(token)
+        was_there = key in claims
+        if claimed is None:
+            claims.pop(key, None)
+        else:
+            claims[key] = [*claimed]
+            self.raft_state.leases.age_ms(claimed.changed)
+        if not claims:
+            del self.dicts[CLAIMS + name]
+        return was_there
+
+    @recipe_command(is_renewal=True)
+    def lock_take(self, name: str, owner: str, ttl_ms: int, expired: int) -> LockState:
+        """Take a lock that is free or has not changed since `expired`. Return its state afterwards.
+        It renews a lock, and takes one as long as a member does not know `lock_queue`.
+        """
+        held = self.locks.get(name)
+        if held is None or held.changed == expired or held.owner == owner:
+            token = held.token if held is not None and held.owner == owner else self.index
+            self.locks[name] = LockState(owner, token, self.index, ttl_ms, held.waiting if held is not None else ())
+            self.raft_state.leases.age_ms(self.index)
+        return self.locks[name]
+
+    @command
+    def lock_queue(self, name: str, owner: str, ttl_ms: int, expired: int) -> LockState:
+        """Take a free lock, renew one's own, or wait behind the others. Return its state
+        afterwards.
+
+        Args:
+            expired: the holder has not renewed the lock since this entry. It is replaced, and its
+                process is taken for dead, so nothing else of it waits any longer.
+        """
+        held = self.locks.get(name)
+        if held is not None and held.changed == expired and held.owner != owner:
+            dead = process_of(held.owner)
+            held = self._pass_on(name, [waiter for waiter in held.waiting if process_of(waiter.owner) != dead])
+        if held is None:
+            held = LockState(owner, self.index, self.index, ttl_ms)
+        elif held.owner == owner:
+            held = LockState(owner, held.token, self.index, ttl_ms, held.waiting)
+        elif all(waiter.owner != owner for waiter in held.waiting):
+            held = LockState(held.owner, held.token, held.changed, held.ttl_ms, (*held.waiting, Waiter(owner, ttl_ms)))
+        self.locks[name] = held
+        self.raft_state.leases.age_ms(held.changed)
+        return held
+
+    @recipe_command(since=4)
+    def _lock_wait(self, name: str, owner: str, ttl_ms: int, expired: int) -> int:
+        """Do `lock_queue`, with a lease on the place in the queue. Return the token, or 0."""
+        held = SharedState.lock_queue(self, name, owner, ttl_ms, expired)
+        if held.owner == owner:
+            return held.token
+        self._lock_stay(name, owner, ttl_ms)
+        return 0
+
+    @recipe_command(since=4, is_renewal=True)
+    def _lock_stay(self, name: str, owner: str, ttl_ms: int) -> None:
+        """Renew the places of this waiter and of the others in its process."""
+        waiter, leases = Waiter(owner, ttl_ms), self.raft_state.leases
+        if name in self.locks and waiter in self.locks[name].waiting:
+            leases.recorded.waiters.setdefault(name, {})[_key_of(waiter)] = self.index
+            leases.age_ms(self.index)
+
+    @recipe_command(since=4)
+    def _lock_revoke(self, name: str) -> bool:
+        return name in self.locks and SharedState.lock_release(self, name, self.locks[name].owner)
+
+    @command
+    def lock_release(self, name: str, owner: str) -> bool:
+        """Release a lock, or stop waiting for it. Return whether it was held."""
+        held = self.locks.get(name)
+        if held is None:
+            return False
+        if held.owner == owner:
+            self._pass_on(name, held.waiting)
+            return True
+        self._raft_keep_waiters(name, [waiter for waiter in held.waiting if waiter.owner != owner])
+        return False
+
+    def _pass_on(self, name: str, waiting: Sequence[Waiter]) -> LockState | None:
+        """Give a lock to the first in the queue. Return its state; None: it is free.
+
+        The new holder has the lease of its place until it asks for the lock, so a dead one gets no
+        further time.
+        """
+        leases = self.raft_state.leases
+        if not waiting:
+            del self.locks[name]
+            leases.recorded.waiters.pop(name, None)
+            return None
+        first = waiting[0]
+        changed = leases.recorded.waiters.get(name, {}).get(_key_of(first), self.index)
+        self.locks[name] = LockState(first.owner, self.index, changed, first.ttl_ms)
+        self._raft_keep_waiters(name, waiting[1:])
+        leases.age_ms(changed)
+        return self.locks[name]
+
+    def _raft_keep_waiters(self, name: str, waiting: Sequence[Waiter]) -> None:
+        """Replace the queue of a lock, and drop the leases that no waiter has any longer."""
+        self.locks[name] = msgspec.structs.replace(self.locks[name], waiting=tuple(waiting))
+        by_lock, keys = self.raft_state.leases.recorded.waiters, {*map(_key_of, waiting)}
+        if places := {key: changed for key, changed in by_lock.pop(name, {}).items() if key in keys}:
+            by_lock[name] = places
+
+
+def _key_of(waiter: Waiter) -> str:
+    """Return the name of the lease that a waiter shares with those of its process and `ttl_ms`."""
+    return f"{process_of(waiter.owner)}/{waiter.ttl_ms}"
+
+
+def _ttl_of(key: str) -> int:
+    return int(key.rpartition("/")[2])

@@ -1,0 +1,63 @@
+"""Tells type checkers whether a call returns its result or a coroutine.
+
+One class serves programs with and without asyncio, and Python's types cannot derive one set of
+methods from the other. So each method is a descriptor whose type depends on the object: its calls
+are coroutines if the object is `Awaited`, and return their results otherwise. The second case also
+holds inside a command, where other commands are ordinary calls.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, cast, overload
+
+if TYPE_CHECKING:
+    import typing_extensions  # part of every type checker
+
+    Owner_co = typing_extensions.TypeVar("Owner_co", covariant=True, default=Any)
+else:
+    Owner_co = TypeVar("Owner_co", covariant=True)
+
+P = ParamSpec("P")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class Awaited:
+    """A further base class that tells type checkers that the calls of a replicated class are awaited.
+
+    Write `class AsyncShop(Shop, Awaited): ...`, and pass that class to `connect` or `open_raft`. It
+    changes nothing at run time, so other processes may use `Shop` itself.
+    """
+
+    @property
+    def backup_kind(self) -> str:
+        """The name of the state in backups. A class that only adds `Awaited` has that of its base class."""
+        cls = type(self)
+        has_own = inspect.get_annotations(cls) or any(not name.startswith(("__", "_raft_")) for name in vars(cls))
+        if cls.__bases__[1:] == (Awaited,) and not has_own and cls.__bases__[0].__name__ != "Replicated":
+            cls = cls.__bases__[0]
+        return f"{cls.__module__}.{cls.__qualname__}"
+
+
+class Recipe(Generic[Owner_co]):
+    """A counter, lock or the like, whose calls have the style of the object that returned it."""
+
+
+class Styled(Protocol[P, R_co]):
+    """The type of a method whose calls are awaited or block."""
+
+    @overload
+    def __get__(self, owner: None, cls: type | None = None, /) -> Self: ...
+    @overload
+    def __get__(
+        self, owner: Awaited | Recipe[Awaited], cls: type | None = None, /
+    ) -> Callable[P, Coroutine[Any, Any, R_co]]: ...
+    @overload
+    def __get__(self, owner: object, cls: type | None = None, /) -> Callable[P, R_co]: ...
+
+
+def styled(method: Callable[Concatenate[Any, P], R]) -> Styled[P, R]:
+    """Mark a method that is annotated as if it blocked, and returns a coroutine with asyncio."""
+    return cast("Styled[P, R]", method)

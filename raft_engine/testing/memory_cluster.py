@@ -1,0 +1,158 @@
+"""Members of a replicated class that share one log in memory, without an engine.
+
+Calls take the way that they take in a real cluster: they are encoded, admitted by one member,
+applied by all, and their results are decoded.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Any, Final
+
+from raft_engine.api.call_style import AWAITED, BLOCKING, Style
+from raft_engine.recipes.admission import entry_for
+from raft_engine.recipes.announcing import TIME_NOTE, due_entries, entry_of
+from raft_engine.recipes.calls import Failure, as_reply, reply_to_command
+from raft_engine.recipes.codec import Request
+from raft_engine.recipes.replicated import Replicated
+from raft_engine.recipes.state import detached
+from raft_engine.recipes.styles import Awaited
+from raft_engine.types.entry import Entry, EntryKind, make_entry
+from raft_engine.types.ids import LogIndex, NodeId, Term
+from raft_engine.types.log_id import LogId
+from raft_engine.types.reply import Reply
+
+WATCH_S: Final = 0.005
+"""How often a waiting caller asks again."""
+
+Snapshot = tuple[int, list[bytes]]
+"""The number of entries that it covers, and its chunks."""
+
+
+class Clock:
+    """The time of a class in memory. It stands still until a test moves it.
+
+    Args:
+        now_ms: The first time, in milliseconds since 1970; by default the beginning of 2030.
+
+    Attributes:
+        now_ms: What the next command sees as `self.now_ms`. It may be assigned a later time.
+    """
+
+    def __init__(self, now_ms: int = 1_893_456_000_000) -> None:
+        self.now_ms = now_ms
+
+    def advance(self, seconds: float) -> None:
+        """Move the clock forward by `seconds`, which also lets locks, claims and delays expire."""
+        self.now_ms += round(seconds * 1000)
+
+
+class MemoryCluster:
+    """The members by their ids, and their log."""
+
+    def __init__(self, makers: dict[int, Callable[[], Replicated]], clock: Clock | None = None) -> None:
+        self.clock = clock or Clock()
+        self.log: list[Entry] = []
+        self.nodes = {node: self._made(make) for node, make in makers.items()}
+        self.guard = threading.RLock()
+        self._announce()
+
+    def _made(self, make: Callable[[], Replicated]) -> Replicated:
+        machine = make()
+        machine.raft_prepare()
+        machine.raft_state.leases.now = lambda: self.clock.now_ms / 1000
+        return machine
+
+    def _announce(self) -> None:
+        for _ in range(2):  # the versions, then the programs
+            for node, machine in self.nodes.items():
+                for data in due_entries(machine.raft_state, node, self.nodes, has_snapshot=False):
+                    self.write(data)
+
+    def write(self, data: bytes) -> dict[int, object]:
+        """Append an entry, and return the result of each member."""
+        self.log.append(make_entry(Term(1), NodeId(1), LogIndex(len(self.log) + 1), EntryKind.NORMAL, data))
+        return {node: machine.apply(self.log[-1:])[0] for node, machine in self.nodes.items()}
+
+    def call(self, node: int, data: bytes) -> dict[int, object]:
+        """Let a member take an encoded command, and return the result of each member.
+
+        Raises:
+            Rejected, NotYetSupported: The member has refused it.
+        """
+        return self.write(entry_for(self.nodes[node].raft_codec, data, self.nodes, self.clock.now_ms))
+
+    def note_time(self, node: int) -> None:
+        """Let a member record the ages of the leases if that is due, as a leader does."""
+        machine = self.nodes[node]
+        if (note := machine.raft_state.leases.due_note(machine.raft_leases())) is not None:
+            self.write(entry_of(TIME_NOTE, note))
+
+    def snapshot(self, node: int) -> Snapshot:
+        return len(self.log), [*self.nodes[node].snapshot()]
+
+    def restarted(self, make: Callable[[], Replicated], snapshot: Snapshot | None) -> Replicated:
+        """Return a new object that has restored a snapshot, if any, and applied the rest of the log."""
+        machine = self._made(make)
+        covered, chunks = snapshot or (0, [])
+        if chunks:
+            machine.restore(chunks, LogId(Term(1), NodeId(1), LogIndex(covered)))
+        machine.apply(self.log[covered:])
+        return machine
+
+    def restart(self, node: int, make: Callable[[], Replicated], snapshot: Snapshot | None) -> None:
+        """Start a member again, or for the first time, with the class that `make` creates."""
+        self.nodes[node] = self.restarted(make, snapshot)
+        self._announce()
+
+    def client(self, make: Callable[[], Any], node: int = 1) -> Any:
+        """Return an object like that of `connect`, whose calls go to one member."""
+        machine = make()
+        machine.raft_connect(MemoryClient(self, node, machine))
+        return machine
+
+
+class MemoryClient:
+    """The `Client` of an object whose cluster is in memory."""
+
+    def __init__(self, cluster: MemoryCluster, node: int, machine: Replicated) -> None:
+        self.style: Style = AWAITED if isinstance(machine, Awaited) else BLOCKING
+        self._cluster = cluster
+        self._node = node
+        self._machine = machine
+
+    def _run(self, work: Callable[[Replicated], Any]) -> Any:
+        async def run() -> Any:
+            with self._cluster.guard:
+                return work(self._cluster.nodes[self._node])
+
+        return self.style.run(run())
+
+    def _finish(self, request: Request, outcome: Any) -> Any:
+        """Return a result as a member gets it if the object is one, else as a client does."""
+        if self._machine is not self._cluster.nodes[self._node]:
+            return request.finish(reply_to_command(outcome))
+        return request.finish(outcome, is_own=True) if isinstance(outcome, Reply | Failure) else outcome
+
+    def call(self, request: Request) -> Any:
+        def call(_machine: Replicated) -> Any:
+            self._cluster.note_time(self._node)
+            return self._finish(request, self._cluster.call(self._node, request.data)[self._node])
+
+        return self._run(call)
+
+    def query(self, request: Request) -> Any:
+        return self._run(lambda machine: self._finish(request, machine.raft_outcome(request.data, self._cluster.nodes)))
+
+    def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
+        async def watch() -> Reply:
+            if unless is not None:
+                await self.style.sleep(min(wait_s, WATCH_S))
+            with self._cluster.guard:
+                return as_reply(self._cluster.nodes[self._node].raft_outcome(request.data))
+
+        return self.style.run(watch())
+
+    def read(self, function: Callable[[Any], Any]) -> Any:
+        return self._run(lambda machine: detached(machine.raft_reading(function), machine))

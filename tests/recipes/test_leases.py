@@ -1,0 +1,186 @@
+"""Locks, claims and delays by a clock that the test moves: raft_engine/recipes/leases.py, locks.py."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+
+import pytest
+
+from raft_engine import AsyncShared, LockLost, Shared
+from raft_engine.api.call_style import AWAITED
+from raft_engine.recipes import LockInfo, locks
+from raft_engine.recipes.locks import Holder
+from raft_engine.testing.memory_cluster import MemoryCluster
+from raft_engine.testing.replicated import Clock, in_memory
+
+
+@pytest.fixture
+def cluster():
+    return MemoryCluster({1: Shared, 2: Shared})
+
+
+def pass_time(cluster, seconds, each=lambda: None):
+    for _ in range(seconds):
+        cluster.clock.advance(1)
+        each()
+        cluster.note_time(1)
+
+
+def test_dead_waiters_leave_the_queue_while_the_holder_lives(cluster):
+    shared = cluster.client(Shared)
+    for owner in ("holder.1", *(f"dead{number}.1" for number in range(8)), "alive.1", "alive.2"):
+        shared._lock_wait("job", owner, 10_000, 0)
+    pass_time(
+        cluster, 10, lambda: (shared.lock_take("job", "holder.1", 10_000, 0), shared._lock_stay("job", "alive.1", 10_000))
+    )
+    assert ["alive.1", "alive.2"] == [waiter.owner for waiter in cluster.nodes[2].locks["job"].waiting]
+
+
+def test_a_dead_waiter_gets_no_further_time_when_its_turn_comes(cluster):
+    shared = cluster.client(Shared)
+    for number in range(8):
+        shared._lock_wait("job", f"dead{number}.1", 10_000, 0)
+    pass_time(cluster, 9)
+    shared.lock_release("job", "dead0.1")
+    assert "dead1.1" == shared.lock("job").inspect().holder
+    pass_time(cluster, 1)
+    assert LockInfo(None, 0, ()) == shared.lock("job").inspect()
+    with shared.lock("job", wait_s=0):
+        pass
+    assert ({}, {}) == (cluster.nodes[2].locks, cluster.nodes[2].raft_state.leases.recorded.waiters)
+
+
+def test_a_waiter_of_an_earlier_release_keeps_its_place_without_renewals(cluster):
+    shared = cluster.client(Shared)
+    shared._lock_wait("job", "holder.1", 60_000, 0)
+    shared.lock_queue("job", "earlier.1", 1000, 0)
+    pass_time(cluster, 10)
+    assert ("earlier.1",) == shared.lock("job").inspect().waiting
+
+
+@pytest.mark.parametrize("has_snapshot", [True, False])
+def test_a_delay_and_a_lock_outlast_restarts_of_all_members(cluster, has_snapshot):
+    shared = cluster.client(Shared)
+    jobs = shared.queue("jobs")
+    jobs.put("retry")
+    jobs.release(jobs.claim().token, delay_s=600)
+    shared._lock_wait("job", "dead.1", 600_000, 0)
+    for _ in range(2):
+        pass_time(cluster, 280)
+        for node in (1, 2):
+            cluster.restart(node, Shared, cluster.snapshot(node) if has_snapshot else None)
+    pass_time(cluster, 39)
+    assert (None, "dead.1") == (jobs.claim(), shared.lock("job").inspect().holder)
+    pass_time(cluster, 61)
+    assert ("retry", None) == (jobs.claim().item, shared.lock("job").inspect().holder)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_no_node_takes_a_lease_for_older_than_it_is(cluster, seed):
+    chance, shared, taken = random.Random(seed), cluster.client(Shared), {}
+    for _ in range(150):
+        node, step = chance.choice([1, 2]), chance.random()
+        cluster.clock.advance(chance.choice([0, 1, 7]))
+        if step < 0.3:
+            taken[shared.lock_take(chance.choice("abcdefgh"), "holder.1", 60_000, 0).changed] = cluster.clock.now_ms
+        elif step < 0.33:
+            cluster.restart(node, Shared, cluster.snapshot(node))
+        else:
+            cluster.note_time(node)
+        for machine in cluster.nodes.values():
+            for changed, _ in machine.raft_leases():
+                assert machine.raft_state.leases.age_ms(changed) <= cluster.clock.now_ms - taken[changed]
+    assert cluster.nodes[1].raft_state.leases.recorded.ages
+
+
+def test_a_lock_that_is_renewed_needs_no_notes(cluster):
+    shared, before = cluster.client(Shared), len(cluster.log)
+    for _ in range(10):
+        shared.lock_take("job", "holder.1", 10_000, 0)
+        cluster.clock.advance(2.5)
+        cluster.note_time(1)
+    assert 10 == len(cluster.log) - before
+
+
+def test_a_claim_that_was_renewed_after_it_seemed_expired_stays():
+    clock = Clock()
+    shared = in_memory(Shared, clock)
+    jobs = shared.queue("jobs")
+    jobs.put("a")
+    claim = jobs.claim(ttl_s=30)
+    clock.advance(30)
+    token, changed = shared._queue_next("jobs", with_claims=True)
+    assert jobs.renew(claim.token)
+    assert shared._queue_claim("jobs", 30_000, token, changed) is None
+    assert jobs.ack(claim.token)
+
+
+async def test_a_renewal_counts_from_its_request_and_not_from_the_reply(monkeypatch):
+    shared, now, released = in_memory(AsyncShared), [time.monotonic()], AWAITED.signal()
+    monkeypatch.setattr(locks, "time", type("Time", (), {"monotonic": lambda: now[0]}))
+    holder, renew = Holder(shared, "job", 60_000), shared.lock_take
+    assert await holder.acquire(now[0])
+
+    async def slowly(*arguments):
+        now[0] += 10
+        released.set()
+        return await renew(*arguments)
+
+    monkeypatch.setitem(vars(shared), "lock_take", slowly)
+    now[0] = asked_at = now[0] + 15
+    await holder.keep(released)
+    assert asked_at + 60 == holder.held_until
+
+
+def test_a_lock_is_acquired_inspected_and_released():
+    shared = in_memory(Shared)
+    lock, other = shared.lock("job", ttl_s=600), shared.lock("job", wait_s=0)
+    assert (True, False) == (lock.acquire(), other.acquire())
+    assert 0 < lock.token == other.inspect().token
+    lock.release()
+    assert (False, LockInfo(None, 0, ()), False) == (lock.is_held, other.inspect(), other.revoke())
+    with pytest.raises(RuntimeError, match="not taken by this object"):
+        lock.release()
+
+
+def test_leaving_the_block_of_a_lost_lock_raises_unless_another_exception_does():
+    shared = in_memory(Shared)
+    with pytest.raises(LockLost, match="was taken away"), shared.lock("job", ttl_s=600) as lock:
+        assert lock.revoke()
+    with pytest.raises(ZeroDivisionError), lock:
+        _ = lock.revoke() / 0
+    with pytest.raises(LockLost, match="not renewed within 600 s"), lock:
+        lock._holder.held_until = 0
+
+
+async def test_a_block_that_kept_its_loop_busy_ends_with_the_loss_of_its_lock():
+    shared = in_memory(AsyncShared)
+    with pytest.raises(LockLost, match="not renewed"):
+        async with shared.lock("job", ttl_s=600) as lock:
+            lock._holder.held_until = 0
+    assert 0 == asyncio.current_task().cancelling()
+    assert await lock.acquire()
+    await lock.release()
+
+
+async def test_a_lock_that_expires_while_its_release_is_under_way_was_not_lost(monkeypatch):
+    shared = in_memory(AsyncShared)
+
+    async def too_late(*_):
+        lock._holder.held_until = 0
+        return False
+
+    async with shared.lock("job", ttl_s=600) as lock:
+        monkeypatch.setitem(vars(shared), "lock_release", too_late)
+
+
+async def test_a_waiter_renews_its_place():
+    shared, renewed = in_memory(AsyncShared), asyncio.Event()
+    stay = shared._lock_stay
+    vars(shared)["_lock_stay"] = lambda *arguments: shared.raft_is_inside or renewed.set() or stay(*arguments)
+    async with shared.lock("job", ttl_s=600):
+        waiting = asyncio.ensure_future(shared.lock("job", ttl_s=0.04).acquire())
+        await renewed.wait()
+        waiting.cancel()
