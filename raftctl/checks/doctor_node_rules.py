@@ -22,8 +22,8 @@ from raftctl.checks.recovery_advice import (
     has_quorum_without,
     is_retired,
     must_retire,
-    to_add,
     to_begin,
+    to_join,
     to_move,
     to_tell,
 )
@@ -123,7 +123,7 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
                 fix = _move_back(facts, facts.now.membership.nodes[status.node_id], status).under("first")
             yield Diagnosis(severity=Severity.BAD, node=status.node_id, evidence=evidence, fix=fix)
         elif not status.is_started and (facts.now.membership.configs or not facts.now.has_other_cluster):
-            fix = to_add(status) if facts.now.membership.configs else to_begin(facts)
+            fix = to_join(facts.now, status) if facts.now.membership.configs else to_begin(facts)
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=f"is {status.bootstrap_state}", fix=fix)
 
 

@@ -74,6 +74,15 @@ def to_add(status: NodeStatus) -> Command:
     return Command("member add", _member(status))
 
 
+def to_join(observed: Observation, status: NodeStatus) -> Advice:
+    """Return how to add an empty node: as a further member, or in the place of a voter that does not answer."""
+    silent = [node for node in observed.membership.voters if observed.status(node) is None]
+    if not silent:
+        return Advice(to_add(status))
+    replace = Command("replace-node", silent[0], with_=_member(status))
+    return Advice(to_add(status), f"or, if the machine of node {silent[0]} is gone", replace)
+
+
 def to_move(observed: Observation, status: NodeStatus) -> Advice:
     """Return how the others learn the new address of a member that moved for good.
 

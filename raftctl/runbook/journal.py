@@ -32,11 +32,13 @@ from raft_engine.common.run_record import RunProgress
 from raftctl.advice import NO_ADVICE, RUN, Advice, Command, see
 from raftctl.config.locking import exclusive, replace_file
 from raftctl.config.paths import state_path
-from raftctl.config.reading import decoded
+from raftctl.config.reading import decoded, read_bytes
 from raftctl.errors import CtlError
 
 Record = dict[str, Any]
 
+_COPY_BYTES_MAX: Final = 256 * 1024 * 1024
+"""The limit for a journal from another machine, which includes what its commands printed."""
 FORMAT: Final = 1
 """Version of the records, stored in the first one. Higher versions are not read."""
 _FIRST: Final = "0" * 64
@@ -347,7 +349,7 @@ def _copied(source: Path) -> bytes:
     Raises: CtlError: not found.
     """
     try:
-        data = source.read_bytes()
+        data = read_bytes(source.absolute(), _COPY_BYTES_MAX)
     except OSError as error:
         raise CtlError("not_found_here", f"{source} cannot be read: {error.strerror}") from error
     try:

@@ -444,6 +444,15 @@ def test_a_certificate_that_is_admitted_by_its_name_is_reported(cluster, raftctl
     assert "raftctl cert client bob --renew --role admin" in one["fix"]
 
 
+def test_an_empty_node_may_replace_a_voter_that_is_gone(cluster, raftctl):
+    cluster.starts_empty(4)
+    typed(cluster, 1, 2, 3, 4)
+    cluster.down[3] = REFUSED
+    findings = raftctl("doctor -o json", *cluster.options, code=None).data["findings"]
+    [fix] = [one["fix"] for one in findings if (one["rule"], one["node"]) == ("life", 4)]
+    assert "replace-node 3 --with 4=" in fix
+
+
 def test_a_node_that_was_drained_on_purpose_is_no_fault(cluster, raftctl):
     cluster.nodes[3]["runtime_config"]["enable_elect"] = False
     [finding] = raftctl("doctor -o json").data["findings"]
