@@ -21,6 +21,7 @@ from raft_engine.recipes.calls import encode_call
 from raft_engine.recipes.leases import Lease
 from raft_engine.recipes.state import CLUSTER, EXACT, RECORDED, SORTED, Announcement, State
 from raft_engine.service.handle import ServiceRaft
+from raft_engine.service.state_machine import InThread
 
 RECIPES_VERSION: Final = RECORDED
 """Of the entries of this package. 1: commands. 2: also sessions, and locks with a queue.
@@ -106,7 +107,7 @@ class Announcer:
                 if not has_reported or self._is_due(raft):
                     await self._report(raft)
                     has_reported = True
-                pause_s = max(PAUSE_S, BUSY_PAUSE * await self._keep_time(raft))
+                pause_s = max(PAUSE_S, BUSY_PAUSE * await self._keep_time(raft, takes_long=pause_s > PAUSE_S))
                 if not self._state.is_recorded and not self._is_due(raft):
                     await raft.wait(pause_s).metrics(lambda _: self._is_due(raft), "the reports of all members")
                     continue
@@ -123,13 +124,13 @@ class Announcer:
             return due_entries(self._state, raft.node_id, members_of(raft), has_snapshot=raft.metrics().snapshot.index > 0)
 
         for _ in range(3):  # the versions, the beginning of version 3, the program
-            entries = await raft.read(due)
+            entries = await raft.read(InThread(due))
             for data in entries:
                 await raft.client_write(data, forward=True)
             if not (entries and self._is_due(raft)):
                 return
 
-    async def _keep_time(self, raft: ServiceRaft) -> float:
+    async def _keep_time(self, raft: ServiceRaft, *, takes_long: bool) -> float:
         """Check the leases, and let a leader record their ages. Return the processor time of the check."""
 
         def check(_machine: object) -> tuple[Any, float]:
@@ -137,7 +138,7 @@ class Announcer:
             return state.leases.due_note(self._leases()), time.thread_time() - begun
 
         state = self._state
-        note, spent_s = await raft.look(check)
+        note, spent_s = await raft.look(InThread(check) if takes_long else check)
         if note is not None and state.is_recorded and raft.is_leader:
             await raft.client_write(entry_of(TIME_NOTE, note))
         if state.wants_snapshot:

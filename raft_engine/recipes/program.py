@@ -51,16 +51,17 @@ class Record(msgspec.Struct, frozen=True):
     """A class of the application.
 
     Attributes:
-        members: The values of an enum, or their names if the values are no scalars.
-        flags: The bits of a `Flag`.
+        members: The fields of a named tuple, or `ascii` of the values of an enum. A value that is no
+            scalar has the name of its member instead.
+        flags: The bits of a `Flag`, in hexadecimal.
         bases: The names of the class and its base classes.
         places: The attributes, parameters and results whose annotations lead to the class.
     """
 
     kind: str
     fields: Signature
-    members: list[Any] = []
-    flags: int = 0
+    members: list[str] = []
+    flags: str = ""
     bases: list[str] = []
     places: list[str] = []
 
@@ -185,10 +186,10 @@ def _record_of(cls: Any, places: list[str], names: Names) -> Record:
     types: dict[str, Type] = dict.fromkeys(field_names(cls))
     types |= {name: _type_of(field.annotation, names) for name, field in fields.items() if is_checked}
     required = sorted(name for name, field in fields.items() if field.default is NO_DEFAULT)
-    members, flags = [], 0
+    members, flags = list[str](), ""
     if issubclass(cls, Enum):
-        members = [[*ENUM.parts(member)][-1] for member in cls.__members__.values()]
-        flags = functools.reduce(int.__or__, members, 0) if issubclass(cls, Flag) else 0
+        values = [[*ENUM.parts(member)][-1] for member in cls.__members__.values()]
+        members, flags = [*map(ascii, values)], hex(functools.reduce(int.__or__, values, 0)) if issubclass(cls, Flag) else ""
     elif issubclass(cls, tuple) and hasattr(cls, "_fields"):
         members, required = [*cls._fields], [name for name in cls._fields if name not in cls._field_defaults]
     bases = [name for base in cls.__mro__ if (name := names.given_name(base))]
@@ -200,7 +201,7 @@ def _type_of(annotation: Any, names: Names, depth: int = ANNOTATION_DEPTH) -> Ty
     cls: Any = get_origin(annotation) or annotation
     arguments = get_args(annotation)
     if cls is Literal:
-        return [_LITERAL, *arguments] if SCALARS.issuperset(map(type, arguments)) else None
+        return [_LITERAL, *map(ascii, arguments)] if SCALARS.issuperset(map(type, arguments)) else None
     if depth == 0 or not (isinstance(cls, type) or cls == Union):
         return None
     inner = ["..." if argument is ... else _type_of(argument, names, depth - 1) for argument in arguments]
@@ -255,8 +256,8 @@ class Check:
             return f"no annotation names {shape if isinstance(shape, str) else shape.name or shape.kind.name}"
         types, parts = record.fields.types, found.parts[len(shape.fields) :]
         if shape.kind is ENUM:
-            is_flags = record.flags and type(parts[-1]) is int and not parts[-1] & ~record.flags
-            return "" if is_flags or parts[-1] in record.members else f"{shape.name} has no member {parts[-1]!r:.100}"
+            is_flags = record.flags and type(parts[-1]) is int and not parts[-1] & ~int(record.flags, 16)
+            return "" if is_flags or ascii(parts[-1]) in record.members else f"{shape.name} has no member {parts[-1]!r:.100}"
         if record.members:  # the fields of a named tuple
             is_right = len(record.fields.required) <= len(parts) <= len(record.members)
             return "" if is_right else f"{shape.name} does not take {len(parts)} fields"
@@ -275,7 +276,7 @@ class Check:
         if head == _ONE_OF:
             return any(self._fits(value, option) for option in wanted[1:])
         if head == _LITERAL:
-            return any(cls is type(option) and value == option for option in wanted[1:])
+            return cls in SCALARS and ascii(value) in wanted[1:]
         if cls is Foreign:
             record = self._record(value)
             return record is not None and (head in record.bases or head == _COLLECTION)

@@ -20,8 +20,9 @@ from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple, NewType, TypedDict
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
@@ -91,7 +92,7 @@ class Vat(enum.Enum):
 
 class Rights(enum.Flag):
     READ = 1
-    WRITE = 2
+    WRITE = 2**70
 
 
 class Colour(enum.StrEnum):
@@ -105,6 +106,14 @@ class Name(str):
 class Point(NamedTuple):
     x: Decimal
     y: int = 0
+
+
+T = TypeVar("T")
+
+
+@dataclasses.dataclass
+class Page(Generic[T]):
+    items: list[T]
 
 
 class Row(TypedDict):
@@ -148,6 +157,8 @@ KEPT = [
     (list[int] | list[str], ["a"]),
     (Decimal | str, "1.50"),
     (Name, Name("ann")),
+    (Page[Ticket], Page([Reduced("1A")])),
+    (datetime, datetime(2030, 1, 2, tzinfo=ZoneInfo("Europe/Paris"))),
     (int, 2**80),
     (tuple[Point, Fraction, Path], (Point(Decimal(1)), Fraction(1, 3), Path("/a"))),
     (Sequence[Ticket], (Reduced("1A"),)),
