@@ -27,6 +27,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -380,9 +381,10 @@ def _try_all(name, options):
                 found = cases(subject.places(), random.Random(f"{options.seed}/{name}"), is_all=options.all)
                 left = [case for case in found if options.only in " ".join(case)][:: options.every]
             while left:
-                case = left.pop(0)
+                case, begun = left.pop(0), time.monotonic()
                 try:
-                    print(f"{name}: {', '.join(case)}: exit codes {try_case(subject, case)}", flush=True)
+                    codes = try_case(subject, case)
+                    print(f"{name}: {', '.join(case)}: exit codes {codes}, {time.monotonic() - begun:.0f} s", flush=True)
                     passed += 1
                 except AssertionError as error:
                     earlier = "\n".join(ran.transcript() for ran in subject.cluster.ran)
