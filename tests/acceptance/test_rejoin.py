@@ -9,44 +9,8 @@ import shutil
 
 import pytest
 
-from tests.acceptance.cluster import Cluster, Json, Load, Node, missing, wait_until
-from tests.acceptance.contents import assert_equal_contents
-
-SURE = ("--yes", "--confirm", "demo")
-
-
-def rejoin(cluster: Cluster, node: Node, *options: str, code: int = 0):
-    return cluster.raftctl("rejoin-node", str(node.node_id), *SURE, "-o", "json", *options, code=code)
-
-
-def fill(cluster: Cluster, count: int = 100) -> None:
-    with Load(cluster, "old/") as load:
-        load.more(count)
-    cluster.settled()
-
-
-def assert_whole(cluster: Cluster, node: Node) -> None:
-    """The node follows, recovers no more, is not allowed to revert, and holds what the others
-    hold.
-    """
-    assert node.alive
-    node.wait(lambda status: status["recovering"] is None, "no longer recovering")
-    cluster.settled()
-    assert_equal_contents([each for each in cluster if each.alive])
-
-    def untroubled() -> Json | None:
-        status = cluster.leader().status()
-        return status if status["replication"] and status["alarms"] == [] else None
-
-    reported = wait_until(untroubled, "a leader without alarms")
-    assert [peer for peer, target in reported["replication"].items() if target["revert_armed"]] == []
-
-
-def assert_nothing_lost(load: Load, node: Node) -> None:
-    """Every node has every acknowledged write, and this one is whole."""
-    load.cluster.settled()
-    assert [missing(load, each) for each in load.cluster] == [[] for _ in load.cluster]
-    assert_whole(load.cluster, node)
+from tests.acceptance.cluster import Cluster, Json, Load
+from tests.acceptance.rejoining import assert_nothing_lost, assert_whole, files, fill, rejoin
 
 
 def test_each_node_is_rebuilt_from_the_others_and_keeps_that_through_a_kill(cluster: Cluster):
@@ -82,15 +46,6 @@ def test_a_node_is_rebuilt_under_load_and_no_acknowledged_write_is_lost(cluster:
 def node_states(cluster: Cluster) -> list[Json]:
     keys = ("incarnation", "boot_count", "state", "recovering", "last_log", "snapshot", "purged", "term", "membership")
     return [{key: node.status()[key] for key in keys} for node in cluster if node.alive]
-
-
-def files(node: Node) -> list[str]:
-    """What lies in the data directory, whether the node runs or not: a database has companions only
-    while it is open.
-    """
-    passing = ("spare", "contact.json", "generation", "audit.jsonl")
-    found = [path for path in node.data.rglob("*") if not path.name.startswith(passing)]
-    return sorted(str(path.relative_to(node.data)) for path in found if not path.name.endswith(("-wal", "-shm")))
 
 
 def test_a_dry_run_measures_every_rule_and_changes_nothing(shared: Cluster):

@@ -7,21 +7,13 @@ from __future__ import annotations
 import shutil
 
 from tests.acceptance.cluster import Cluster, Json, Load, Node, missing
-from tests.acceptance.test_rejoin import SURE, assert_nothing_lost, assert_whole, fill
-
-
-def allow(cluster: Cluster, node: Node) -> None:
-    cluster.raftctl("trigger", "allow-next-revert", "--to", str(node.node_id), "--allow", *SURE)
+from tests.acceptance.rejoining import SURE, allow, assert_nothing_lost, assert_whole, fill, others
 
 
 def empty(node: Node) -> None:
     """The third and the fourth step: the directory is removed, the process started."""
     shutil.rmtree(node.data)
     node.start()
-
-
-def others(cluster: Cluster, node: Node) -> list[int]:
-    return [each.node_id for each in cluster if each is not node]
 
 
 def fenced(cluster: Cluster, node: Node) -> Json:

@@ -11,8 +11,8 @@ import pytest
 
 from raftctl.local_cluster import _began
 from tests.acceptance.cluster import Cluster
+from tests.acceptance.rejoining import SURE, assert_whole, files, fill, journal_says, rejoin
 from tests.acceptance.service import with_commands
-from tests.acceptance.test_rejoin import SURE, assert_whole, files, fill, rejoin
 
 
 @pytest.fixture
@@ -44,16 +44,6 @@ def test_a_command_that_fails_after_the_wipe_has_it_undone(commanded: Cluster):
 
 
 # -- the sandbox's own processes -------------------------------------------------------------------
-
-
-def journal_says(tool: Cluster, event: str, step: str) -> bool:
-    """Whether the only run's journal has that record; a line is there when it is whole."""
-    journals = list((tool.directory / "home" / "state" / "raftctl" / "runs").glob("*.jsonl"))
-    return any(
-        f'"event":"{event}"' in line and f'"step":"{step}"' in line
-        for path in journals
-        for line in path.read_text("utf-8").splitlines()
-    )
 
 
 @pytest.mark.parametrize("step", ["wipe", "start"])

@@ -19,8 +19,7 @@ import pytest
 from tests.acceptance.cluster import DEADLINE_S, Cluster, Json, Load, Node
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.peer_links import Linked, linked_cluster
-from tests.acceptance.test_rejoin import SURE, assert_nothing_lost, fill
-from tests.acceptance.test_rejoin_commands import journal_says
+from tests.acceptance.rejoining import SURE, assert_nothing_lost, fill, journal_says
 
 STEPS = ["preflight", "stop", "protect", "wipe", "start", "catch-up", "prove", "disarm"]
 RUNNING = STEPS[STEPS.index("start") :]

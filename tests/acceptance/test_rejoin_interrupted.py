@@ -14,7 +14,7 @@ import pytest
 from tests.acceptance.cluster import DEADLINE_S, QUICK, Cluster, Load, Node
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.gated import LONG_TIMEOUT, STEPS, SURE, Gated, gated_cluster
-from tests.acceptance.test_rejoin import assert_nothing_lost, assert_whole, files, fill
+from tests.acceptance.rejoining import assert_nothing_lost, assert_whole, files, fill
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.acceptance.cluster import ROOT, Cluster, Load, Node, missing
 from tests.acceptance.mounts import failing_calls
-from tests.acceptance.test_rejoin_by_hand import allow, others
+from tests.acceptance.rejoining import allow, others
 from tests.storage.logs import flip
 
 

@@ -9,6 +9,7 @@ Reads change nothing, so a death around one is the same death as after the effec
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable
 from typing import Any
 
@@ -16,6 +17,7 @@ import pytest
 
 from raftctl.client.http import Http
 from raftctl.runbook import journal
+from raftctl.runbook.journal import runs_path
 from tests.raftctl.fake_cluster import FakeCluster
 
 
@@ -143,3 +145,15 @@ class Killer:
 def the_run() -> Any:
     (run,) = journal.read_runs()
     return run
+
+
+def dies(killer: Killer, line: str, at: int | str) -> bool:
+    """Run a command on a machine that is lost at a point; return whether it got that far."""
+    if died := killer.kills(line, at):
+        shutil.rmtree(runs_path())
+    killer.again()
+    return died
+
+
+def expire(cluster) -> None:
+    cluster.rewrite_lock(expires_at="2020-01-01T00:00:00Z")

@@ -318,3 +318,26 @@ class RejoinCluster(FakeCluster):
 
 WELL = {"state": "follower", "recovering": None, "fenced": False, "armed": False, "locked": False, "sins": []}
 """The state of a node that follows, with nothing left entries behind."""
+
+
+LINE = "rejoin-node 3 --yes --confirm demo"
+
+
+POINTS = 104
+"""More than a run has: the last ones find nothing to kill. A test says so if the runs grow."""
+
+
+def assert_rebuilt(cluster: RejoinCluster) -> None:
+    assert WELL == cluster.state_of(3)
+    assert 1 == cluster.wipes - cluster.restores
+    assert 1 == len(cluster.retired[3])
+
+
+def assert_as_before(cluster: RejoinCluster) -> None:
+    assert WELL == cluster.state_of(3)
+    assert {} == cluster.retired[3]
+    assert cluster.wipes == cluster.restores
+
+
+def assert_ended(cluster: RejoinCluster, outcome: str | None) -> None:
+    (assert_rebuilt if outcome == "done" else assert_as_before)(cluster)

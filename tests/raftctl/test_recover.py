@@ -17,7 +17,7 @@ from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.errors import CtlError
 from tests.raftctl.fake_cluster import url
-from tests.raftctl.test_takeover import dies, expire
+from tests.raftctl.killing import dies, expire
 
 CLUSTER_ID = "a" * 32
 NOW = 1_800_000_000.0

@@ -7,29 +7,10 @@ from pathlib import Path
 import pytest
 
 from tests.raftctl.killing import Killer, the_run
-from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
+from tests.raftctl.rejoin_cluster import LINE, POINTS, WELL, RejoinCluster, assert_as_before, assert_ended, assert_rebuilt
 
 CLUSTER = RejoinCluster
-LINE = "rejoin-node 3 --yes --confirm demo"
 JOURNAL = Path(__file__).parent / "journals" / "rejoin-wiped-0.1.0.jsonl"
-POINTS = 104
-"""More than a run has: the last ones find nothing to kill. A test says so if the runs grow."""
-
-
-def assert_rebuilt(cluster: RejoinCluster) -> None:
-    assert WELL == cluster.state_of(3)
-    assert 1 == cluster.wipes - cluster.restores
-    assert 1 == len(cluster.retired[3])
-
-
-def assert_as_before(cluster: RejoinCluster) -> None:
-    assert WELL == cluster.state_of(3)
-    assert {} == cluster.retired[3]
-    assert cluster.wipes == cluster.restores
-
-
-def assert_ended(cluster: RejoinCluster, outcome: str | None) -> None:
-    (assert_rebuilt if outcome == "done" else assert_as_before)(cluster)
 
 
 def test_the_points_cover_a_whole_run(cluster, killer):

@@ -13,8 +13,15 @@ from raftctl.errors import CtlError
 from raftctl.output.render import Output
 from raftctl.runbook.drivers.command import CommandDriver
 from tests.raftctl.killing import Killer
-from tests.raftctl.rejoin_cluster import CommandError, RejoinCluster
-from tests.raftctl.test_rejoin_killed import LINE, POINTS, assert_as_before, assert_ended, assert_rebuilt
+from tests.raftctl.rejoin_cluster import (
+    LINE,
+    POINTS,
+    CommandError,
+    RejoinCluster,
+    assert_as_before,
+    assert_ended,
+    assert_rebuilt,
+)
 
 CLUSTER = RejoinCluster
 RESTORE = 'restore = "restore {retired}"'

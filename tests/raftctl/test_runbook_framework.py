@@ -17,8 +17,10 @@ from raftctl.config.settings import Flags
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook import journal, lock, registry, runner, takeover
+from raftctl.runbook.builtin.rolling_restart import RestartState
 from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.journal import find_run, read_runs
+from raftctl.runbook.state import facts_of, state_of
 from raftctl.session import Session
 from tests.raftctl.killing import the_run
 
@@ -371,3 +373,62 @@ def test_the_receipt_is_kept_once_with_the_head_of_the_journal(toy, capsys):
     path.unlink()
     resume()
     assert before == path.read_bytes()
+
+
+# -- rules at the step, and undos of several nodes -------------------------------------------------
+
+
+def with_steps(monkeypatch, **changes):
+    """Give the steps a, b and c further attributes; each value is by the name of the step."""
+    steps = Toy.steps
+
+    def changed(self, run):
+        return [
+            msgspec.structs.replace(
+                step, **{key: values[step.name] for key, values in changes.items() if step.name in values}
+            )
+            for step in steps(self, run)
+        ]
+
+    monkeypatch.setattr(Toy, "steps", changed)
+
+
+def test_a_dangerous_action_in_a_step_without_rules_is_a_bug(toy):
+    toy.acts["do b"] = lambda run: run.guard()
+    with pytest.raises(AssertionError, match="must declare its rules"):
+        start()
+
+
+def test_a_rule_that_fails_keeps_its_step_from_beginning(toy, monkeypatch):
+    with_steps(monkeypatch, rules={"c": lambda _run, _observed: [finding("toy-rule", False, "no", "yes", overridable=True)]})
+    assert ended(start).rule_ids == ("toy-rule",)
+    assert toy.calls[-2:] == ["precheck c", "undo a"]
+    start(override=["toy-rule"])
+
+
+@pytest.mark.parametrize(("node_of_a", "goes_on"), [(1, True), (3, False)])
+def test_an_undo_goes_on_with_other_nodes_and_repeats_the_one_that_failed(toy, monkeypatch, node_of_a, goes_on):
+    with_steps(monkeypatch, nodes={"a": [node_of_a], "c": [3]})
+    toy.acts |= {"do c": fails(), "undo c": fails(message="no power")}
+    assert "undoing 'Step c' also failed: no power" in ended(start).message
+    assert ("undo a" in toy.calls) is goes_on
+    toy.acts.clear()
+    toy.calls.clear()
+    abort()
+    assert toy.calls == ["undo c", "undo a"]
+
+
+def test_work_on_several_nodes_names_those_that_are_left(toy):
+    done = []
+    toy.acts["do a"] = lambda run: run.for_each([1, 2, 3], lambda node: fails()(run) if node == 2 else done.append(node))
+    assert "node 2 is left to do" in ended(start).message
+    assert done == [1, 3]
+
+
+def test_the_state_is_read_from_the_facts_of_earlier_versions():
+    run = {"incarnation": "a", "boot_count": 1, "engine_starts": 2}
+    facts = {"cluster": "demo", "order": [2, 1], "leader": 1, "life_2": run, "restarted_2": True}
+    state = state_of(facts, RestartState)
+    assert (state.order, state.engine_runs[2].engine_starts) == ([2, 1], 2)
+    assert facts_of(state)["life_2"] == run
+    assert ended(lambda: state_of({"order": "all"}, RestartState)).code == "journal_damaged"

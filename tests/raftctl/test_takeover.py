@@ -15,7 +15,7 @@ from raftctl.runbook.journal import read_runs, runs_path
 from raftctl.runbook.lock import TTL_S
 from raftctl.session import Session
 from tests.raftctl.fake_cluster import REFUSED, problem
-from tests.raftctl.killing import Killer
+from tests.raftctl.killing import dies, expire
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
@@ -31,18 +31,6 @@ nodes = 3
 do = "command"
 run = "true {password}"
 """
-
-
-def dies(killer: Killer, line: str, at: int | str) -> bool:
-    """Run a command on a machine that is lost at a point; return whether it got that far."""
-    if died := killer.kills(line, at):
-        shutil.rmtree(runs_path())
-    killer.again()
-    return died
-
-
-def expire(cluster) -> None:
-    cluster.rewrite_lock(expires_at="2020-01-01T00:00:00Z")
 
 
 def is_rebuilt(cluster) -> bool:
