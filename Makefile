@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix pins simulate simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test release clean
+.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix pins simulate simulate-slice simulate-rejoins simulate-operator failure-points etcd-failure-points self-healing crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test release clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -145,6 +145,10 @@ crash-points: $(TOOLS) ## The stores in every crash, each recovery cut and faile
 
 fuzz: $(TOOLS) ## N=10000000 inputs for the decoders of everything that comes from a disk, a peer or a client
 	@$(BIN)/python -m tests.campaigns.fuzz_campaign --inputs $(N) --jobs 2
+
+etcd-failure-points: $(TOOLS) ## etcd's runbooks broken at each call and step, on real etcd: all combinations, or CASES=100 of them; JOBS=2
+	@sh scripts/install_etcd.sh
+	@$(BIN)/python -m tests.acceptance.etcd_failure_points --jobs $(JOBS) $(if $(CASES),--cases $(CASES))
 
 storage-campaign: $(TOOLS) ## Three real processes killed, their disks failing and full, every acknowledged write checked, for MINUTES=5 minutes
 	@$(IN_SANDBOX) $(BIN)/python scripts/storage_campaign.py --minutes $(MINUTES) --directory $(SANDBOX)/nodes

@@ -18,7 +18,7 @@ from raftctl.deadline import timeout_means
 from raftctl.errors import usage
 from raftctl.output.render import Part
 from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
-from raftctl.runbook.etcd.restore import BUMP
+from raftctl.runbook.etcd.restore_plan import BUMP
 from raftctl.runbook.runner import start
 from raftctl.session import Session
 from raftctl.text import node_list, printable

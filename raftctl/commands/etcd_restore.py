@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from raftctl.actions.backup_file import opened, require_file
 from raftctl.actions.etcd.members import parse_member
 from raftctl.actions.etcd.snapshot import has_hash, is_snapshot, verify
@@ -20,14 +22,17 @@ from raftctl.client.etcd.channel import PORT
 from raftctl.client.etcd.messages import Member
 from raftctl.client.etcd.naming import node_named
 from raftctl.client.etcd.numbering import Numbering
-from raftctl.cluster.observation import ALL_NODES
+from raftctl.client.parallel import ask_each
+from raftctl.cluster.etcd_vitals import Metrics
+from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.endpoint_url import endpoint_url, host_and_port
 from raftctl.config.known_clusters import recall
 from raftctl.deadline import poll
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.runbook.etcd.driver import member_driver
 from raftctl.runbook.etcd.etcdutl import Etcdutl, find_etcdutl
-from raftctl.runbook.etcd.restore import EtcdRestore, EtcdRestoreParams, SnapshotFile
+from raftctl.runbook.etcd.restore import EtcdRestore
+from raftctl.runbook.etcd.restore_plan import EtcdRestoreParams, SnapshotFile
 from raftctl.runbook.etcd.static_pod import manifest_of, own_manifest
 from raftctl.runbook.journal import naming_unfinished, unfinished_runs
 from raftctl.runbook.runner import start
@@ -66,10 +71,17 @@ def restore_etcd(
     numbers = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
     listed = client.listed_members()
     numbering = Numbering(numbers | {member.name: number for number, member in listed.items()}, lambda _new: None)
-    known = listed or _remembered(session) or _numbered(numbering, _completed(session, snapshot.members if snapshot else []))
+    seen = _remembered(session) | listed if observed.went_back_from or not listed else listed
+    pod = manifest.options if (manifest := own_manifest(manifest_of(session))) is not None else {}
+    known = seen or _numbered(numbering, _completed(session, snapshot.members if snapshot else [], pod))
     known = {number: member for number, member in known.items() if member.name and member.peer_urls and member.client_urls}
     members = _numbered(numbering, [_member(text, known, -at) for at, text in enumerate(named, start=1)])
+    own_urls = [url for member in members.values() if member.id < 0 for url in member.peer_urls]
+    own_urls += (
+        pod["initial-advertise-peer-urls"].split(",") if "initial-advertise-peer-urls" in pod else session.settings.endpoints
+    )
     members = members or {number: member for number, member in known.items() if not member.is_learner}
+    members = {number: _as_in_pod(member, pod) for number, member in members.items()}
     _check_members([*members.values()])
     params = EtcdRestoreParams(
         file=snapshot,
@@ -79,9 +91,29 @@ def restore_etcd(
         etcdutl=etcdutl,
         bump=bump,
         timeout_s=session.timeout_s,
+        before={number: known[number] for number, member in members.items() if known.get(number, member) != member},
+        own_urls=None if seen else own_urls,
+        quota_bytes=_quota(session, observed, pod),
     )
     session.seen = observed
     start(session, EtcdRestore(params))
+
+
+def _as_in_pod(member: Member, pod: Mapping[str, str]) -> Member:
+    """Return this machine's member with the peer URLs of its manifest: etcdutl's defaults register another one."""
+    is_own = member.name == pod.get("name") and not {*member.client_urls}.isdisjoint(
+        pod.get("advertise-client-urls", "").split(",")
+    )
+    urls = pod.get("initial-advertise-peer-urls") if is_own and member.id >= 0 else None
+    return msgspec.structs.replace(member, peer_urls=tuple(urls.split(","))) if urls else member
+
+
+def _quota(session: Session, observed: Observation, pod: Mapping[str, str]) -> int:
+    """Return the smallest quota that the members or the manifest name; 0 if there is none."""
+    found = ask_each(session.etcd.metrics, [status.node_id for status in observed.statuses]).values()
+    quotas = [one.quota_bytes for one in found if isinstance(one, Metrics)]
+    quotas += [int(pod["quota-backend-bytes"])] if pod.get("quota-backend-bytes", "").isdecimal() else []
+    return min(filter(None, quotas), default=0)
 
 
 def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
@@ -123,12 +155,11 @@ def _remembered(session: Session) -> dict[int, Member]:
     )
 
 
-def _completed(session: Session, members: Sequence[Member]) -> Iterator[Member]:
+def _completed(session: Session, members: Sequence[Member], pod: Mapping[str, str]) -> Iterator[Member]:
     """Yield the members of a snapshot, in which etcd 3.5 keeps no client URLs and only some names.
     The context's port stands in for the former, the manifest or the host for the latter.
     """
-    endpoint, manifest = session.settings.endpoints[0], own_manifest(manifest_of(session))
-    pod = manifest.options if manifest is not None else {}
+    endpoint = session.settings.endpoints[0]
     port = (host_and_port(endpoint) or ("", PORT))[1]
     for member in members:
         for peer_url in member.peer_urls[:1]:

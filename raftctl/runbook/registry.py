@@ -17,7 +17,8 @@ from raftctl.runbook.builtin.rolling_restart import RestartParams, RollingRestar
 from raftctl.runbook.etcd.rejoin import EtcdRejoin, EtcdRejoinParams
 from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
 from raftctl.runbook.etcd.restart import EtcdRestart
-from raftctl.runbook.etcd.restore import EtcdRestore, EtcdRestoreParams
+from raftctl.runbook.etcd.restore import EtcdRestore
+from raftctl.runbook.etcd.restore_plan import EtcdRestoreParams
 from raftctl.runbook.framework import Runbook
 from raftctl.runbook.journal import Record
 from raftctl.runbook.toml.runbook import FileParams, FileRunbook

@@ -28,15 +28,15 @@ _STAND_INS = {
 
 
 class ControlPlane(EtcdCluster):
-    def __init__(self, folder: Path, options: tuple[str, ...] = ()) -> None:
-        super().__init__(folder, options=options, scheme="https", program=CURRENT)
+    def __init__(self, folder: Path, options: tuple[str, ...] = (), count: int = 3) -> None:
+        super().__init__(folder, count, options=options, scheme="https", program=CURRENT)
         self.clients = {number: self.clients[1].replace(".1:", f".{number}:") for number in self.clients}
         self.peers = {number: url.replace(".1:", f".{number}:") for number, url in self.peers.items()}
         authority = Authority(folder / "etcd-pki")
-        self._server = authority.issue("server", "127.0.0.1", "127.0.0.2", "127.0.0.3")
+        self._server = authority.issue("server", *(f"127.0.0.{number}" for number in self.clients))
         cert, key = authority.issue("healthcheck-client")
         self.tls = {"cacert": authority.file, "cert": cert, "key": key}
-        for name in ("bin", "cp1", "cp2", "cp3"):
+        for name in ("bin", *(f"cp{number}" for number in self.clients)):
             (folder / name).mkdir()
         for name, line in _STAND_INS.items():
             (folder / "bin" / name).write_text(f"#!/bin/sh\n{line}\n", "utf-8")
@@ -46,8 +46,8 @@ class ControlPlane(EtcdCluster):
         self._environment = environment(folder) | {"PATH": path, "NODES": str(folder)}
 
     def __enter__(self) -> Self:
-        for number in self.clients:
-            self.manifest(number).write_text(yaml.safe_dump(self._pod(number)), "utf-8")
+        for number in (1, 2, 3):
+            self.write_manifest(number, ",".join(f"cp{one}={self.peers[one]}" for one in (1, 2, 3)))
         for kubelet in self._kubelets:
             kubelet.start()
         return self
@@ -56,20 +56,22 @@ class ControlPlane(EtcdCluster):
         for kubelet in self._kubelets:
             kubelet.end()
 
-    def _pod(self, number: int) -> dict[str, object]:
+    def write_manifest(self, number: int, initial: str, *more: str) -> None:
         data = str(self.folder / f"cp{number}" / "data")
         options = self.urls_of(number) | {
             "name": f"cp{number}",
             "data-dir": data,
-            "initial-cluster": self.initial.replace("m", "cp"),
+            "initial-cluster": initial,
             "cert-file": self._server[0],
             "key-file": self._server[1],
             "client-cert-auth": "true",
             "trusted-ca-file": self.tls["cacert"],
         }
-        command = ["etcd", *(f"--{name}={value}" for name, value in options.items()), *self.options]
+        command = ["etcd", *(f"--{name}={value}" for name, value in options.items()), *self.options, *more]
         container = {"command": command, "name": "etcd", "volumeMounts": [{"mountPath": data, "name": "etcd-data"}]}
-        return {"spec": {"containers": [container], "volumes": [{"hostPath": {"path": data}, "name": "etcd-data"}]}}
+        pod = {"spec": {"containers": [container], "volumes": [{"hostPath": {"path": data}, "name": "etcd-data"}]}}
+        (new := self.folder / "new.yaml").write_text(yaml.safe_dump(pod), "utf-8")
+        new.rename(self.manifest(number))
 
     def manifest(self, number: int) -> Path:
         return self.folder / f"cp{number}" / "manifests" / "etcd.yaml"

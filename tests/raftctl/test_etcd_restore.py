@@ -5,7 +5,9 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import json
+import os
 import random
+import shutil
 import struct
 import subprocess
 import tarfile
@@ -16,10 +18,11 @@ import pytest
 from raftctl.actions.backup_retention import Retention
 from raftctl.actions.etcd.backups import SnapshotTarget
 from raftctl.actions.etcd.snapshot_members import members_in
-from raftctl.checks.etcd.restore import etcdutl_rules, liveness_rules, same_cluster
+from raftctl.checks.etcd.restore import etcdutl_rules, members_known, same_cluster
 from raftctl.checks.findings import refusal
 from raftctl.client.etcd.messages import Member
 from raftctl.cluster.observation import Observation
+from raftctl.runbook.etcd.restore_plan import EtcdRestoreParams
 from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, static_pod
 
 PAGE = 512
@@ -85,8 +88,19 @@ def test_a_snapshot_with_other_or_no_members_is_refused():
 
 
 def test_what_runs_and_does_not_answer_is_not_taken_for_dead():
-    assert [rule.verdict for rule in liveness_rules(NOBODY, {1: "https://10.0.0.1:2379"}, [1])] == ["unknown", "ok"]
-    assert [rule.verdict for rule in liveness_rules(NOBODY, {2: "https://10.0.0.2:2379"}, [1])] == ["ok", "fail"]
+    assert [members_known(NOBODY, found).verdict for found in ({1: "https://10.0.0.1:2379"}, {})] == ["unknown", "ok"]
+
+
+def test_a_snapshot_is_not_compared_with_itself():
+    urls = ["https://10.0.0.1:2380"]
+    assert [same_cluster(urls, urls, [f"https://10.0.0.{n}:2379"]).verdict for n in (1, 2)] == ["ok", "unknown"]
+
+
+def test_the_old_address_of_a_member_that_moves_is_given_up():
+    old = msgspec.structs.replace(CP1, client_urls=("https://10.0.0.1:2379",))
+    for new, given_up in ((CP2, {1: old}), (msgspec.structs.replace(old, peer_urls=CP2.peer_urls), {})):
+        rest = {"file": None, "left_out": {}, "drivers": {}, "etcdutl": None, "bump": 1, "timeout_s": 1}
+        assert EtcdRestoreParams(members={1: new}, before={1: old}, **rest).given_up == given_up
 
 
 def test_a_version_that_cannot_bump_says_what_happens():
@@ -94,7 +108,7 @@ def test_a_version_that_cannot_bump_says_what_happens():
     assert refusal([msgspec.structs.replace(fits, verdict=bumped.verdict), bumped], "it").hint == bumped.hint
     assert (bumped.verdict, bumped.overridable) == ("fail", True)
     assert "keys that no longer exist" in bumped.measured
-    assert fits.measured.endswith("members: unknown")
+    assert (fits.verdict, fits.measured.endswith("members: unknown")) == ("warn", True)
 
 
 def test_only_the_member_of_the_manifest_is_on_this_machine(tmp_path):
@@ -146,6 +160,15 @@ def test_nothing_is_loaded_under_a_running_member_or_from_a_cut_archive(tmp_path
         assert exchange("load") == (1, "old", "old")
     (tmp_path / "1.tar").write_bytes((tmp_path / "1.tar").read_bytes()[:700])
     assert exchange("load") == (2, "old", "old")
+    assert not (tmp_path / "data/incoming").exists()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
+def test_a_lost_data_directory_is_made_for_the_owner_of_its_parent(tmp_path, exchange):
+    shutil.rmtree(tmp_path / "data")
+    os.chown(tmp_path, 1234, 1234)
+    assert exchange("load") == (0, "new", "new")
+    assert {path.stat().st_uid for path in (tmp_path / "data", tmp_path / "data/member/snap/db")} == {1234}
 
 
 @pytest.mark.parametrize("line", ["", "cp.db --from-survivor"])

@@ -26,8 +26,6 @@ Digests = Mapping[int, DigestReply | CtlError]
 def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_holder: LockHolder | None) -> list[Finding]:
     """`digests`: of the other members."""
     membership = observed.membership
-    needed = len(membership.voters) // 2 + 1
-    up = observed.up_without(target)
     places = [address.raft for address in membership.nodes.values()]
     twice = sorted({place for place in places if places.count(place) > 1})
     others = [status for status in observed.of_members if status.node_id != target]
@@ -36,13 +34,7 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
     alarms = [one for status in observed.of_members for one in status.alarms if one.node != target and one.code != "corrupt"]
     return [
         has_leader(observed),
-        finding(
-            "quorum-without-target",
-            len(up) >= needed,
-            f"{counted(len(up), 'other voter')} up",
-            f"at least {needed}: etcd removes a member only with a quorum",
-            hint=Advice("start the other members first", Advice(TO_RESTORE_ETCD).under("if they are lost")),
-        ),
+        *removal_rules(observed, target),
         finding(
             "members-settled",
             not membership.learners and not twice,
@@ -58,9 +50,17 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
             hint=see("doctor"),
         ),
         data_agrees(digests, "the others have the same data: otherwise it is unknown which is right"),
-        revision_kept(observed),
         no_lock(observed, target, lock_holder),
     ]
+
+
+def removal_rules(observed: Observation, target: int) -> list[Finding]:
+    """Return the rules that must still hold when a member is removed."""
+    up, needed = observed.up_without(target), observed.quorum.needed
+    hint = Advice("start the other members first", Advice(TO_RESTORE_ETCD).under("if they are lost"))
+    wanted = f"at least {needed}: etcd removes a member only with a quorum"
+    quorum = finding("quorum-without-target", len(up) >= needed, f"{counted(len(up), 'other voter')} up", wanted, hint=hint)
+    return [quorum, revision_kept(observed)]
 
 
 def alarm_names(alarms: Iterable[Alarm]) -> str:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 from raftctl.advice import Advice, Command, see
-from raftctl.checks.findings import Finding, finding, unknown
+from raftctl.checks.findings import Finding, Verdict, finding, unknown
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import State
+from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import listed, node_list
 
 
@@ -40,42 +41,57 @@ def old_cluster_stopped(returned: Sequence[int]) -> Finding:
     return finding("old-cluster-stopped", not returned, back if returned else "none has", wanted, overridable=True)
 
 
-def liveness_rules(observed: Observation, listening: Mapping[int, str], restored: Sequence[int]) -> list[Finding]:
-    """Return the rules that nothing is overlooked that still runs.
+def members_known(observed: Observation, listening: Mapping[int, str], moved: Container[int] = ()) -> Finding:
+    """Return the rule that no member is overlooked that runs and does not answer.
 
     Args:
-        listening: by member, an address of it that accepts connections.
+        listening: By restored member, an address of it that accepts connections.
+        moved: The members whose status is that of another address.
     """
-    mute = [url for node, url in listening.items() if observed.status(node) is None and node in restored]
-    left = sorted({*listening} - {*restored})
+    mute = [url for node, url in listening.items() if observed.status(node) is None or node in moved]
     wanted = "every member answers, or accepts no connection"
     hint = (
         "it may have newer data, or belong to another cluster; a member that was started without a quorum does not answer "
         "either; to replace its data: --override members-known"
     )
-    return [
-        unknown("members-known", f"something runs at {listed(mute)}", wanted, hint=hint, overridable=True)
-        if mute
-        else finding("members-known", True, f"running: {listed(listening)}", wanted, overridable=True),
-        finding(
-            "left-out-stopped",
-            not left,
-            node_list(left, "runs", "run") if left else "none that is left out runs",
-            "members that are not restored are stopped",
-            hint="stop them, or name them with --member",
-        ),
-    ]
+    if mute:
+        return unknown("members-known", f"something runs at {listed(mute)}", wanted, hint=hint, overridable=True)
+    return finding("members-known", True, f"running: {listed(listening)}", wanted, overridable=True)
 
 
-def same_cluster(in_snapshot: Sequence[str], known: Sequence[str]) -> Finding:
-    """Return the rule that a snapshot is of this cluster, by peer URLs: it holds no id of its cluster."""
+def left_out_stopped(listening: Mapping[int, str]) -> Finding:
+    """Return the rule that nothing runs at the addresses that a restore gives up. `listening`: those at which it does."""
+    measured = (
+        listed(f"node {node} runs at {url}" for node, url in listening.items())
+        if listening
+        else "none that is left out runs"
+    )
+    wanted, hint = "members are stopped where they are not restored", "stop them, or name them with --member"
+    return finding("left-out-stopped", not listening, measured, wanted, hint=hint)
+
+
+def same_cluster(in_snapshot: Sequence[str], known: Sequence[str], own: Sequence[str] | None = None) -> Finding:
+    """Return the rule that a snapshot is of this cluster, by peer URLs: it holds no id of its cluster.
+
+    Args:
+        known: The peer URLs of the members.
+        own: If `known` comes from the snapshot itself: the URLs that the manifest, the endpoints and
+            `--member` name. One of their hosts must be in the snapshot.
+    """
     others = [url for url in in_snapshot if url not in known]
     wanted = "its members are members of this cluster"
     hint = "is it the right file? if it is, and its members that are no longer listed are stopped: --override same-cluster"
     if not in_snapshot:
         return unknown("same-cluster", "it lists no members", wanted, hint=hint, overridable=True)
+    if own is not None and not _hosts(own) & _hosts(in_snapshot):
+        why = f"no member is known, and it lists {listed(in_snapshot)}, but no host of {listed(own)}"
+        return unknown("same-cluster", why, wanted, hint=hint, overridable=True)
     measured = f"it also lists {listed(others)}" if others else "it lists no other member"
     return finding("same-cluster", not others, measured, wanted, hint=hint, overridable=True)
+
+
+def _hosts(urls: Sequence[str]) -> set[str]:
+    return {place[0] for url in urls if (place := host_and_port(url)) is not None}
 
 
 def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: str) -> list[Finding]:
@@ -84,14 +100,14 @@ def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: str
     own = version.split(".")[:2]
     fits = all(other.split(".")[:2] == own or (other.startswith("3.4.") and own == ["3", "5"]) for other in theirs)
     goes_back = "the revision would go back, so clients that are not restarted keep keys that no longer exist"
+    measured, wanted = (
+        f"etcdutl {version}; members: {listed(theirs) if theirs else 'unknown'}",
+        "the same minor version, or 3.5 for 3.4",
+    )
+    verdict = Verdict.WARN if not theirs else Verdict.OK if fits else Verdict.FAIL  # no member need answer
     return [
-        finding(
-            "etcdutl-fits",
-            fits,
-            f"etcdutl {version}; members: {listed(theirs) if theirs else 'unknown'}",
-            "the same minor version, or 3.5 for 3.4",
-            hint=hint,
-            overridable=True,
+        Finding(
+            rule="etcdutl-fits", verdict=verdict, measured=measured, threshold=wanted, hint=Advice(hint), overridable=True
         ),
         finding(
             "revision-bumped",

@@ -17,7 +17,7 @@ from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.trigger_rules import best_successor
 from raftctl.client.etcd.alarms import NUMBERS, code_of
 from raftctl.client.etcd.channel import Channels
-from raftctl.client.etcd.messages import Member, Status, hash_of, header_of, members_of, status_of
+from raftctl.client.etcd.messages import Member, Place, Status, hash_of, header_of, members_of, status_of
 from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import blobs, decode, encode, number
@@ -228,22 +228,19 @@ class EtcdClient:
         self.observe()
         return members_of(self._read("Cluster/MemberList", encode({1: 1})))
 
-    def place_of(self, node: int) -> dict[str, Any]:
-        """Return name, id and URLs of a member as last listed. Raises: CtlError: refused, it has
-        never started.
+    def place_of(self, node: int) -> Place:
+        """Return the name, the id and the URLs of a member as last listed.
+
+        Raises:
+            CtlError: refused, it has never started.
         """
         member = self._poller.members[node]
         if not member.name:
             raise CtlError(
                 "refused", f"node {node} has never started", hint=Advice("start it, or", Command("member remove", node))
             )
-        return {
-            "name": member.name,
-            "old_id": f"{member.id:x}",
-            "peer_url": member.peer_urls[0],
-            "peer_urls": member.peer_urls,
-            "client_url": self._poller.urls.get(node) or self._poller.urls_of(member)[0],
-        }
+        client_url = self._poller.urls.get(node) or self._poller.urls_of(member)[0]
+        return Place(member.name, f"{member.id:x}", member.peer_urls[0], client_url)
 
     def is_silent(self, url: str) -> bool:
         try:

@@ -34,6 +34,19 @@ class Member(msgspec.Struct, frozen=True):
     is_learner: bool = False
 
 
+class Place(msgspec.Struct, frozen=True):
+    """Where a member that has started runs. `old_id` is its id in hexadecimal, before a run changes it."""
+
+    name: str
+    old_id: str
+    peer_url: str
+    client_url: str
+
+    @classmethod
+    def of(cls, member: Member) -> Place:
+        return cls(member.name, f"{member.id:x}", member.peer_urls[0], member.client_urls[0])
+
+
 class Status(msgspec.Struct, frozen=True, kw_only=True):
     """`alarms`: member id and name of each. `quota_bytes`: 0 before etcd 3.6, which does not send
     it.

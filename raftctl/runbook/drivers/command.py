@@ -79,22 +79,31 @@ def words_of(template: str, values: Mapping[str, object], where: str) -> list[st
     return filled
 
 
-def check_templates(entry: NodeEntry, node: int, *, wipes: bool) -> dict[str, str]:
+def verb_words(entry: NodeEntry, node: int, verb: str, values: Mapping[str, object]) -> list[str]:
+    """Return the command that the context has for a verb of a node, with its placeholders filled in."""
+    return words_of(getattr(entry, verb) or "", values, f"{verb} of node {node}")
+
+
+def check_templates(
+    entry: NodeEntry, node: int, *, wipes: bool, loads: bool = False, examples: Mapping[str, str] = _EXAMPLES
+) -> dict[str, str]:
     """Check all commands of a node in advance; return the program of each.
 
     Args:
-        wipes: whether the node is going to be wiped; a restart needs no command for that.
-    Raises: CtlError: config.
+        wipes: Whether the node is going to be wiped; a restart needs no command for that.
+        loads: Whether a member of etcd is going to get the data of a snapshot.
+        examples: A command for each verb of the node's engine.
+
+    Raises:
+        CtlError: config.
     """
     programs: dict[str, str] = {}
-    for verb, example in _EXAMPLES.items():
-        template = getattr(entry, verb)
-        if template is None and verb not in {"restore", "check"} and (wipes or verb != "wipe"):
+    for verb, example in examples.items():
+        if getattr(entry, verb) is not None:
+            programs[f"{verb} of node {node}"] = verb_words(entry, node, verb, dict.fromkeys(_NAMES, "x"))[0]
+        elif verb in {"stop", "start", *["wipe"] * wipes, *["load", "restore"] * loads}:
             message = f"the driver command needs contexts.NAME.nodes.{node}.{verb}"
             raise CtlError("config", message, hint=f"for example: {verb} = {example!r}")
-        if template is not None:
-            where = f"{verb} of node {node}"
-            programs[where] = words_of(template, dict.fromkeys(_NAMES, "x"), where)[0]
     return programs
 
 
@@ -105,7 +114,7 @@ def time_limit_s(entry: NodeEntry) -> float:
 
 def warn_of_templates(output: Output, entry: NodeEntry, node: int) -> None:
     """Warn once of each command of a node that may expect a shell."""
-    for verb in _EXAMPLES:
+    for verb in (*_EXAMPLES, "load"):
         for warning in doubts_about(getattr(entry, verb) or "", _NAMES, f"{verb} of node {node}"):
             if warning not in output.warnings:
                 output.warn(warning)
@@ -193,34 +202,34 @@ class CommandDriver:
 
     def check(self) -> None:
         if self._entry.check is not None:
-            self._run("check", self._entry.check)
+            self._run("check")
 
     def stop(self) -> None:
-        self._run("stop", self._entry.stop)
+        self._run("stop")
         self._until(is_down(self._client, self._node), "stopped")
 
     def wipe(self, order: WipeOrder) -> str:
         boot = order.engine_run.boot_count if order.engine_run is not None else ""
         values = {"recover_until": order.recover_until.as_argument, "reason": order.reason, "expect_boot": boot}
-        found = _RETIRED.findall(self._run("wipe", self._entry.wipe, values))
+        found = _RETIRED.findall(self._run("wipe", values))
         return found[-1] if found else ""
 
     def restore(self, retired: str) -> None:
         check_harmless(retired, "the directory", f"restore of node {self._node}")
-        self._run("restore", self._entry.restore, {"retired": retired})
+        self._run("restore", {"retired": retired})
 
     def start(self) -> None:
-        self._run("start", self._entry.start)
+        self._run("start")
         self._until(is_up(self._client, self._node), "started")
 
-    def _run(self, verb: str, template: str | None, more: Mapping[str, object] | None = None) -> str:
+    def _run(self, verb: str, more: Mapping[str, object] | None = None) -> str:
         """Run one command; return its output.
 
         Raises: CtlError: `command_failed`, with its exit status and last lines.
         """
         where = f"{verb} of node {self._node}"
         values = {"node": self._node, "cluster": self._cluster} | dict(more or {})
-        return run_words(words_of(template or "", values, where), where, self._limit_s, self._poll, self._report)
+        return run_words(verb_words(self._entry, self._node, verb, values), where, self._limit_s, self._poll, self._report)
 
     def _until(self, seen: Callable[[], bool], what: str) -> None:
         again = self._poll(SEEN_S)

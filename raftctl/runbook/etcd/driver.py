@@ -1,5 +1,5 @@
-"""Checks, stops, wipes, loads and starts a member of etcd: with commands from the context, as a process or
-static pod of this machine, or by asking a person.
+"""Stops, wipes, loads and starts a member of etcd: with commands from the context, as a process or static
+pod of this machine, or by asking a person.
 
 Every command may be repeated. Nothing is believed because a command has succeeded or was printed: a stop
 and a start are observed at the member's addresses, and a member that answers as another one is stopped.
@@ -11,51 +11,32 @@ import contextlib
 import hashlib
 import shlex
 import tempfile
-from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, NoReturn
 
-import msgspec
-
-from raftctl.advice import Advice
-from raftctl.checks.findings import Finding, Verdict, finding
-from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import options_to_join
 from raftctl.client.listening import accepts_connections
-from raftctl.client.parallel import ask_each
-from raftctl.config.durations import parse_duration
-from raftctl.deadline import poll
 from raftctl.errors import CtlError, usage
-from raftctl.runbook.drivers.command import TIME_LIMIT_S, check_templates, run_words, warn_of_templates, words_of
+from raftctl.runbook.drivers.command import check_templates, run_words, time_limit_s, warn_of_templates
 from raftctl.runbook.drivers.selection import check_commands_are_ours
-from raftctl.runbook.etcd.local_driver import LocalMember, MemberProcess, process_of
+from raftctl.runbook.etcd.local_driver import LocalMember
+from raftctl.runbook.etcd.machine import CONNECT_S, DRIVERS_WORK, DrivenState, Machine
 from raftctl.runbook.etcd.machine_report import LINE, MachineReport, Needs
-from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, StaticPod, directories_of, manifest_of, static_pod
-from raftctl.runbook.framework import AWAITS_OPERATOR, Facts, Run
+from raftctl.runbook.framework import AWAITS_OPERATOR, Run
 from raftctl.runbook.journal import runs_path
 from raftctl.session import Session
-from raftctl.text import for_shell, human_seconds, node_list, printable
+from raftctl.text import for_shell, human_seconds, printable
 
 DRIVERS: Final = ("command", "kubeadm", "local", "manual")
 _EXAMPLES: Final = {
-    "check": "ssh root@HOST /usr/local/sbin/etcd-member check",
-    "stop": "ssh root@HOST /usr/local/sbin/etcd-member stop",
-    "wipe": "ssh root@HOST /usr/local/sbin/etcd-member wipe",
-    "start": "ssh root@HOST /usr/local/sbin/etcd-member start {initial_cluster}",
-    "load": "ssh root@HOST /usr/local/sbin/etcd-member load {retired}",
-    "restore": "ssh root@HOST /usr/local/sbin/etcd-member restore {retired}",
+    words.split()[0]: f"ssh root@HOST /usr/local/sbin/etcd-member {words}"
+    for words in ("check", "stop", "wipe", "start {initial_cluster}", "load {retired}", "restore {retired}")
 }
 """The scripts in `examples/etcd/` take these words."""
-_ARGUMENTS: Final = {"start": "initial_cluster", "wipe": "retired", "load": "retired", "restore": "retired"}
 POLLS_UNTIL_DOWN: Final = 3
 """A single reply may get lost."""
-CONNECT_S: Final = 2.0
-_CHECK_S: Final = 20.0
-
-
-def client_of(run: Run) -> EtcdClient:
-    return run.session.etcd
+TYPE_THEM: Final = "type the commands above; a resumed run prints them again"
 
 
 def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool, loads: bool = False) -> str:
@@ -72,122 +53,14 @@ def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool
     name = asked or session.settings.node(node).driver
     if asked is None and name == "http":
         name = "kubeadm" if session.settings.context and session.settings.context.manifest else "manual"
-    check_member_driver(session, node, name, wipes=wipes, loads=loads)
-    return name
-
-
-def check_member_driver(session: Session, node: int, name: str, *, wipes: bool = True, loads: bool = False) -> None:
-    """Check the settings of a member's driver, as `member_driver` does."""
     if name not in DRIVERS:
         raise usage(f"the driver {name!r} does not work on etcd", f"use one of: {', '.join(DRIVERS)}")
     if name != "manual":
         check_commands_are_ours()
     if name == "command":
-        entry = session.settings.node(node)
-        for verb in ("stop", "start", *["wipe"] * wipes, *["load", "restore"] * loads):
-            if getattr(entry, verb) is None:
-                message = f"the driver command needs contexts.{session.settings.context_name}.nodes.{node}.{verb}"
-                raise CtlError("config", message, hint=f"for example: {verb} = {_EXAMPLES[verb]!r}; or use --driver manual")
-            words_of(getattr(entry, verb), defaultdict(lambda: "x"), f"{verb} of node {node}")
-        check_templates(entry, node, wipes=wipes)
-        warn_of_templates(session.output, entry, node)
-
-
-def driver_facts(session: Session, node: int, driver: str, member: Mapping[str, str]) -> Facts:
-    """Return what a driver must know of a member before it is stopped: its command line for
-    `local`, its pod for `kubeadm`.
-
-    Args:
-        member: Its `name`, `client_url` and `peer_url`.
-
-    Raises:
-        CtlError: refused, that is not known.
-    """
-    if driver == "kubeadm":
-        pod = static_pod(manifest_of(session), member["name"], member["peer_url"], member["client_url"])
-        return {f"process_pod_{node}": pod}
-    if driver != "local":
-        return {}
-    entry = session.settings.node(node)
-    start = None if entry.driver == "command" else entry.start  # that one is a command of the other driver
-    return {f"process_{node}": process_of(member["name"], member["client_url"], start)}
-
-
-class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """A member, and how its driver reaches it. `process` is for the driver `local`, `pod` for `kubeadm`."""
-
-    node: int
-    driver: str
-    name: str
-    member_id: str
-    client_url: str
-    peer_url: str
-    process: MemberProcess | None = None
-    pod: StaticPod | None = None
-
-    @property
-    def is_typed(self) -> bool:
-        """Whether a person types the commands that raftctl prints for it."""
-        return self.pod is not None and self.pod.data_dir is None
-
-    @property
-    def asks(self) -> bool:
-        """Whether a person has to act."""
-        return self.driver == "manual" or self.is_typed
-
-    @property
-    def how_driven(self) -> str:
-        """For a plan: who acts on the member, and where."""
-        if (known := self.process or self.pod) is not None and known.data_dir is not None:
-            return f"in {known.data_dir}"
-        return {"command": "by the context's commands", "kubeadm": "by commands that you type"}.get(self.driver, "by hand")
-
-    def listens(self) -> bool:
-        """Return whether anything runs at its addresses. Without a quorum, a member may answer no request."""
-        return any(accepts_connections(url, CONNECT_S) for url in (self.peer_url, self.client_url))
-
-
-def machine_of(facts: Facts, node: int, driver: str, member: Mapping[str, str]) -> Machine:
-    """Return a member as `EtcdClient.place_of` describes it. `facts` has those of `driver_facts`."""
-    known = {name: member[name] for name in ("name", "client_url", "peer_url")}
-    known |= {"process": facts.get(f"process_{node}"), "pod": facts.get(f"process_pod_{node}")}  # type: ignore[dict-item]
-    return msgspec.convert(known | {"node": node, "driver": driver, "member_id": member["old_id"]}, Machine)
-
-
-def drivers_work(session: Session, machines: Sequence[Machine], needs: Needs) -> Finding:
-    """Return the rule that the drivers can do their work. It runs `check` on each machine that has one."""
-
-    def check(machine: Machine) -> None:
-        words = _words(session, machine, "check", {"cluster": session.settings.context_name or "", "initial_cluster": ""})
-        output = run_words(words, f"check of node {machine.node}", _CHECK_S, poll, lambda _line: None)
-        MachineReport(output, machine.node).check(machine.name, needs, finds_directories=machine.driver == "command")
-
-    rule, wanted = "drivers-work", "each machine is reached, and has the tools and the space"
-    lacking = [one for one in machines if one.driver == "command" and session.settings.node(one.node).check is None]
-    checked = {one.node: one for one in machines if not one.asks and one not in lacking}
-    found = ask_each(lambda node: check(checked[node]), [*checked])
-    if errors := [error for error in found.values() if error is not None]:
-        hints = dict.fromkeys(error.hint or Advice("mend that machine, or its commands in the context") for error in errors)
-        measured = "; ".join(error.message for error in errors)
-        return finding(rule, False, measured, wanted, hint=Advice(*hints), overridable=True)
-    asked = [one.node for one in machines if one.asks]
-    parts = [f"the context has no command `check` for {node_list([one.node for one in lacking])}"] if lacking else []
-    parts += [f"a person acts on {node_list(asked)}"] if asked else []
-    if parts:
-        measured = f"not checked, as {' and '.join(parts)}"
-        return Finding(rule=rule, verdict=Verdict.WARN, measured=measured, threshold=wanted, overridable=True)
-    return finding(rule, True, f"checked for {node_list([*checked])}", wanted, overridable=True)
-
-
-def _words(session: Session, machine: Machine, verb: str, values: Mapping[str, str]) -> list[str]:
-    """Return the command of a verb. The driver `local` has one only for `check`, `load` and `restore`."""
-    argument = "--quiet" if verb == "stop" else values.get(_ARGUMENTS.get(verb, ""), "")
-    if machine.pod is not None:
-        return machine.pod.words(verb, argument)
-    if machine.process is not None:
-        return ["sh", str(DATA_SCRIPT), verb, argument or "-", *machine.process.directories]
-    known = {"node": machine.node, "name": machine.name, "member_id": machine.member_id, **values}
-    return words_of(getattr(session.settings.node(machine.node), verb) or "", known, f"{verb} of node {machine.node}")
+        check_templates(session.settings.node(node), node, wipes=wipes, loads=loads, examples=_EXAMPLES)
+        warn_of_templates(session.output, session.settings.node(node), node)
+    return name
 
 
 class MemberDriver:
@@ -195,161 +68,168 @@ class MemberDriver:
 
     Args:
         limit_s: How long to wait until a stop or a start is observed.
+
+    Attributes:
+        has_stopped: Whether this process has seen the member stopped.
     """
 
-    def __init__(self, run: Run, machine: Machine, limit_s: float, needs: Needs) -> None:
-        check_member_driver(run.session, machine.node, machine.driver, wipes=needs.wipes)
+    def __init__(self, run: Run, state: DrivenState, machine: Machine, limit_s: float, needs: Needs) -> None:
+        member_driver(run.session, machine.node, machine.driver, wipes=needs.wipes, loads=needs.load_bytes is not None)
         self.machine = machine
+        self.has_stopped = False
         self._run = run
+        self._state = state
         self._limit_s = limit_s
         self._needs = needs
-        self._local = None if machine.process is None else LocalMember(machine.process, machine.client_url)
+        self._local = None if machine.process is None else LocalMember(machine.process, machine.place.client_url)
         self._report: MachineReport | None = None
         """The latest one. None is kept for another process, as the manifest may change meanwhile."""
-        self._has_copied = False
-        self.has_stopped = False
-        """Whether this process has seen the member stopped."""
 
     def try_typed(self) -> None:
         """Let a person run `check` on a machine that raftctl does not reach, and judge its report.
 
         Raises:
-            CtlError: needs_operator, there is no report in time; refused, as for `MachineReport.check`.
+            CtlError: needs_operator, there is no report in time; refused, as for `check_report`.
         """
         machine, run = self.machine, self._run
-        if machine.pod is None or not machine.is_typed or self._report is not None:
+        if not machine.is_typed or self._report is not None:
             return
         path = runs_path() / f"{run.run_id}.{machine.node}.check"
         path.unlink(missing_ok=True)
-        run.output.say(printable(f"please check node {machine.node} ({machine.name}); this changes nothing"))
-        self._has_copied = False
-        self._print(f"{machine.pod.over_ssh(machine.pod.words('check'))} > {for_shell(str(path))}")
+        run.output.say(printable(f"please check {machine}; this changes nothing"))
+        self._print("check", {}, f" > {for_shell(str(path))}")
         again, text = run.poll(self._limit_s), ""
         while "raftctl: manifest=" not in text or not text.endswith("\n"):
             if not again():
-                hint = "type the commands above; a resumed run prints them again"
-                raise CtlError(AWAITS_OPERATOR, f"node {machine.node} is not checked yet", hint=hint)
+                raise CtlError(AWAITS_OPERATOR, f"node {machine.node} is not checked yet", hint=TYPE_THEM)
             with contextlib.suppress(FileNotFoundError):
                 text = path.read_text("utf-8", "replace")
         path.unlink()
-        self._take(MachineReport(text, machine.node))
+        self._report = MachineReport(text, machine.node)
+        self.check_report()
 
-    def _take(self, report: MachineReport) -> None:
-        if "drivers-work" not in self._run.overrides:
-            report.check(self.machine.name, self._needs, finds_directories=self.machine.driver == "command")
-        self._report = report
+    def check_report(self) -> None:
+        """Judge the latest report. A context without `check` gets its first one from `stop`.
 
-    def stop(self, request: str) -> None:
-        """Return when the member is stopped. One that hangs does not answer either, but accepts connections."""
+        Raises:
+            CtlError: refused, the machine cannot do what the run needs.
+        """
+        if self._report is not None and DRIVERS_WORK not in self._run.overrides:
+            self._report.check(self.machine.place.name, self._needs, finds_directories=self.machine.driver == "command")
+
+    def stop(self) -> None:
+        """Check the rules of the step, stop the member, and return when it is stopped."""
+        self._run.guard()
+        self._stop(f"stop the process of {self.machine}, and keep it stopped", guarded=self.machine.asks)
+
+    def _stop(self, request: str, *, guarded: bool) -> None:
+        """A member that hangs does not answer either, but accepts connections."""
+        place = self.machine.place
 
         def is_stopped() -> bool:
-            is_silent = client_of(self._run).is_silent(self.machine.client_url)
-            return is_silent and not accepts_connections(self.machine.peer_url, CONNECT_S)
+            return self._run.session.etcd.is_silent(place.client_url) and not accepts_connections(place.peer_url, CONNECT_S)
 
-        self.act("stop", request)
-        self._until(is_stopped, request, polls=POLLS_UNTIL_DOWN)
+        self._say(request)
+        self._do("stop", {})
+        self._until(is_stopped, request, polls=POLLS_UNTIL_DOWN, guarded=guarded)
         self.has_stopped = True
 
-    def answers(self, member_id: str, *, committed: int = 0) -> bool:
+    def answers(self, member_id: str) -> bool:
         """Return whether the member answers under this id. Stop it if it answers as another member.
 
         The first member of a cluster gets the same ids again when it starts empty, so ids are no proof.
 
-        Args:
-            committed: An index that the cluster had committed before the member was stopped.
-
         Raises:
-            CtlError: needs_attention, it answered under a wrong id or empty.
+            CtlError: needs_attention, it has answered under a wrong id or empty.
         """
-        client = client_of(self._run)
-        if (status := client.answer_at(self.machine.client_url)) is None:
+        client, place = self._run.session.etcd, self.machine.place
+        if (status := client.answer_at(place.client_url)) is None:
             return False
         member, cluster = f"{status.header.member:x}", f"{status.header.cluster:x}"
         if client.identity.id not in {"", cluster}:
             self.stop_stranger(f"as a member of the cluster {cluster}, not of {client.identity.id}")
-        if member == self.machine.member_id != member_id:
+        if member == place.old_id != member_id:
             self.stop_stranger(f"under its old id {member}, not as {member_id}")
-        if member == member_id and status.leader == status.header.member and status.committed < committed:
+        if member == member_id and status.leader == status.header.member and status.committed < self._state.committed:
             self.stop_stranger("with an empty store, as a cluster of its own")
         return member == member_id  # behind a balancer, another member may answer
 
     def stop_stranger(self, how: str) -> NoReturn:
-        """Stop a member that must not serve. `how` says how it has answered.
+        """Stop a member that must not serve, whatever the rules say. `how` says how it has answered.
 
         Raises:
             CtlError: needs_attention, always.
         """
         machine = self.machine
-        what = f"node {machine.node} ({machine.name}) answered at {machine.client_url} {how}"
-        self._run.record(**{f"stranger_{machine.node}": True})
+        self._state.strangers[machine.node] = True
+        self._run.save()
         try:
-            self.stop(f"stop node {machine.node} AT ONCE: it answers {how}")
+            self._stop(f"stop {machine} AT ONCE: it answers {how}", guarded=False)
             result = "it is stopped, and what clients wrote to it is not in the cluster"
         except CtlError as error:
             result = f"it could not be stopped, so STOP IT NOW ({error.message})"
-        hint = f"check its data directory and its options --initial-cluster and --initial-cluster-state on {machine.name}"
-        raise CtlError("needs_attention", printable(f"{what}; {result}"), hint=hint)
+        message = f"{machine} answered at {machine.place.client_url} {how}; {result}"
+        hint = "check its data directory, and its options --initial-cluster and --initial-cluster-state"
+        raise CtlError("needs_attention", printable(message), hint=hint)
 
-    def start(self, initial_cluster: str, *, committed: int) -> None:
+    def start(self) -> None:
         """Start the member with its data, unless it runs, and wait until it answers; see `answers`."""
-        if not self.answers(self.machine.member_id, committed=committed):
-            self.act("start", self._to_start, initial_cluster=initial_cluster)
-            self._until(lambda: self.answers(self.machine.member_id, committed=committed), self._to_start)
+        if not self.answers(self.machine.place.old_id):
+            self.act("start", self._to_start)
+            self._until(lambda: self.answers(self.machine.place.old_id), self._to_start)
 
-    def restart_as_before(self, initial_cluster: str, *, committed: int) -> None:
-        """Undo a stop. The member may still run, and may have no quorum with which to answer.
-
-        Args:
-            committed: As for `answers`; 0 if it is not known.
-        """
+    def start_as_before(self, initial_cluster: str) -> None:
+        """Undo a stop. The member may still run, and may have no quorum with which to answer."""
         machine = self.machine
-        if machine.process is None or not machine.listens():  # a manifest may be away while its pod still runs
-            self.act("start", self._to_start, as_before=True, initial_cluster=initial_cluster)
+        self._say(self._to_start)
+        if self._local is None:  # also if it runs: its manifest may be away
+            self._do("start", {"initial_cluster": initial_cluster})
+        elif not machine.listens():
+            self._show(f"$ {self._local.start(initial_cluster, as_before=True)}")
         if not machine.asks:
             self._until(machine.listens, self._to_start)
-        if committed:
-            self.answers(machine.member_id, committed=committed)
+        if self._state.committed:
+            self.answers(machine.place.old_id)
 
     @property
     def _to_start(self) -> str:
-        return f"start the process of node {self.machine.node} ({self.machine.name}) again, with its data"
+        return f"start the process of {self.machine} again, with its data"
 
-    def join(self, new_id: str, initial_cluster: str, *, committed: int) -> None:
+    def join(self, new_id: str) -> None:
         """Start the empty member with the new member list, and wait until it answers; see `answers`."""
-        machine, values = self.machine, {"member_id": new_id, "initial_cluster": initial_cluster}
-        request = f"start node {machine.node} with an empty directory and: {options_to_join(machine.name, initial_cluster)}"
+        machine, members, values = self.machine, self._state.initial_cluster, {"member_id": new_id}
+        request = f"start node {machine.node} with an empty directory and: {options_to_join(machine.place.name, members)}"
         if machine.driver == "manual":
-            self._run.output.say(printable(f"please {request}"))
-        if machine.pod is not None and not machine.is_typed:
+            self._say(request)
+        elif machine.pod is not None and not machine.is_typed:
             self._do("check", values)
-        manifest = self._report.manifest if self._report is not None else None
-        if manifest is None:
-            self._do("start", values)
-            self._until(lambda: self.answers(new_id, committed=committed), request)
-            return
-        with tempfile.NamedTemporaryFile(dir=runs_path(), prefix=f"{self._run.run_id}.", suffix=".yaml") as file:
-            joining = manifest.joining(initial_cluster)
-            file.write(b"%s\n%s" % (hashlib.sha256(joining).hexdigest().encode(), joining))
-            file.flush()
-            self._do("start", values, Path(file.name))
-            self._until(lambda: self.answers(new_id, committed=committed), request)
+        with contextlib.ExitStack() as stack:
+            source = None
+            if self._report is not None and self._report.manifest is not None:
+                joining = self._report.manifest.joining(members)
+                file = stack.enter_context(tempfile.NamedTemporaryFile(dir=runs_path(), suffix=".yaml", buffering=0))
+                file.write(b"%s\n%s" % (hashlib.sha256(joining).hexdigest().encode(), joining))
+                source = Path(file.name)
+            self._do("start", values, source)
+            self._until(lambda: self.answers(new_id), request, guarded=machine.is_typed)
 
-    def act(self, verbs: str, request: str, *, archive: Path | None = None, as_before: bool = False, **values: str) -> None:
-        """Do `verbs`, which are separated by spaces, or ask a person to do them.
+    def act(self, verbs: str, request: str, *, retired: str = "", archive: Path | None = None) -> None:
+        """Do `verbs`, which are separated by spaces, or ask a person to do them. All but `start` check
+        the rules of the step first.
 
         Args:
             request: What a person is asked to do.
+            retired: The name that the old data gets.
             archive: The file that `load` reads.
-            as_before: Whether a process is started with the command line with which it ran.
-            values: Further placeholders of commands.
 
         Raises:
-            CtlError: command_failed; refused, the machine has reported that it cannot do what the run needs.
+            CtlError: command_failed; refused, a rule of the step does not hold.
         """
-        if self.machine.asks:
-            self._run.output.say(printable(f"please {request}"))
+        if verbs != "start":
+            self._run.guard()
+        self._say(request)
         for verb in verbs.split():
-            self._do(verb, values, archive if verb == "load" else None, as_before=as_before)
+            self._do(verb, {"retired": retired}, archive if verb == "load" else None)
 
     def check_runs(self) -> None:
         """Check that a process which this driver has started has not ended.
@@ -360,61 +240,46 @@ class MemberDriver:
         if self._local is not None:
             self._local.check_runs()
 
-    def _until(self, seen: Callable[[], bool], request: str, *, polls: int = 1) -> None:
-        again, count = self._run.poll(self._limit_s), 0
+    def _until(self, seen: Callable[[], bool], request: str, *, polls: int = 1, guarded: bool = False) -> None:
+        again, count = self._run.poll(self._limit_s, guarded=guarded), 0
         while (count := count + 1 if seen() else 0) < polls:
             self.check_runs()
             if not again():
                 raise CtlError("not_observed", f"not observed within {human_seconds(self._limit_s)}: {request}")
 
-    def _do(self, verb: str, values: Mapping[str, str], stdin: Path | None = None, *, as_before: bool = False) -> None:
-        run, machine = self._run, self.machine
-        values = {"cluster": run.facts.get("cluster", ""), "initial_cluster": run.facts.get("initial_cluster", ""), **values}
-        if machine.asks:
-            self._ask(verb, values.get(_ARGUMENTS.get(verb, ""), ""), stdin)
+    def _do(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
+        values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}
+        if self.machine.asks:
+            self._print(verb, values, "" if stdin is None else f" < {for_shell(str(stdin))}")
         elif self._local is None or verb in {"load", "restore"}:
             self._run_verb(verb, values, stdin)
         elif verb == "stop":
             self._local.stop()
-        elif verb == "wipe":
-            self._show(self._local.wipe())
         else:
-            self._show(f"$ {self._local.start(values['initial_cluster'], as_before=as_before)}")
+            self._show(self._local.wipe() if verb == "wipe" else f"$ {self._local.start(values['initial_cluster'])}")
 
     def _run_verb(self, verb: str, values: Mapping[str, str], stdin: Path | None) -> None:
         run, machine = self._run, self.machine
-        entry = run.session.settings.node(machine.node)
-        limit_s = parse_duration(entry.time_limit, "time-limit") if entry.time_limit else TIME_LIMIT_S
+        limit_s = time_limit_s(run.session.settings.node(machine.node))
         limit_s = min(limit_s, self._limit_s or limit_s) if verb == "stop" else limit_s
-        words = _words(run.session, machine, verb, values)
+        words = machine.words(run.session, verb, values)
         output = run_words(words, f"{verb} of node {machine.node}", limit_s, run.poll, self._show, stdin)
         if verb in {"check", "stop"} and (report := MachineReport(output, machine.node)).manifest is not None:
             self._report = report
 
-    def check_report(self) -> None:
-        """Judge what `stop` has reported: a context without `check` shows the manifest only then."""
-        if self._report is not None:
-            self._take(self._report)
+    def _print(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
+        """Print the command of a verb, if raftctl knows one. An earlier copy of the scripts may not have been typed."""
+        pod, say = self.machine.pod, self._run.output.say
+        if pod is not None and verb in {"check", "stop"}:
+            say(printable(f"  $ {pod.copy_command}"))
+        if pod is not None or verb in {"load", "restore"}:
+            words = self.machine.words(self._run.session, verb, values, self._report)
+            say(printable(f"  $ {pod.over_ssh(words) if pod else shlex.join(words)}{redirection}"))
+
+    def _say(self, request: str) -> None:
+        if self.machine.asks:
+            self._run.output.say(printable(f"please {request}"))
 
     def _show(self, line: str) -> None:
         if LINE.match(line) is None:
             self._run.output.note(f"      | {line}")
-
-    def _ask(self, verb: str, argument: str, stdin: Path | None) -> None:
-        """Print the command of a verb, if raftctl knows one."""
-        pod, source = self.machine.pod, "" if stdin is None else f" < {for_shell(str(stdin))}"
-        if pod is not None:
-            self._has_copied &= verb != "stop"  # what was printed before may not have been typed
-            manifest = self._report.manifest if self._report is not None else None
-            words = pod.words(
-                verb, "--quiet" if verb == "stop" else argument, directories_of(manifest) if manifest else None
-            )
-            self._print(pod.over_ssh(words) + source)
-        elif verb in {"load", "restore"}:
-            self._print(f"{shlex.join(['sh', str(DATA_SCRIPT), verb, argument])} DATA-DIR [WAL-DIR]{source}")
-
-    def _print(self, command: str) -> None:
-        if self.machine.pod is not None and not self._has_copied:
-            self._run.output.say(printable(f"  $ {self.machine.pod.copy_command}"))
-            self._has_copied = True
-        self._run.output.say(printable(f"  $ {command}"))

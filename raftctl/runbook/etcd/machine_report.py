@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import Advice
 from raftctl.config.manifest import Manifest
 from raftctl.errors import CtlError
 from raftctl.text import human_bytes, printable
@@ -30,6 +31,12 @@ class Needs(msgspec.Struct, frozen=True):
 
     wipes: bool = False
     load_bytes: int | None = None
+
+    @property
+    def if_unreachable(self) -> Advice:
+        """What to do about a command that fails on a machine."""
+        without = "to go on without a machine that is off, name the others with --member NAME"
+        return Advice("mend that machine, or its commands in the context", None if self.load_bytes is None else without)
 
 
 class MachineReport:

@@ -11,40 +11,37 @@ Source: Raft paper 5.2 and 5.4 (a vote and an acknowledged entry are kept); diss
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.actions.digest_comparison import WAIT_S_MAX, check_allowed
 from raftctl.actions.etcd.snapshot import save
-from raftctl.checks.etcd.rebuild import rebuild_rules
-from raftctl.checks.etcd.space import CAUGHT_UP_LAG
-from raftctl.checks.findings import Finding, LockHolder
-from raftctl.checks.trigger_rules import check_member
-from raftctl.client.etcd.messages import Member
+from raftctl.advice import Advice, Command, see
+from raftctl.checks.findings import Finding, LockHolder, finding, unknown
+from raftctl.checks.rejoin_rules import quorum_stays
+from raftctl.client.etcd.messages import Place
 from raftctl.client.etcd.naming import initial_cluster_of
-from raftctl.cluster.models import DigestReply, index_of
+from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.drivers.selection import with_driver
-from raftctl.runbook.etcd.driver import MemberDriver, client_of, driver_facts, drivers_work, machine_of
+from raftctl.runbook.etcd import membership
+from raftctl.runbook.etcd.driver import MemberDriver
+from raftctl.runbook.etcd.machine import Machine, drivers_work, locate, try_drivers
 from raftctl.runbook.etcd.machine_report import Needs
-from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step
+from raftctl.runbook.etcd.membership import ExchangeState, number_of, rules_to_remove
+from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
-from raftctl.runbook.steps.goal import reach, retry_on_leader_change
+from raftctl.runbook.state import Facts, State, facts_of, state_of
 from raftctl.runbook.steps.leadership import hand_over
 from raftctl.session import Session
-from raftctl.text import counted, human_bytes, printable
+from raftctl.text import human_bytes, printable
 
-_SETTLED_S: Final = 30.0
-"""etcd refuses a new member for 5 s after another one has returned."""
 _NEW_ID_S: Final = 1.2
 """The id of a member is made of its URL and the time in seconds."""
-_PASSING: Final = frozenset({"refused", "node_not_found"})
-"""etcd is not ready for a change of members, or has just carried it out."""
 _COPY_S: Final = 3600.0
 _NEEDS: Final = Needs(wipes=True)
 
@@ -58,199 +55,242 @@ class EtcdRejoinParams(msgspec.Struct, frozen=True, kw_only=True):
     backup: str | None = None
 
 
+class EtcdRejoinState(ExchangeState, kw_only=True):
+    """What a rebuild remembers.
+
+    Attributes:
+        members_before: The value of --initial-cluster with the old member.
+        ran: Whether the member ran before the stop; None if that is not known.
+        retired: The name that a typed wipe gives the old data. A second wipe with that name does nothing.
+        start_failed: Whether a start has shown that the wipe is in doubt.
+    """
+
+    client_url: str = ""
+    members_before: str = ""
+    backup: str | None = None
+    sha256: str | None = None
+    ran: bool | None = None
+    retired: str = ""
+    start_failed: bool = False
+
+    @property
+    def place(self) -> Place:
+        return Place(self.name, self.old_id, self.peer_url, self.client_url)
+
+
 class EtcdRejoin(Runbook):
     """The runbook for one member."""
 
     name = "etcd-rejoin-node"
+    rebuilds = True
+    state_type: ClassVar[type[State]] = EtcdRejoinState
+    state: EtcdRejoinState
 
     def __init__(self, params: EtcdRejoinParams) -> None:
         self.params: EtcdRejoinParams = params
         self.node: int = params.node
-        self.command = with_driver(f"raftctl rejoin-node {params.node}", [params.driver])
+        self.command = with_driver(Command("rejoin-node", params.node), [params.driver])
         self._known_driver: MemberDriver | None = None
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:  # noqa: ARG002 (the context has the names)
-        """Raises: CtlError: refused, this context has given the member's number to another one."""
-        facts = progress.facts
+        """Go on once the old id may be removed. Before that, a stopped member is rebuilt like any other.
+
+        Raises:
+            CtlError: refused, this context has given the member's number to another one.
+        """
         if "remove" not in progress.begun:
-            return None  # a stopped member is rebuilt like any other
-        name = session.settings.node(self.node).member
-        if name not in {None, facts["name"]}:
+            return None
+        state, name = state_of(progress.facts, EtcdRejoinState), session.settings.node(self.node).member
+        if name not in {None, state.name}:
             place = f"contexts.{session.settings.context_name}.nodes"
             raise CtlError(
                 "refused",
-                printable(f"an unfinished run rebuilds {facts['name']} as node {self.node}, but here that is {name}"),
-                hint=printable(f'number the members as that run did: member = "{facts["name"]}" in [{place}.{self.node}]'),
+                printable(f"an unfinished run rebuilds {state.name} as node {self.node}, but here that is {name}"),
+                hint=printable(f'number the members as that run did: member = "{state.name}" in [{place}.{self.node}]'),
             )
-        return msgspec.structs.replace(progress, facts=facts | driver_facts(session, self.node, self.params.driver, facts))
+        locate(session, state, self.node, self.params.driver, state.place)
+        return msgspec.structs.replace(progress, facts=facts_of(state))
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (the progress is sufficient)
         return {"members-settled"} if "add" in progress.begun else ()
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        node = self.node
-        findings = rules_before_removal(session, observed, node, lock_holder)
-        client = session.etcd
-        voters = len(observed.membership.voters)
-        role = "voter" if voters % 2 else "learner"
-        facts = {"cluster": observed.cluster, "as_learner": role == "learner"}
-        how = "by its driver"
+        node, how = self.node, "by its driver"
+        findings = membership.rules_before_removal(session, observed, node, lock_holder)
+        state = EtcdRejoinState(cluster=observed.cluster, as_learner=len(observed.membership.voters) % 2 == 0)
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
-            member = client.place_of(node)
-            facts |= member | driver_facts(session, node, self.params.driver, member)
-            machine = machine_of(facts, node, self.params.driver, member)
-            how = machine.how_driven
+            place, members = session.etcd.place_of(node), session.etcd.listed_members()
+            state.name, state.old_id, state.peer_url, state.client_url = msgspec.structs.astuple(place)
+            state.peer_urls, state.members_before = [*members[node].peer_urls], initial_cluster_of(members.values())
+            state.committed = index_of(observed.leader.committed)
+            machine = locate(session, state, node, self.params.driver, place)
             findings.append(drivers_work(session, [machine], _NEEDS))
-            facts["committed"] = index_of(observed.leader.committed)
-            facts["members_before"] = initial_cluster_of(client.listed_members().values())
+            how = machine.how_driven
         steps = [
             f"save a snapshot{f' to {self.params.backup}' if self.params.backup else ''}; if node {node} leads, it hands over",
             f"stop node {node}",
-            f"remove its id {facts.get('old_id', '')} from the cluster: from here on there is no way back",
+            f"remove its id {state.old_id} from the cluster: from here on there is no way back",
             f"empty its data directory, {how}",
-            f"add the same peer URL as a {role}",
+            f"add the same peer URL as a {'learner' if state.as_learner else 'voter'}",
             f"start node {node} with the new member list",
-            "wait until it has caught up" + (", and promote it" if role == "learner" else ""),
+            "wait until it has caught up" + (", and promote it" if state.as_learner else ""),
             "compare the data of all members",
         ]
-        return Plan(
-            cluster=observed.cluster,
-            what=f"rebuilding node {node} of cluster {observed.cluster} from the others",
-            findings=findings,
-            steps=steps,
-            node=node,
-            facts=facts,
-        )
+        what = f"rebuilding node {node} of cluster {observed.cluster} from the others"
+        return Plan(cluster=observed.cluster, what=what, findings=findings, steps=steps, node=node, state=state)
 
-    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the facts are sufficient)
-        node, driver = self.node, self.params.driver
+    def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
+        node, driver, state = self.node, self.params.driver, self.state
         return [
-            Step(name="preflight", title="Check all rules again, and save a snapshot", do=self._prepare),
+            Step(
+                name="preflight", title="Check all rules again, and save a snapshot", rules=self._to_remove, do=self._prepare
+            ),
             Step(
                 name="stop",
                 title=f"Stop node {node}",
-                precheck=self._is_not_rebuilt,
+                try_tools=lambda run: try_drivers(run, [self._driver(run).machine], _NEEDS),
+                rules=lambda run, observed: [self._is_same(run), quorum_stays(observed, node)],
                 do=self._stop,
                 undo=self._start_again,
                 driver=driver,
             ),
-            Step(name="remove", title=f"Remove the old id of node {node}", do=remove_old),
+            Step(
+                name="remove",
+                title=f"Remove the old id of node {node}",
+                rules=self._to_remove,
+                do=lambda run: membership.remove_old(run, state),
+            ),
             Step(
                 name="wipe",
                 title=f"Empty the data directory of node {node}",
-                precheck=self._is_not_rebuilt,
+                rules=self._to_wipe,
                 do=self._wipe,
                 driver=driver,
             ),
-            Step(name="add", title=f"Add node {node} again", do=add_again),
-            Step(name="start", title=f"Start node {node}", do=self._start, driver=driver),
+            Step(name="add", title=f"Add node {node} again", do=lambda run: membership.add_new(run, state)),
+            Step(name="start", title=f"Start node {node}", rules=self._to_wipe, do=self._start, driver=driver),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
-            Step(name="prove", title="Compare the data of all members", do=lambda run: prove_equal(run, node)),
+            Step(name="prove", title="Compare the data of all members", do=self._prove),
         ]
 
-    def _prepare(self, run: Run) -> Facts:
-        client = client_of(run)
+    def _to_remove(self, run: Run, observed: Observation) -> list[Finding]:
+        return rules_to_remove(run, observed, self.state.is_old)
+
+    def _to_wipe(self, run: Run, _observed: Observation) -> list[Finding]:
+        return [self._is_same(run)]
+
+    def _is_same(self, run: Run) -> Finding:
+        """Return the rule that no other run has rebuilt the member, and so given it data that must stay."""
+        state, members = self.state, run.session.etcd.listed_members().values()
+        rule, wanted = "not-rebuilt", "no other run has started the member under a new id"
+        if not members:
+            return unknown(rule, "no member answers", wanted, hint=see("doctor"))
+        others = [one for one in members if one.name and state.has_url(one) and not (state.is_old(one) or state.is_new(one))]
+        measured = (
+            f"{printable(state.name)} has been started as {others[0].id:x} since, so its data is kept"
+            if others
+            else "none has"
+        )
+        return finding(rule, not others, measured, wanted, hint=Advice("to check it", Command("verify digest")))
+
+    def _prepare(self, run: Run) -> str:
         self._driver(run).try_typed()
-        observed = client.observe(full_timeout_for=ALL_NODES)
-        up, needed = observed.up_without(self.node), len(observed.membership.voters) // 2 + 1
-        if len(up) < needed:
-            raise CtlError("refused", f"other voters that are up now: {len(up)}, needed: {needed}", hint="raftctl status")
         hand_over(run, self.node)
+        sources = run.client.observe(full_timeout_for=ALL_NODES).up_without(self.node)
+        if not sources:
+            raise CtlError("refused", "no other voter is up now", hint=see("status"))
         path = Path(self.params.backup) if self.params.backup else runs_path() / f"{run.run_id}.db"
-        size, sha256 = save(_renewing(run, client.snapshot_pieces(up[0])), path)
-        return {"backup": str(path), "sha256": sha256, "summary": f"{human_bytes(size)} in {path}"}
+        size, self.state.sha256 = save(_renewing(run, run.session.etcd.snapshot_pieces(sources[0])), path)
+        self.state.backup = str(path)
+        return f"{human_bytes(size)} in {path}"
 
-    def _is_not_rebuilt(self, run: Run) -> None:
-        """Another run may have finished this one. Raises: CtlError: refused, the member has a new id."""
-        for member in client_of(run).members():
-            if member.name and run.facts["peer_url"] in member.peer_urls and f"{member.id:x}" != run.facts["old_id"]:
-                message = f"{printable(member.name)} has been started as {member.id:x} since, so its data is kept"
-                raise CtlError("refused", message, hint=f"check it: raftctl verify digest; to rebuild it: {self.command}")
-
-    def _stop(self, run: Run) -> Facts:
+    def _stop(self, run: Run) -> str:
         driver = self._driver(run)
-        if "ran" not in run.facts:
-            run.record(ran=driver.machine.listens())
-        self._stop_member(run)
+        if self.state.ran is None:
+            self.state.ran = driver.machine.listens()
+            run.save()
+        driver.stop()
         driver.check_report()
-        return {"summary": f"node {self.node} is silent"}
-
-    def _stop_member(self, run: Run) -> None:
-        self._driver(run).stop(f"stop the process of node {self.node} ({run.facts['name']}), and keep it stopped")
+        return f"node {self.node} is silent"
 
     def _start_again(self, run: Run) -> None:
         """Start the member if it ran. One that did not may have lost its data, and must not return under its id."""
-        if not run.facts.get("ran") or f"stranger_{self.node}" in run.facts:
+        if not self.state.ran or self.node in self.state.strangers:
             run.note(f"node {self.node} is not started: this run has not seen it running with its data")
             return
-        members = run.facts.get("members_before") or initial_cluster_of(client_of(run).members())
-        self._driver(run).restart_as_before(members, committed=run.facts.get("committed", 0))
+        self._driver(run).start_as_before(self.state.members_before or initial_cluster_of(run.session.etcd.members()))
 
     def why_no_undo(self, run: Run) -> str | None:
-        return why_removed_for_good(run, f"the old id of node {self.node}")
+        return membership.why_removed_for_good(run, self.state, f"the old id of node {self.node}")
 
-    def _wipe(self, run: Run) -> Facts:
-        request = (
-            f"move the data directory of node {self.node} ({run.facts['name']}) away, and that of --wal-dir, if it has one; "
-            "the next step continues at once"
-        )
+    def _wipe(self, run: Run) -> str:
         driver = self._driver(run)
         if not driver.machine.is_typed:  # nobody sees a typed wipe, so it is printed with the start
             if not driver.has_stopped:
-                self._stop_member(run)
-            driver.act("wipe", request)
+                driver.stop()
+            what = f"move the data directory of {driver.machine} away, and that of --wal-dir, if it has one"
+            driver.act("wipe", f"{what}; the next step continues at once")
         again = run.poll(_NEW_ID_S)
         while again():
             pass
-        return {"summary": "you do that when you start it"} if driver.machine.is_typed else {}
+        return "you do that when you start it" if driver.machine.is_typed else ""
 
-    def _start(self, run: Run) -> Facts:
-        driver, facts = self._driver(run), run.facts
-        new_id, committed = facts["new_id"], facts.get("committed", 0)
+    def _start(self, run: Run) -> str:
+        driver, state = self._driver(run), self.state
         try:
-            if not driver.answers(new_id, committed=committed):  # a resumed run may have started it
+            if not driver.answers(state.new_id):  # a resumed run may have started it
                 self._make_ready(run)
-                driver.join(new_id, facts["initial_cluster"], committed=committed)
+                driver.join(state.new_id)
         except CtlError as error:
             if error.code == "needs_attention" or (error.code != "lock_lost" and not driver.machine.asks):
-                run.record(start_failed=True, retired=None)
+                state.start_failed, state.retired = True, ""
+                run.save()
             raise
-        return {"summary": f"node {self.node} answers as {new_id}"}
+        return f"node {self.node} answers as {state.new_id}"
 
     def _make_ready(self, run: Run) -> None:
         """Stop and empty the member where that is in doubt. What it holds under its new id must stay."""
-        driver, facts = self._driver(run), run.facts
+        driver, state = self._driver(run), self.state
 
-        def is_new() -> bool:
-            return (member := with_id(client_of(run).members(), facts["new_id"])) is not None and not member.name
+        def has_nothing() -> bool:
+            """A member publishes its name when it first reaches a quorum. Without a leader, it may have voted."""
+            has_leader = run.client.observe(full_timeout_for=ALL_NODES).leader is not None
+            is_nameless = bool(number_of(run, lambda member: state.is_new(member) and not member.name))
+            return is_nameless and (has_leader or (driver.machine.is_typed and not state.start_failed))
 
         if driver.machine.is_typed:
             driver.try_typed()
-            if not facts.get("retired"):  # a second wipe with the same name does nothing
-                run.record(retired=time.strftime("retired-%Y%m%dT%H%M%SZ", time.gmtime()))
-            wipes = is_new()
-            request = f"go to node {self.node} ({facts['name']}): stop it, {'empty its directory, ' * wipes}and start it"
-            driver.act("stop wipe" if wipes else "stop", request, retired=facts["retired"])
-        elif facts.get("start_failed") and not driver.machine.asks:
-            self._stop_member(run)
-            if is_new():
+            state.retired = state.retired or time.strftime("retired-%Y%m%dT%H%M%SZ", time.gmtime())
+            run.save()
+            wipes = has_nothing()
+            request = f"go to {driver.machine}: stop it, {'empty its directory, ' * wipes}and start it"
+            driver.act("stop wipe" if wipes else "stop", request, retired=state.retired)
+        elif state.start_failed and not driver.machine.asks:
+            driver.stop()
+            if has_nothing():
                 driver.act("wipe", "")
-            run.record(start_failed=False)
-        elif not driver.has_stopped and not driver.machine.asks and not driver.machine.listens():
-            self._stop_member(run)  # it reports the manifest
+            state.start_failed = False
+            run.save()
+        elif not (driver.has_stopped or driver.machine.asks or driver.machine.listens()):
+            driver.stop()  # the script of a static pod reports its manifest
 
-    def _catch_up(self, run: Run) -> Facts:
-        _node, lag = catch_up(run, f"node {self.node}", self.params.timeout_s)
-        return {"summary": f"node {self.node} is a voter, {lag} entries behind"}
+    def _catch_up(self, run: Run) -> str:
+        return (
+            f"node {self.node} is a voter, {membership.catch_up(run, self.state, self.params.timeout_s)[1]} entries behind"
+        )
+
+    def _prove(self, run: Run) -> str:
+        self.state.hash, summary = membership.prove_equal(run, [self.node])
+        return summary
 
     def _driver(self, run: Run) -> MemberDriver:
         if self._known_driver is None:
-            machine = machine_of(run.facts, self.node, self.params.driver, run.facts)
-            self._known_driver = MemberDriver(run, machine, self.params.timeout_s, _NEEDS)
+            machine = Machine.of(self.state, self.node, self.params.driver, self.state.place)
+            self._known_driver = MemberDriver(run, self.state, machine, self.params.timeout_s, _NEEDS)
         return self._known_driver
 
-    def receipt(self, run: Run) -> Facts:
-        return {name: run.facts.get(name) for name in ("name", "old_id", "new_id", "backup", "sha256", "hash")}
+    def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
+        return {name: getattr(self.state, name) for name in ("name", "old_id", "new_id", "backup", "sha256", "hash")}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         return [
@@ -260,129 +300,9 @@ class EtcdRejoin(Runbook):
         ]
 
 
-def rules_before_removal(
-    session: Session, observed: Observation, node: int, lock_holder: LockHolder | None
-) -> list[Finding]:
-    """Return the rules, with the hashes of the others. Raises: CtlError: there is no such member, or
-    this user may not ask for hashes.
-    """
-    check_member(observed, node)
-    others = [status.node_id for status in observed.of_members if status.node_id != node]
-    digests = session.client.digests(others, None, wait_s=session.deadline.server_wait_s(WAIT_S_MAX))
-    check_allowed(digests)
-    return rebuild_rules(observed, node, digests, lock_holder)
-
-
-def with_id(members: Iterable[Member], member_id: str) -> Member | None:
-    return next((member for member in members if f"{member.id:x}" == member_id), None)
-
-
 def _renewing(run: Run, pieces: Iterable[bytes]) -> Iterator[bytes]:
     """Keep the lock while a snapshot is copied."""
     again = run.poll(_COPY_S, every_s=0.0)
     for piece in pieces:
         again()
         yield piece
-
-
-def why_removed_for_good(run: Run, what: str) -> str | None:
-    """Return why a run can no longer be undone, None if the old id is still a member."""
-    is_removed = "remove" in run.progress.done or (
-        run.has_begun("remove") and with_id(client_of(run).members(), run.facts["old_id"]) is None
-    )
-    return f"{what} is removed, and etcd refuses its old directory for ever" if is_removed else None
-
-
-def _listed(run: Run, is_meant: Callable[[Member], bool]) -> int:
-    """Return the number of a member in the last poll, 0 if there is none."""
-    return next((node for node, member in client_of(run).listed_members().items() if is_meant(member)), 0)
-
-
-def remove(run: Run, is_meant: Callable[[Member], bool], what: str) -> None:
-    """Return when there is a leader, and no such member."""
-
-    def act(_observed: Observation) -> None:
-        if node := _listed(run, is_meant):
-            run.client.remove_member(node, expect=None, wait_s=0.0)  # the request names its id
-
-    def is_gone(observed: Observation) -> bool:
-        return observed.leader is not None and not _listed(run, is_meant)
-
-    reach(run, is_gone, act, f"{what} is not seen to be removed", within_s=_SETTLED_S, passing=_PASSING)
-
-
-def clear_alarms(run: Run, is_meant: Callable[[int, str], bool]) -> None:
-    """`is_meant`: as for `EtcdClient.clear_alarms_if`."""
-    retry_on_leader_change(run, lambda: client_of(run).clear_alarms_if(is_meant), within_s=_SETTLED_S, passing=_PASSING)
-
-
-def remove_old(run: Run) -> Facts:
-    """Remove the member `old_id` with its alarms: etcd keeps them, and refuses writes. Those of
-    different data may name any member or none, and end when the one that differed is gone.
-    """
-    old_id = run.facts["old_id"]
-    remove(run, lambda member: member.id == int(old_id, 16), old_id)
-    clear_alarms(run, lambda member, name: member == int(old_id, 16) or name == "corrupt")
-    return {"summary": f"{old_id} is no longer a member"}
-
-
-def add_again(run: Run) -> Facts:
-    """Add the peer URLs. They can be added only once, so a repetition adds nothing."""
-    client, name = client_of(run), run.facts["name"]
-    urls: Sequence[str] = run.facts.get("peer_urls") or [run.facts["peer_url"]]
-
-    def added() -> int:
-        return _listed(run, lambda member: bool({*urls} & {*member.peer_urls}))
-
-    reach(
-        run,
-        lambda observed: observed.leader is not None and bool(added()),
-        lambda _observed: client.add_urls(urls, as_learner=run.facts["as_learner"]),
-        f"{name} is not seen to be added",
-        within_s=_SETTLED_S,
-        passing=_PASSING,
-    )
-    members = client.listed_members()
-    member = members[added()]
-    new_id = f"{member.id:x}"
-    if member.name and "wipe" in run.progress.done:
-        message = f"{member.name} was started as {new_id} outside this run, which has emptied its directory since"
-        raise CtlError("needs_attention", message, hint=f"raftctl member remove {member.name} --yes")
-    if new_id == run.facts["old_id"]:
-        raise CtlError("needs_attention", f"the id {new_id} was given again", hint="remove it, then resume")
-    initial = initial_cluster_of(members.values(), {member.id: name})
-    return {"new_id": new_id, "initial_cluster": initial, "summary": f"its new id is {new_id}"}
-
-
-def catch_up(run: Run, what: str, timeout_s: float) -> tuple[int, int | None]:
-    """Return number and lag of the member `new_id`, once it has caught up and votes."""
-
-    def new() -> int:
-        return _listed(run, lambda member: f"{member.id:x}" == run.facts["new_id"])
-
-    def is_close(observed: Observation, role: str) -> bool:
-        return (lag := observed.lag(new())) is not None and lag <= CAUGHT_UP_LAG and observed.role(new()) == role
-
-    def promote(observed: Observation) -> None:
-        if is_close(observed, "learner"):
-            run.client.set_voters([new()], retain=False, expect=None, wait_s=0.0)
-
-    late = f"{what} has not caught up"
-    observed = reach(run, lambda seen: is_close(seen, "voter"), promote, late, within_s=timeout_s, passing=_PASSING)
-    return new(), observed.lag(new())
-
-
-def prove_equal(run: Run, *needed: int) -> Facts:
-    """Compare the data of all members. Raises: CtlError: digest_mismatch; needs_attention, there
-    were too few hashes, or none of a member in `needed`.
-    """
-    client = client_of(run)
-    observed = client.observe(full_timeout_for=ALL_NODES)
-    nodes = [status.node_id for status in observed.of_members]
-    found = client.digests(nodes, None, wait_s=WAIT_S_MAX)
-    hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
-    if not {*needed} <= {*hashes} or len(hashes) < min(2, len(observed.membership.voters)):
-        raise CtlError("needs_attention", "too few members returned a hash, so nothing is proved", hint="raftctl status")
-    if len(set(hashes.values())) > 1:
-        raise CtlError("digest_mismatch", f"the members have different data: {hashes}", hint="raftctl verify digest")
-    return {"hash": hashes[needed[0]], "summary": f"equal on {counted(len(hashes), 'member')}: {hashes[needed[0]]}"}

@@ -9,23 +9,31 @@ time).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import ClassVar, Final
+
+import msgspec
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.etcd.rebuild import alarm_names
 from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.trigger_rules import check_member, has_leader
+from raftctl.client.etcd.messages import Place
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.builtin.rolling_restart import NO_NODE, RollingRestart, restart_order, stopped_node_first
-from raftctl.runbook.etcd.driver import MemberDriver, driver_facts, drivers_work, machine_of
+from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartState, RollingRestart, restart_order, stopped_node_first
+from raftctl.runbook.etcd.driver import MemberDriver
+from raftctl.runbook.etcd.local_driver import MemberProcess
+from raftctl.runbook.etcd.machine import Machine, drivers_work, locate, try_drivers
 from raftctl.runbook.etcd.machine_report import Needs
-from raftctl.runbook.framework import Facts, Plan, Run
+from raftctl.runbook.etcd.static_pod import StaticPod
+from raftctl.runbook.framework import Plan, Run
+from raftctl.runbook.state import State, facts_of, state_of
 from raftctl.runbook.steps.leadership import hand_over
 from raftctl.session import Session
 from raftctl.text import human_seconds, node_list
@@ -33,37 +41,54 @@ from raftctl.text import human_seconds, node_list
 _POLL_EVERY_S: Final = 0.2
 
 
+class EtcdRestartState(RestartState, kw_only=True):
+    """What a restart of etcd remembers; it is also a `DrivenState`.
+
+    Attributes:
+        stopping: The members whose stop has begun; `stopped`: those whose stop was seen.
+    """
+
+    members: dict[int, Place] = msgspec.field(default={})
+    stopping: dict[int, bool] = msgspec.field(default={}, name="stopping_")
+    stopped: dict[int, bool] = msgspec.field(default={}, name="stopped_")
+    initial_cluster: str = ""
+    committed: int = 0
+    processes: dict[int, MemberProcess] = msgspec.field(default={}, name="process_")
+    pods: dict[int, StaticPod] = msgspec.field(default={}, name="process_pod_")
+    strangers: dict[int, bool] = msgspec.field(default={}, name="stranger_")
+
+
 class EtcdRestart(RollingRestart):
     """The steps of `RollingRestart`, with the rules and drivers of etcd."""
 
     name = "etcd-rolling-restart"
+    state_type: ClassVar[type[State]] = EtcdRestartState
+    state: EtcdRestartState
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
         left = stopped_node_first(observed, progress, self.params.only)
         if left is None:
             return None
-        for node in left.facts["order"]:
-            member, report = left.facts["members"].get(str(node)), observed.report(node)
-            if member is None or report is None or report.name != member["name"]:
+        state = state_of(left.facts, EtcdRestartState)
+        for node in state.order:
+            place, report = state.members.get(node), observed.report(node)
+            if place is None or report is None or report.name != place.name:
                 return None  # the members or their numbers have changed
-            left.facts |= driver_facts(session, node, self.params.drivers[node], member)
-        return left
+            locate(session, state, node, self.params.drivers[node], place)
+        return msgspec.structs.replace(left, facts=facts_of(state))
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         for node in self.params.only:
             check_member(observed, node)
         order = restart_order(observed, self.params.only)
         findings = _rules(observed, order, lock_holder)
-        facts: Facts = {"cluster": observed.cluster, "order": order}
+        state = EtcdRestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3)
         if observed.leader is not None and observed.quorum.reached:
-            client = session.etcd
-            facts["members"] = {str(node): client.place_of(node) for node in order}
-            facts["initial_cluster"] = initial_cluster_of(client.listed_members().values())
-            for node in order:
-                facts |= driver_facts(session, node, self.params.drivers[node], facts["members"][str(node)])
-            machines = [machine_of(facts, node, self.params.drivers[node], facts["members"][str(node)]) for node in order]
+            state.members = {node: session.etcd.place_of(node) for node in order}
+            state.initial_cluster = initial_cluster_of(session.etcd.listed_members().values())
+            state.committed = index_of(observed.leader.committed)
+            machines = [locate(session, state, node, self.params.drivers[node], state.members[node]) for node in order]
             findings.append(drivers_work(session, machines, Needs()))
-            facts["committed"] = index_of(observed.leader.committed)
         leader = observed.leader.node_id if observed.leader is not None else None
         steps = [
             f"{'hand over leadership, then ' if node == leader else ''}restart node {node} ({self.params.drivers[node]}), "
@@ -77,35 +102,39 @@ class EtcdRestart(RollingRestart):
             steps=steps,
             notes=["a failure or Ctrl-C starts the stopped member, and leaves the others as they are"],
             tier=Tier.MODERATE,
-            facts=facts,
+            state=state,
         )
 
     def _try_tools(self, run: Run, *, node: int) -> None:
-        self._member(run, node)
+        """A machine that has failed since must not keep a resumed run from starting the stopped member."""
+        if all(f"restart-{other}" in run.progress.done for other in self.state.stopping):
+            try_drivers(run, [self._member(run, node).machine], Needs())
 
     def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
-        if f"stopping_{node}" not in run.facts:
+        if node not in self.state.stopping:
             self._wait_until_all_follow(run)
 
-    def _restart(self, run: Run, *, node: int) -> Facts:
-        if f"stopped_{node}" not in run.facts:
+    def _restart(self, run: Run, *, node: int) -> str:
+        driver, state = self._member(run, node), self.state
+        if node not in state.stopped:
             if run.client.observe(full_timeout_for=ALL_NODES).up_without(node):
                 hand_over(run, node)
-            run.record(**{f"stopping_{node}": True})
-            name = run.facts["members"][str(node)]["name"]
-            self._member(run, node).stop(f"stop the process of node {node} ({name})")
-            run.record(**{f"stopped_{node}": True})
-        self._member(run, node).start(run.facts["initial_cluster"], committed=run.facts.get("committed", 0))
+            state.stopping[node] = True
+            run.save()
+            driver.stop()
+            state.stopped[node] = True
+            run.save()
+        driver.start()
         self._wait_until_all_follow(run)
-        return {"summary": f"node {node} is back and follows", f"restarted_{node}": True}
+        return f"node {node} is back and follows"
 
     def _ensure_running(self, run: Run, *, node: int) -> None:
-        driver, facts = self._member(run, node), run.facts
-        is_back = f"restarted_{node}" in facts or (f"stopped_{node}" in facts and driver.machine.listens())
-        if f"stranger_{node}" in facts:
-            run.note(f"node {node} stays stopped; rebuild it: raftctl rejoin-node {node}")
-        elif f"stopping_{node}" in facts and not is_back:
-            driver.restart_as_before(facts["initial_cluster"], committed=facts.get("committed", 0))
+        driver, state = self._member(run, node), self.state
+        is_back = f"restart-{node}" in run.progress.done or (node in state.stopped and driver.machine.listens())
+        if node in state.strangers:
+            run.output.warn(f"node {node} stays stopped; to rebuild it", Command("rejoin-node", node))
+        elif node in state.stopping and not is_back:
+            driver.start_as_before(state.initial_cluster)
 
     def _wait_until_all_follow(self, run: Run) -> None:
         """Raises: CtlError: not_observed, with what is missing."""
@@ -113,11 +142,11 @@ class EtcdRestart(RollingRestart):
         while lacking := _lacking(run.client.observe()):
             if not again():
                 message = f"the cluster is not healthy after {human_seconds(self.params.timeout_s)}: {'; '.join(lacking)}"
-                raise CtlError("not_observed", message, hint="no other member was restarted; see: raftctl doctor")
+                raise CtlError("not_observed", message, hint=Advice("no other member was restarted", see("doctor")))
 
     def _member(self, run: Run, node: int) -> MemberDriver:
-        machine = machine_of(run.facts, node, self.params.drivers[node], run.facts["members"][str(node)])
-        return MemberDriver(run, machine, self.params.timeout_s, Needs())
+        machine = Machine.of(self.state, node, self.params.drivers[node], self.state.members[node])
+        return MemberDriver(run, self.state, machine, self.params.timeout_s, Needs())
 
 
 def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder | None) -> list[Finding]:
@@ -132,9 +161,9 @@ def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder 
             not lacking,
             "; ".join(lacking) or "every member answers and follows",
             f"every member answers, at most {CAUGHT_UP_LAG} entries behind",
-            hint="raftctl doctor",
+            hint=see("doctor"),
         ),
-        finding("no-alarm", not alarms, alarm_names(alarms), "no alarm other than nospace", hint="raftctl doctor"),
+        finding("no-alarm", not alarms, alarm_names(alarms), "no alarm other than nospace", hint=see("doctor")),
         no_lock(observed, NO_NODE, lock_holder),
     ]
     if len(voters) < 3 and {*order} & {*voters}:

@@ -32,9 +32,9 @@ class StaticPod(msgspec.Struct, frozen=True):
     data_dir: str | None = None
     wal_dir: str | None = None
 
-    def words(self, verb: str, argument: str = "", directories: tuple[str, str | None] | None = None) -> list[str]:
-        """Return the command for its own machine. `directories`: those of a member on another machine."""
-        manifest, (data, wal) = Path(self.manifest), directories or (self.data_dir, self.wal_dir)
+    def words(self, verb: str, argument: str = "", reported: Manifest | None = None) -> list[str]:
+        """Return the command for its own machine. `reported` is the manifest that another machine has sent."""
+        manifest, (data, wal) = Path(self.manifest), directories_of(reported) if reported else (self.data_dir, self.wal_dir)
         given = {} if manifest == MANIFEST else {"MANIFEST": str(manifest), "ASIDE": str(_aside(manifest))}
         variables = [f"{name}={value}" for name, value in (given | {"DATA_DIR": data, "WAL_DIR": wal}).items() if value]
         script = KUBEADM_SCRIPT.name if self.data_dir is None else str(KUBEADM_SCRIPT)

@@ -1,0 +1,169 @@
+"""A member of etcd as its driver sees it: where it runs, the command of each verb, and the check of both."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, Protocol
+
+import msgspec
+
+from raftctl.advice import Advice
+from raftctl.checks.findings import Finding, Verdict, finding, refusal
+from raftctl.client.etcd.messages import Place
+from raftctl.client.listening import accepts_connections
+from raftctl.client.parallel import ask_each
+from raftctl.deadline import poll
+from raftctl.runbook.drivers.command import run_words, verb_words
+from raftctl.runbook.etcd.local_driver import MemberProcess, process_of
+from raftctl.runbook.etcd.machine_report import MachineReport, Needs
+from raftctl.runbook.etcd.static_pod import DATA_SCRIPT, StaticPod, manifest_of, static_pod
+from raftctl.runbook.framework import Run
+from raftctl.runbook.state import State
+from raftctl.session import Session
+from raftctl.text import node_list
+
+CONNECT_S: Final = 2.0
+DRIVERS_WORK: Final = "drivers-work"
+_CHECK_S: Final = 20.0
+_ARGUMENTS: Final = {"start": "initial_cluster", "wipe": "retired", "load": "retired", "restore": "retired"}
+
+
+class DrivenState(Protocol):
+    """What a run that uses drivers remembers for them.
+
+    Attributes:
+        initial_cluster: The members, as the value of --initial-cluster.
+        committed: An index that the cluster had committed before the run; 0 if none is known.
+        processes: The command line of each member of the driver `local`.
+        pods: The pod of each member of the driver `kubeadm`.
+        strangers: The members that were stopped because they answered as another one.
+    """
+
+    cluster: str
+    initial_cluster: str
+    committed: int
+    processes: dict[int, MemberProcess]
+    pods: dict[int, StaticPod]
+    strangers: dict[int, bool]
+
+
+class EtcdState(State, kw_only=True):
+    """A state that is a `DrivenState`."""
+
+    initial_cluster: str = ""
+    committed: int = 0
+    processes: dict[int, MemberProcess] = msgspec.field(default={}, name="process_")
+    pods: dict[int, StaticPod] = msgspec.field(default={}, name="process_pod_")
+    strangers: dict[int, bool] = msgspec.field(default={}, name="stranger_")
+
+
+class Machine(msgspec.Struct, frozen=True):
+    """A member, and how its driver reaches it. `process` is for the driver `local`, `pod` for `kubeadm`."""
+
+    node: int
+    driver: str
+    place: Place
+    process: MemberProcess | None
+    pod: StaticPod | None
+
+    @classmethod
+    def of(cls, state: DrivenState, node: int, driver: str, place: Place) -> Machine:
+        """Return a member that `locate` has recorded."""
+        return cls(node, driver, place, state.processes.get(node), state.pods.get(node))
+
+    def __str__(self) -> str:
+        return f"node {self.node} ({self.place.name})"
+
+    @property
+    def is_typed(self) -> bool:
+        """Whether a person types the commands that raftctl prints for it."""
+        return self.pod is not None and self.pod.data_dir is None
+
+    @property
+    def asks(self) -> bool:
+        """Whether a person has to act."""
+        return self.driver == "manual" or self.is_typed
+
+    @property
+    def how_driven(self) -> str:
+        """For a plan: who acts on the member, and where."""
+        if (known := self.process or self.pod) is not None and known.data_dir is not None:
+            return f"in {known.data_dir}"
+        return {"command": "by the context's commands", "kubeadm": "by commands that you type"}.get(self.driver, "by hand")
+
+    def listens(self) -> bool:
+        """Return whether anything runs at its addresses. Without a quorum, a member may answer no request."""
+        return any(accepts_connections(url, CONNECT_S) for url in (self.place.peer_url, self.place.client_url))
+
+    def words(
+        self, session: Session, verb: str, values: Mapping[str, str], report: MachineReport | None = None
+    ) -> list[str]:
+        """Return the command of a verb. `local` and `manual` have one only for `check`, `load` and `restore`.
+
+        Args:
+            values: The placeholders that the run knows.
+            report: The latest one of the machine, if any.
+        """
+        argument = "--quiet" if verb == "stop" else values.get(_ARGUMENTS.get(verb, ""), "")
+        if self.pod is not None:
+            return self.pod.words(verb, argument, report.manifest if report is not None and self.is_typed else None)
+        if self.driver != "command":
+            return [
+                "sh",
+                str(DATA_SCRIPT),
+                verb,
+                argument or "-",
+                *(self.process.directories if self.process else ["DATA-DIR"]),
+            ]
+        known = {"node": self.node, "name": self.place.name, "member_id": self.place.old_id, **values}
+        return verb_words(session.settings.node(self.node), self.node, verb, known)
+
+
+def locate(session: Session, state: DrivenState, node: int, driver: str, place: Place) -> Machine:
+    """Record what a driver must know of a member before it is stopped, and return the member.
+
+    Raises:
+        CtlError: refused, its command line or its directories are not known.
+    """
+    if driver == "kubeadm":
+        state.pods[node] = static_pod(manifest_of(session), place.name, place.peer_url, place.client_url)
+    elif driver == "local":
+        entry = session.settings.node(node)
+        start = None if entry.driver == "command" else entry.start  # that one is a command of the other driver
+        state.processes[node] = process_of(place.name, place.client_url, start)
+    return Machine.of(state, node, driver, place)
+
+
+def drivers_work(session: Session, machines: Sequence[Machine], needs: Needs) -> Finding:
+    """Return the rule that the drivers can do their work. It runs `check` on each machine that has one."""
+
+    def check(machine: Machine) -> None:
+        words = machine.words(session, "check", {"cluster": session.settings.context_name or "", "initial_cluster": ""})
+        output = run_words(words, f"check of node {machine.node}", _CHECK_S, poll, lambda _line: None)
+        MachineReport(output, machine.node).check(machine.place.name, needs, finds_directories=machine.driver == "command")
+
+    wanted = "each machine is reached, and has the tools and the space"
+    lacking = [one.node for one in machines if one.driver == "command" and session.settings.node(one.node).check is None]
+    checked = {one.node: one for one in machines if not one.asks and one.node not in lacking}
+    found = ask_each(lambda node: check(checked[node]), [*checked])
+    if errors := [error for error in found.values() if error is not None]:
+        hints = dict.fromkeys(error.hint or needs.if_unreachable for error in errors)
+        measured = "; ".join(error.message for error in errors)
+        return finding(DRIVERS_WORK, False, measured, wanted, hint=Advice(*hints), overridable=True)
+    asked = [one.node for one in machines if one.asks]
+    parts = [f"the context has no command `check` for {node_list(lacking)}"] if lacking else []
+    parts += [f"a person acts on {node_list(asked)}"] if asked else []
+    if parts:
+        measured = f"not checked, as {' and '.join(parts)}"
+        return Finding(rule=DRIVERS_WORK, verdict=Verdict.WARN, measured=measured, threshold=wanted, overridable=True)
+    return finding(DRIVERS_WORK, True, f"checked for {node_list([*checked])}", wanted, overridable=True)
+
+
+def try_drivers(run: Run, machines: Sequence[Machine], needs: Needs) -> None:
+    """Check `drivers_work` again, as any time may have passed since the plan.
+
+    Raises:
+        CtlError: refused.
+    """
+    if DRIVERS_WORK not in run.overrides and (error := refusal([drivers_work(run.session, machines, needs)], "the stop")):
+        raise error

@@ -1,0 +1,175 @@
+"""The steps that `rejoin-node` and `replace-node` on etcd share: remove a member, add one, and compare the data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import msgspec
+
+from raftctl.actions.digest_comparison import WAIT_S_MAX, check_allowed
+from raftctl.advice import Command, see
+from raftctl.checks.etcd.rebuild import rebuild_rules, removal_rules
+from raftctl.checks.etcd.space import CAUGHT_UP_LAG
+from raftctl.checks.findings import Finding, LockHolder
+from raftctl.checks.trigger_rules import check_member
+from raftctl.client.etcd.messages import Member
+from raftctl.client.etcd.naming import initial_cluster_of
+from raftctl.cluster.models import DigestReply
+from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.states import Role
+from raftctl.errors import CtlError
+from raftctl.runbook.etcd.machine import EtcdState
+from raftctl.runbook.framework import Run
+from raftctl.runbook.steps.goal import reach, retry_on_leader_change
+from raftctl.session import Session
+from raftctl.text import counted
+
+_SETTLED_S: Final = 30.0
+"""etcd refuses a new member for 5 s after another one has returned."""
+_PASSING: Final = frozenset({"refused", "node_not_found"})
+"""etcd is not ready for a change of members, or has just carried it out."""
+
+
+class ExchangeState(EtcdState, kw_only=True):
+    """The state of a run that removes the member `old_id`, and adds `name` as the member `new_id`.
+
+    Attributes:
+        peer_urls: All of the new member's, if it has more than `peer_url`.
+        hash: That of the data of all members, at the end.
+    """
+
+    old_id: str = ""
+    new_id: str = ""
+    name: str = ""
+    peer_url: str = ""
+    peer_urls: list[str] = msgspec.field(default=[])
+    as_learner: bool = False
+    hash: str | None = None
+
+    def is_old(self, member: Member) -> bool:
+        return f"{member.id:x}" == self.old_id
+
+    def is_new(self, member: Member) -> bool:
+        return f"{member.id:x}" == self.new_id
+
+    def has_url(self, member: Member) -> bool:
+        """Return whether a member has a peer URL of the new one."""
+        return not {self.peer_url, *self.peer_urls}.isdisjoint(member.peer_urls)
+
+
+def rules_before_removal(
+    session: Session, observed: Observation, node: int, lock_holder: LockHolder | None
+) -> list[Finding]:
+    """Return the rules of the plan, with the hashes of the others.
+
+    Raises:
+        CtlError: there is no such member, or this user may not ask for hashes.
+    """
+    check_member(observed, node)
+    others = [status.node_id for status in observed.of_members if status.node_id != node]
+    digests = session.client.digests(others, None, wait_s=session.deadline.server_wait_s(WAIT_S_MAX))
+    check_allowed(digests)
+    return rebuild_rules(observed, node, digests, lock_holder)
+
+
+def number_of(run: Run, is_meant: Callable[[Member], bool]) -> int:
+    """Return the number of a member in the last poll, 0 if there is none."""
+    return next((node for node, member in run.session.etcd.listed_members().items() if is_meant(member)), 0)
+
+
+def rules_to_remove(run: Run, observed: Observation, is_meant: Callable[[Member], bool]) -> list[Finding]:
+    """Return the rules of a step that calls `remove`."""
+    return removal_rules(observed, node) if (node := number_of(run, is_meant)) else []
+
+
+def why_removed_for_good(run: Run, state: ExchangeState, what: str) -> str | None:
+    """Return why a run can no longer be undone, None if the old id is still a member."""
+    is_removed = "remove" in run.progress.done or (
+        run.has_begun("remove") and not any(map(state.is_old, run.session.etcd.members()))
+    )
+    return f"{what} is removed, and etcd refuses its old directory for ever" if is_removed else None
+
+
+def remove(run: Run, is_meant: Callable[[Member], bool], what: str) -> None:
+    """Return when there is a leader, and no such member."""
+
+    def act(_observed: Observation) -> None:
+        run.guard()
+        if node := number_of(run, is_meant):
+            run.client.remove_member(node, expect=None, wait_s=0.0)  # the request names its id
+
+    def is_gone(observed: Observation) -> bool:
+        return observed.leader is not None and not number_of(run, is_meant)
+
+    reach(run, is_gone, act, f"{what} is not seen to be removed", within_s=_SETTLED_S, passing=_PASSING)
+
+
+def clear_alarms(run: Run, is_meant: Callable[[int, str], bool]) -> None:
+    """Clear some alarms. `is_meant` is as for `EtcdClient.clear_alarms_if`."""
+    retry_on_leader_change(run, lambda: run.session.etcd.clear_alarms_if(is_meant), within_s=_SETTLED_S, passing=_PASSING)
+
+
+def remove_old(run: Run, state: ExchangeState) -> str:
+    """Remove the old member with its alarms, which etcd would keep, and so refuse writes.
+
+    An alarm of different data may name any member or none, and ends when the one that differed is gone.
+    """
+    remove(run, state.is_old, state.old_id)
+    clear_alarms(run, lambda member, name: member == int(state.old_id, 16) or name == "corrupt")
+    return f"{state.old_id} is no longer a member"
+
+
+def add_new(run: Run, state: ExchangeState) -> str:
+    """Add the peer URLs. They can be added only once, so a repetition adds nothing."""
+    client = run.session.etcd
+    reach(
+        run,
+        lambda observed: observed.leader is not None and bool(number_of(run, state.has_url)),
+        lambda _observed: client.add_urls(state.peer_urls or [state.peer_url], as_learner=state.as_learner),
+        f"{state.name} is not seen to be added",
+        within_s=_SETTLED_S,
+        passing=_PASSING,
+    )
+    members = client.listed_members()
+    member = members[number_of(run, state.has_url)]
+    if member.name and "wipe" in run.progress.done:
+        message = f"{member.name} was started as {member.id:x} outside this run, which has emptied its directory since"
+        raise CtlError("needs_attention", message, hint=Command("member remove", member.name, yes=True))
+    if state.is_old(member):
+        raise CtlError("needs_attention", f"the id {state.old_id} was given again", hint="remove it, then resume")
+    state.new_id, state.initial_cluster = f"{member.id:x}", initial_cluster_of(members.values(), {member.id: state.name})
+    return f"its new id is {state.new_id}"
+
+
+def catch_up(run: Run, state: ExchangeState, timeout_s: float) -> tuple[int, int | None]:
+    """Return the number and the lag of the new member, once it has caught up and votes."""
+
+    def is_close(observed: Observation, role: Role) -> bool:
+        node = number_of(run, state.is_new)
+        return (lag := observed.lag(node)) is not None and lag <= CAUGHT_UP_LAG and observed.role(node) == role
+
+    def promote(observed: Observation) -> None:
+        if is_close(observed, Role.LEARNER):
+            run.client.set_voters([number_of(run, state.is_new)], retain=False, expect=None, wait_s=0.0)
+
+    late = f"{state.name} has not caught up"
+    observed = reach(run, lambda seen: is_close(seen, Role.VOTER), promote, late, within_s=timeout_s, passing=_PASSING)
+    return (node := number_of(run, state.is_new)), observed.lag(node)
+
+
+def prove_equal(run: Run, needed: Iterable[int]) -> tuple[str, str]:
+    """Compare the data of all members, and return its hash and a summary.
+
+    Raises:
+        CtlError: digest_mismatch; needs_attention, there were too few hashes, or none of a member in `needed`.
+    """
+    observed = run.client.observe(full_timeout_for=ALL_NODES)
+    found = run.client.digests([status.node_id for status in observed.of_members], None, wait_s=WAIT_S_MAX)
+    hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
+    if not hashes or not {*needed} <= {*hashes} or len(hashes) < min(2, len(observed.membership.voters)):
+        raise CtlError("needs_attention", "too few members returned a hash, so nothing is proved", hint=see("status"))
+    digest, *others = {*hashes.values()}
+    if others:
+        raise CtlError("digest_mismatch", f"the members have different data: {hashes}", hint=Command("verify digest"))
+    return digest, f"equal on {counted(len(hashes), 'member')}: {digest}"

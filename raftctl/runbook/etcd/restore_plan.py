@@ -1,0 +1,236 @@
+"""The plan of `backup restore` on etcd: its parameters, its rules, what it tells of losses, and its first state."""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+import shutil
+import time
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
+from raftctl.checks.etcd.restore import best_copy, etcdutl_rules, left_out_stopped, members_known, quorum_lost, same_cluster
+from raftctl.checks.findings import Finding, LockHolder, finding, unknown
+from raftctl.checks.member_rules import no_lock
+from raftctl.client.etcd.messages import Member, Place
+from raftctl.client.etcd.naming import initial_cluster_of
+from raftctl.client.listening import accepts_connections
+from raftctl.client.parallel import call_all
+from raftctl.cluster.observation import Observation
+from raftctl.runbook.builtin.rolling_restart import NO_NODE
+from raftctl.runbook.etcd.etcdutl import TO_GET_ETCDUTL, Etcdutl
+from raftctl.runbook.etcd.machine import CONNECT_S, EtcdState, drivers_work, locate
+from raftctl.runbook.etcd.machine_report import Needs
+from raftctl.runbook.framework import Plan
+from raftctl.runbook.journal import RunFile, read_runs, runs_path
+from raftctl.runbook.state import state_of
+from raftctl.session import Session
+from raftctl.text import human_bytes, listed, node_list
+
+NAME: Final = "etcd-restore"
+BUMP: Final = 1_000_000_000
+"""etcd's own advice: more than a week of writes at 1500 a second."""
+_LOG_BYTES: Final = 64_000_000
+"""etcd allocates each file of its log whole. A running member has a second one ready."""
+
+
+class SnapshotFile(msgspec.Struct, frozen=True, kw_only=True):
+    """`has_hash`: false for a database that was copied from a data directory."""
+
+    path: str
+    size_bytes: int
+    sha256: str
+    has_hash: bool
+    revision: int
+    members: list[Member]
+
+
+class EtcdRestoreParams(msgspec.Struct, frozen=True, kw_only=True):
+    """The parameters of a restore. Members and drivers are by number.
+
+    Attributes:
+        file: None for the data of a survivor.
+        before: The restored members that have had other URLs so far, with those.
+        own_urls: If only the file names the members: the URLs that are known to be of this cluster.
+        quota_bytes: The smallest quota of a member; 0 if none is known.
+    """
+
+    file: SnapshotFile | None
+    members: dict[int, Member]
+    left_out: dict[int, Member]
+    drivers: dict[int, str]
+    etcdutl: Etcdutl
+    bump: int
+    timeout_s: float
+    before: dict[int, Member] = {}
+    own_urls: list[str] | None = None
+    quota_bytes: int = 0
+
+    @property
+    def given_up(self) -> dict[int, Member]:
+        """The members that must not run: those that are left out, and those that move, at their old addresses."""
+        used = {url for member in self.members.values() for url in (*member.peer_urls, *member.client_urls)}
+        return self.left_out | {
+            node: one for node, one in self.before.items() if used.isdisjoint((*one.peer_urls, *one.client_urls))
+        }
+
+
+class EtcdRestoreState(EtcdState, kw_only=True):
+    """What a restore remembers.
+
+    Attributes:
+        revision: The revision of the new cluster; 0 if etcdutl cannot bump it.
+        running: The members that ran when the plan was made.
+        had_quorum: Whether the plan saw a cluster that accepts writes.
+        token: Makes the ids of the new cluster.
+        retired: The name that the old data gets.
+        load_bytes: The space that the new data takes on each member.
+        backup: The snapshot of the old cluster, at `saved_revision`.
+        stopping: The members whose driver was told to stop them.
+        returned: The members that have answered for the old cluster after the stop.
+        serves: Whether a member has answered for the new cluster.
+        back: The members that an undo has put back.
+    """
+
+    revision: int = 0
+    running: list[int] = msgspec.field(default=[])
+    had_quorum: bool = True
+    token: str = ""
+    retired: str = ""
+    load_bytes: int = 0
+    backup: str | None = None
+    saved_revision: int = 0
+    snapshot: str | None = None
+    snapshot_revision: int | None = None
+    stopping: dict[int, bool] = msgspec.field(default={}, name="stopping_")
+    returned: list[int] = msgspec.field(default=[])
+    serves: bool = False
+    back: list[int] = msgspec.field(default=[])
+    hash: str | None = None
+    revision_now: int = 0
+
+
+def new_cluster_id(members: Iterable[Member], token: str) -> str:
+    """Return the id that etcd derives (server/etcdserver/api/membership: NewMember, genID)."""
+
+    def id_of(data: bytes) -> bytes:
+        return hashlib.sha1(data, usedforsecurity=False).digest()[:8]
+
+    ids = [id_of(("".join(sorted(member.peer_urls)) + token).encode()) for member in members]
+    return f"{int.from_bytes(id_of(b''.join(sorted(ids)))):x}"
+
+
+def listening(members: Mapping[int, Member]) -> dict[int, str]:
+    """Return an address of each member that runs. Without a quorum it may answer no request."""
+    places = [(node, url) for node, one in sorted(members.items()) for url in (*one.peer_urls, one.client_urls[0])]
+    found = call_all(lambda place: accepts_connections(place[1], CONNECT_S), places)
+    return dict(place for place, is_open in zip(places, found, strict=True) if is_open)
+
+
+def restores(cluster: str) -> list[RunFile]:
+    """Return the restores of a cluster in the journals of this machine, the latest first."""
+    return [run for run in read_runs() if (run.began.get("command"), run.began.get("cluster")) == (NAME, cluster)]
+
+
+def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
+    """Return the plan; see `Runbook.plan`."""
+    cluster, best, file, nodes = (
+        session.settings.context_name or "",
+        best_copy(observed),
+        params.file,
+        sorted(params.members),
+    )
+    running, earlier = listening(params.members), restores(cluster)
+    present = max((status.etcd.revision for status in observed.statuses if status.etcd), default=0)
+    given = [state_of(run.began["facts"], EtcdRestoreState).revision for run in earlier]  # also for the same file twice
+    highest = max(present, session.etcd.identity.known.revision, file.revision if file else 0, *given)
+    size = max(file.size_bytes if file else 0, best.etcd.size_bytes if best and best.etcd else 0)
+    state = EtcdRestoreState(
+        cluster=cluster,
+        initial_cluster=initial_cluster_of(params.members[node] for node in nodes),
+        revision=highest + params.bump if params.etcdutl.bumps else 0,
+        running=[*running],
+        had_quorum=observed.quorum.reached,
+        token=secrets.token_hex(8),
+        retired=time.strftime(f"retired-%Y%m%dT%H%M%SZ-{secrets.randbelow(10_000)}", time.gmtime()),
+        load_bytes=size + 2 * _LOG_BYTES,
+    )
+    machines = [locate(session, state, node, params.drivers[node], Place.of(params.members[node])) for node in nodes]
+    unfinished = [run.run_id for run in earlier if run.next_commands]
+    findings = [
+        *([quorum_lost(observed)] if file is None else _rules_of(params, file)),
+        members_known(observed, running, moved=params.given_up),
+        left_out_stopped(listening(params.given_up)),
+        *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
+        _has_space((size + _LOG_BYTES) * (len(nodes) + 1) + size),
+        drivers_work(session, machines, Needs(load_bytes=state.load_bytes)),
+        finding("no-other-restore", not unfinished, listed(unfinished), "no unfinished one", overridable=True),
+        no_lock(observed, NO_NODE, lock_holder),
+    ]
+    source = f"{file.path} (revision {file.revision})" if file else "that snapshot"
+    bumped = f", at revision {state.revision}, with all earlier ones compacted" if state.revision else ""
+    steps = [
+        *([f"save a snapshot of node {best.node_id} beside the journal"] if best else []),
+        f"make the data of {node_list(nodes)} from {source}{bumped}",
+        *(
+            f"stop node {one.node} ({one.place.name} at {one.place.client_url}) and exchange its data, {one.how_driven}"
+            for one in machines
+        ),
+        "start them as a new cluster: once a majority runs there is no way back",
+        f"compare their data, and let the context {cluster} follow",
+    ]
+    notes = _losses(params, observed, present)
+    if params.quota_bytes and (restored := file.size_bytes if file else size) > params.quota_bytes * QUOTA_SHARE_MAX:
+        sizes = f"the database has {human_bytes(restored)}, and the quota is {human_bytes(params.quota_bytes)}"
+        notes.append(f"{sizes}: writes may be refused afterwards, until it is compacted and defragmented")
+    if file is not None and session.settings.user is not None:
+        notes.append("users, passwords and roles go back to those in the snapshot")
+    what = f"restoring cluster {cluster} from {Path(file.path).name if file else 'a survivor'}"
+    return Plan(cluster=cluster, what=what, findings=findings, steps=steps, notes=notes, state=state)
+
+
+def _rules_of(params: EtcdRestoreParams, file: SnapshotFile) -> list[Finding]:
+    wanted, hint = "the hash at its end matches", "for a copy of member/snap/db: --override snapshot-intact"
+    known = [*params.members.values(), *params.left_out.values(), *params.before.values()]
+    return [
+        finding("snapshot-intact", True, f"{human_bytes(file.size_bytes)}, verified", wanted, overridable=True)
+        if file.has_hash
+        else unknown("snapshot-intact", "it has no hash, or is cut short", wanted, hint=hint, overridable=True),
+        same_cluster(_peer_urls(file.members), _peer_urls(known), params.own_urls),
+    ]
+
+
+def _losses(params: EtcdRestoreParams, observed: Observation, present: int) -> list[str]:
+    file, left, notes = params.file, sorted(params.given_up), list[str]()
+    if file is None:
+        notes.append(f"writes after revision {present} that only the other members had are lost, also acknowledged ones")
+    else:
+        notes.append(
+            f"every write after revision {file.revision} is lost" + f"; the cluster is at {present}" * bool(present)
+        )
+        if observed.quorum.is_lost and present > file.revision:
+            notes.append("a survivor has newer data: to restore that, use --from-survivor in place of the file")
+    if silent := [node for node in sorted(params.members) if observed.status(node) is None]:
+        notes.append(
+            f"{node_list(silent, 'does', 'do')} not answer. A member that is only cut off or stopped may have newer "
+            "data: bring it back instead. To go on without a machine, name the others with --member NAME"
+        )
+    notes.append("nothing is deleted: the old data stays in each data directory, as retired-TIME")
+    if left:
+        notes.append(f"{node_list(left, 'is', 'are')} left out or moved, and must never start with the old data")
+    return notes
+
+
+def _peer_urls(members: Iterable[Member]) -> list[str]:
+    return [url for member in members for url in member.peer_urls]
+
+
+def _has_space(needed: int) -> Finding:
+    folder = next(path for path in (runs_path(), *runs_path().absolute().parents) if path.exists())
+    free = shutil.disk_usage(folder).free
+    measured, hint = f"{human_bytes(free)} free", f"free some in {folder}, or set RAFTCTL_STATE to another directory"
+    return finding("space", free >= needed, measured, f"{human_bytes(needed)} for the copies", hint=hint)

@@ -1,0 +1,53 @@
+"""The failure points of etcd's runbooks that have done harm; `make etcd-failure-points` runs all."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from raftctl.client.listening import accepts_connections
+from tests.acceptance.etcd_cluster import YES, EtcdCluster, needs_etcdutl
+from tests.acceptance.etcd_failure_points import Case, play
+
+pytestmark = [needs_etcdutl, pytest.mark.exhaustive]
+
+
+def test_the_undo_of_a_restore_goes_on_past_a_machine_that_is_off(tmp_path: Path):
+    lab = play(tmp_path, Case("restore", "command", "load-cp2-1", "machine-off", "nothing", "abort"))
+    assert (lab.codes[:2], lab.up_after_fault) == ([9, 9], [1, 3])
+    assert "node 2 is not as before" in lab.log
+
+
+def test_the_return_of_the_old_cluster_ends_a_restore_and_leaves_the_undo_open(tmp_path: Path):
+    lab = play(tmp_path, Case("survivor", "kubeadm", "start-cp1-1", "killed", "members-return", "resume"))
+    assert (lab.codes[1:], "key-meanwhile" in lab.keys) == ([9, 0], True)
+    assert " load " not in lab.log.partition("raftctl runs resume")[2]
+
+
+def test_a_member_that_starts_as_another_cluster_is_stopped_and_emptied_again(tmp_path: Path):
+    with EtcdCluster(tmp_path) as cluster:
+        cluster.form()
+        cluster.add_driver()
+        script = tmp_path / "member.sh"
+        right = script.read_text("utf-8")
+        script.write_text(right.replace('"$3" --initial-cluster-state existing', '"$2=$peer"'), "utf-8")
+        failed = cluster.raftctl("rejoin-node", "2", *YES)
+        assert (failed.returncode, "it is stopped" in failed.stderr) == (9, True)
+        assert not accepts_connections(cluster.clients[2], 5)
+        script.write_text(right, "utf-8")
+        cluster.done("runs", "resume", re.search(r"runs resume (\S*\w)", failed.stderr)[1])
+
+
+def test_the_timeout_ends_a_stop_and_the_undo_starts_no_member_that_did_not_run(tmp_path: Path):
+    with EtcdCluster(tmp_path) as cluster:
+        cluster.form()
+        node = cluster.data("status")["leader"] % 3 + 1
+        cluster.kill(node)
+        shutil.rmtree(tmp_path / f"m{node}")
+        cluster.add_commands({"stop": "sleep 600", "wipe": "true", "start": f"sh -c 'touch {tmp_path}/started'"})
+        failed = cluster.raftctl("rejoin-node", str(node), "--timeout", "6s", *YES)
+        assert (failed.returncode, "was killed after" in failed.stderr) == (8, True)
+        assert not (tmp_path / "started").exists()
