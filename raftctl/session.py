@@ -20,7 +20,7 @@ from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.naming import node_named
 from raftctl.client.http import Http, is_plain, no_node_answers
 from raftctl.client.http_types import Tls
-from raftctl.client.interface import ClusterClient
+from raftctl.client.interface import ClusterClient, EngineClient
 from raftctl.client.tls import ending, speak_no_tls
 from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
@@ -132,10 +132,14 @@ class Session:
         return self._client(endpoints, ClusterIdentity(context, named, self.flags.confirm, self.output.note))
 
     @property
+    def engine(self) -> EngineClient:
+        """The client of a cluster of raft_engine, for what only that has."""
+        return _of_engine(self.client)
+
+    @property
     def etcd(self) -> EtcdClient:
         """The client of a cluster of etcd, for what only etcd has."""
-        client: object = self.client
-        if not isinstance(client, EtcdClient):
+        if not isinstance(client := self.client, EtcdClient):
             raise CtlError("not_supported", "this command is for etcd clusters")
         return client
 
@@ -203,6 +207,10 @@ class Session:
         if tls is None:
             self._fall_back_to_plaintext()
         return self._client(endpoints, ClusterIdentity(confirmed=self.flags.confirm), tls)
+
+    def engine_at(self, endpoints: Sequence[str], tls: Tls | None = None) -> EngineClient:
+        """Return `client_of` for nodes of raft_engine."""
+        return _of_engine(self.client_of(endpoints, tls))
 
     def _client(self, endpoints: Sequence[str], identity: ClusterIdentity, tls: Tls | None = None) -> ClusterClient:
         if self.settings.engine is Engine.ETCD:
@@ -352,6 +360,14 @@ class Session:
     def close(self) -> None:
         if "client" in self.__dict__:
             self.client.close()
+
+
+def _of_engine(client: ClusterClient) -> EngineClient:
+    if not isinstance(client, HttpClusterClient):
+        raise CtlError(
+            "not_supported", "etcd has no counterpart of this request", hint=Command("help").on_cluster({"engine": "etcd"})
+        )
+    return client
 
 
 class Invocation:

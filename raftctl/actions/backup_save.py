@@ -248,7 +248,7 @@ class Saver:
         if not is_wanted or view is None or view.cluster_id != about.cluster_id or observed.status(about.node_id) is None:
             return None
         try:
-            first = self._session.client.backup_part(about.node_id, about.id, size - 1, 1, wait_s=0.0)
+            first = self._session.engine.backup_part(about.node_id, about.id, size - 1, 1, wait_s=0.0)
         except CtlError:
             return None
         return Source(about.node_id, about.id, first, about)
@@ -381,7 +381,7 @@ class Saver:
         self._failed[node] = error
 
     def _made_by(self, node: int) -> Source:
-        client, deadline = self._session.client, self._session.deadline
+        client, deadline = self._session.engine, self._session.deadline
         begun = client.begin_backup(
             node, stale=self._stale, wait_s=deadline.server_wait_s(1.0), skip_damaged=self._skip_damaged
         )
@@ -398,7 +398,7 @@ class Saver:
         """Return the beginning of a backup; None: it is still being made."""
         wait_s = self._session.deadline.server_wait_s(_MADE_POLL_S)
         try:
-            return self._session.client.backup_part(node, backup_id, 0, FIRST_BYTES, wait_s=wait_s)
+            return self._session.engine.backup_part(node, backup_id, 0, FIRST_BYTES, wait_s=wait_s)
         except CtlError as error:
             if error.code != "timed_out":
                 raise
@@ -436,7 +436,7 @@ class Saver:
         while part.sha256 is None or begin < part.size_bytes:
             asked_at = time.monotonic()
             try:
-                part = self._session.client.backup_part(source.node, source.id, begin, count, wait_s=0.0)
+                part = self._session.engine.backup_part(source.node, source.id, begin, count, wait_s=0.0)
             except CtlError as error:
                 tries += 1
                 if self._session.deadline.is_over:
@@ -459,7 +459,7 @@ class Saver:
     def _drop(self, source: Source) -> None:
         """Let the node free the space; without this request it does so after ten minutes."""
         try:
-            self._session.client.drop_backup(source.node, source.id)
+            self._session.engine.drop_backup(source.node, source.id)
         except CtlError as error:
             self._session.output.note(f"node {source.node} keeps the backup for ten minutes: {printable(error.message)}")
         self._session.changes.seen()

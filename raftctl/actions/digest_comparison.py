@@ -197,7 +197,7 @@ def check_allowed(answers: Answers) -> None:
 def _at_a_mark(session: Session, nodes: Sequence[int]) -> tuple[Answers, int]:
     left = ROUNDS_MAX
     while True:
-        mark = session.client.barrier([], digest=True, expect=None, wait_s=session.deadline.server_wait_s(MARK_WAIT_S))
+        mark = session.engine.barrier([], digest=True, expect=None, wait_s=session.deadline.server_wait_s(MARK_WAIT_S))
         session.output.note(f"writes are in progress; comparing at entry {mark.log_id.index}")
         answers = _at(session, nodes, mark.log_id.index)
         left -= 1

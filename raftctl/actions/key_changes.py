@@ -161,7 +161,7 @@ class KeyWriter:
         is skipped. Split it too if it is larger than a proxy allows.
         """
         request_id = secrets.token_hex(16)
-        change, client = batch[0], self._session.client
+        change, client = batch[0], self._session.engine
         if len(batch) == 1 and change.value is not None and change.json_bytes > _BATCH_BYTES_MAX:
             revision = change.revision
             send = partial(client.kv_put, change.key, change.value, revision=revision, create=revision is None)

@@ -78,7 +78,7 @@ def pages(
     """Yield the keys with a prefix in order, each page within `--timeout` and of a moment of its own.
 
     Args:
-        content: As in `ClusterClient.kv_list`.
+        content: As in `EngineClient.kv_list`.
         after: Begin after this key.
         limit: End after this many keys; the last page then has a `next` if there may be more.
         page_keys: Less than `PAGE_KEYS`, for smaller pages.
@@ -87,7 +87,7 @@ def pages(
 
     def read(after: bytes | None, size: int, result: Future[KeyPage]) -> None:
         session.deadline.restart()
-        ask = partial(session.client.kv_list, prefix, after=after, limit=size, consistency=consistency, content=content)
+        ask = partial(session.engine.kv_list, prefix, after=after, limit=size, consistency=consistency, content=content)
         try:
             result.set_result(until_decided(session, ask))
         except Exception as error:  # noqa: BLE001 (raised where the page is awaited)

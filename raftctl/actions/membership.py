@@ -58,7 +58,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         requested=requests.AddLearner(node, address.raft, address.management),
         voters=membership.voters,
         rules=[rule],
-        send=lambda expect: session.client.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
+        send=lambda expect: session.engine.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: node in after.membership.members and _caught_up(after, node) is None,
         done=f"node {node} is a member and has caught up",
         more=[
@@ -125,7 +125,7 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
         requested=requests.SetAddress(node, address.raft, address.management),
         voters=observed.membership.voters,
         rules=rules,
-        send=lambda expect: session.client.set_address(node, address, expect=expect, wait_s=wait_s(session)),
+        send=lambda expect: session.engine.set_address(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: after.membership.nodes.get(node) == address,
         done=f"node {node} has the addresses {address.raft} and {address.management}",
         more=[f"node {node} has {_at(observed.membership, node)} now; it must listen on the new addresses"],

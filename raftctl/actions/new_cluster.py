@@ -18,7 +18,7 @@ from raftctl.advice import Advice, see
 from raftctl.checks.findings import Finding
 from raftctl.checks.restore_rules import member_rules, no_living_cluster, room_for_backup, shares_address
 from raftctl.client.http import NoTimeLeftError
-from raftctl.client.interface import ClusterClient
+from raftctl.client.interface import EngineClient
 from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.signs_of_life import SignsOfLife
@@ -125,7 +125,7 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
     started a moment ago, and gets some time; one that rejects the credentials does not.
     """
     urls = [address.management for address in members.values()]
-    client, starting = session.client_of(urls), session.deadline.within(STARTED_WITHIN_S)
+    client, starting = session.engine_at(urls), session.deadline.within(STARTED_WITHIN_S)
     is_noted = False
     answers = client.statuses_at(urls)
     while True:
@@ -151,7 +151,7 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
         answers = ask_again(client, answers)
 
 
-def ask_again(client: ClusterClient, last: Mapping[str, NodeStatus | CtlError]) -> dict[str, NodeStatus | CtlError]:
+def ask_again(client: EngineClient, last: Mapping[str, NodeStatus | CtlError]) -> dict[str, NodeStatus | CtlError]:
     """Return the status at each URL, or why there is none; the last answers if the deadline cut the
     poll short.
     """
@@ -243,7 +243,7 @@ class BackupUpload:
         is_last = offset + len(data) == size
         while True:
             try:
-                return self._session.client.begin_with_backup(
+                return self._session.engine.begin_with_backup(
                     self._node,
                     checksum=checksum,
                     size_bytes=size,

@@ -30,7 +30,7 @@ def check_role(session: Session, role: str, nodes: Sequence[int], what: str) -> 
     if session.settings.engine is Engine.ETCD or not nodes or session.deadline.is_over:
         return
     try:
-        refusals = session.client.lacks_role(nodes, role)
+        refusals = session.engine.lacks_role(nodes, role)
     except CtlError:
         return  # the last poll was cut short, and does not know the nodes
     for node, error in refusals.items():

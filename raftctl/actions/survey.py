@@ -24,7 +24,7 @@ def survey(session: Session, addresses: Collection[Address], others: Collection[
         others: Further URLs, which may belong to any cluster: only a status counts there.
     """
     urls = list(dict.fromkeys(url for url in (*(address.management for address in addresses), *others) if url))
-    answers = session.client_of(urls).statuses_at(urls) if urls else {}
+    answers = session.engine_at(urls).statuses_at(urls) if urls else {}
     statuses = {url: answer for url, answer in answers.items() if isinstance(answer, NodeStatus)}
     identified = {status.advertised.raft for status in statuses.values()}
     answered = {host_and_port(url) for url in statuses}

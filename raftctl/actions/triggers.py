@@ -55,7 +55,7 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool)
     def send() -> ActionReply:
         expect = expectation(status) if leader is not None else None
         try:
-            return session.client.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
+            return session.engine.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
         except CtlError as error:
             if error.code == "pre_vote_refused" and leader is not None:
                 hint = how_to_elect(leader.node_id, node)
@@ -142,7 +142,7 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         requested=requests.Snapshot(),
         tier=Tier.MILD,
         cluster=observed.cluster,
-        send=lambda: session.client.snapshot(node, wait_s=wait_s(session)),
+        send=lambda: session.engine.snapshot(node, wait_s=wait_s(session)),
         seen=seen,
         works=builds,
         steps=[f"node {node} builds a snapshot of all applied entries, at present up to {applied}"],
@@ -197,7 +197,7 @@ def purge_log(
         requested=requests.PurgeLog(upto, strict),
         tier=Tier.MILD if upto <= purged else Tier.MODERATE,
         cluster=observed.cluster,
-        send=lambda: session.client.purge_log(node, sent, strict=strict, expect=expectation(status), wait_s=wait_s(session)),
+        send=lambda: session.engine.purge_log(node, sent, strict=strict, expect=expectation(status), wait_s=wait_s(session)),
         seen=seen,
         findings=[
             *purge_rules(status, upto, strict=strict, everywhere=everywhere),
@@ -298,7 +298,7 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
         requested=requests.AllowNextRevert(to, allow, round(ttl_s * 1000)),
         tier=Tier.SEVERE if allow else Tier.MILD,
         cluster=observed.cluster,
-        send=lambda: session.client.allow_next_revert(
+        send=lambda: session.engine.allow_next_revert(
             to, allow=allow, ttl_s=ttl_s if allow else 0.0, expect=expectation(leader)
         ),
         seen=seen,
@@ -324,7 +324,7 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
         requested=requests.Heartbeat(),
         tier=Tier.MODERATE if status.stopped else Tier.MILD,
         cluster=observed.cluster,
-        send=lambda: session.client.start_raft(node),
+        send=lambda: session.engine.start_raft(node),
         seen=seen,
         findings=[finding("no-lock", holder is None, text, "no run has stopped it", hint=see("doctor"), overridable=True)],
         steps=[

@@ -1,4 +1,4 @@
-"""`ClusterClient` over the HTTP management endpoint: requests, and the paths of the API.
+"""`EngineClient` over the HTTP management endpoint: requests, and the paths of the API.
 
 A node that answers 421 names the leader. The client follows it once, and only to an address from
 the configured endpoints or their membership, so that no request and no token goes to a foreign
@@ -61,7 +61,7 @@ _DISK_WAIT_S: Final = 5.0
 
 
 class HttpClusterClient:
-    """See `ClusterClient`. Not thread-safe."""
+    """See `EngineClient`. Not thread-safe."""
 
     def __init__(self, http: Http, endpoints: Sequence[str], identity: ClusterIdentity | None = None) -> None:
         self._http = http

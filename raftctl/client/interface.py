@@ -1,8 +1,9 @@
 """The interface between raftctl and a cluster.
 
-The packages above know no URL paths, so another kind of cluster needs only another class with these
-methods. Each method returns the reply or raises `CtlError`. If the reply to a change is lost, the
-error has `outcome_unknown`.
+`ClusterClient` is what both engines have, and `Session.client` returns it. `EngineClient` adds what only
+raft_engine has (`Session.engine`), as `EtcdClient` adds what only etcd has (`Session.etcd`). The packages
+above know no URL paths. Each method returns the reply or raises `CtlError`. If the reply to a change is
+lost, the error has `outcome_unknown`.
 Source: docs/http-api.md.
 """
 
@@ -57,35 +58,13 @@ class ClusterClient(Protocol):
 
     def status(self, node: int) -> NodeStatus: ...
 
-    def elect(self, node: int, *, pre_vote: bool, expect: Expect | None, wait_s: float) -> ActionReply: ...
-
     def heartbeat(self, *, wait_s: float) -> ActionReply: ...
 
-    def snapshot(self, node: int, *, wait_s: float) -> ActionReply: ...
-
-    def purge_log(self, node: int, upto: int, *, strict: bool, expect: Expect | None, wait_s: float) -> ActionReply: ...
-
     def transfer_leader(self, to: int, *, expect: Expect | None, wait_s: float) -> ActionReply: ...
-
-    def allow_next_revert(self, to: int, *, allow: bool, ttl_s: float, expect: Expect | None) -> ActionReply: ...
-
-    def add_learner(self, node: int, address: Address, *, expect: Expect | None, wait_s: float) -> ActionReply:
-        """Returns when the learner has caught up, or after `wait_s`."""
-
-    def set_address(self, node: int, address: Address, *, expect: Expect | None, wait_s: float) -> ActionReply: ...
 
     def set_voters(self, voters: Sequence[int], *, retain: bool, expect: Expect | None, wait_s: float) -> ActionReply: ...
 
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> ActionReply: ...
-
-    def init(self, members: Mapping[int, Address], *, wait_s: float) -> ActionReply:
-        """Form the cluster, through the first endpoint that is a member."""
-
-    def abort_init(self) -> ActionReply: ...
-
-    def set_runtime_config(self, node: int, flags: Mapping[str, bool], *, wait_s: float) -> ActionReply: ...
-
-    def barrier(self, exclude: Sequence[int], *, digest: bool, expect: Expect | None, wait_s: float) -> BarrierReply: ...
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
         """Return the digest of each node, or its error. `at` None: at the present entry of each."""
@@ -96,6 +75,49 @@ class ClusterClient(Protocol):
         Args:
             tokens_tag: for an admin; a node with other tokens has the error `precondition_failed`.
         """
+
+    def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
+        """Return by how many seconds, at least and at most, the clock of each node is ahead. Nodes
+        that do not answer are left out.
+        """
+
+    def listen(self, node: int, last_id: str | None) -> Iterator[RawEvent]:
+        """Yield the events of a node after `last_id`, until the stream ends. Thread-safe."""
+
+    def kv_put(self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str) -> WriteReply:
+        """`request_id`: a write that is repeated with the same id happens once."""
+
+    def kv_get(self, key: bytes, *, consistency: str) -> Value: ...
+
+    def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> WriteReply: ...
+
+    def close(self) -> None: ...
+
+
+class EngineClient(ClusterClient, Protocol):
+    """The client of a cluster of raft_engine."""
+
+    def elect(self, node: int, *, pre_vote: bool, expect: Expect | None, wait_s: float) -> ActionReply: ...
+
+    def snapshot(self, node: int, *, wait_s: float) -> ActionReply: ...
+
+    def purge_log(self, node: int, upto: int, *, strict: bool, expect: Expect | None, wait_s: float) -> ActionReply: ...
+
+    def allow_next_revert(self, to: int, *, allow: bool, ttl_s: float, expect: Expect | None) -> ActionReply: ...
+
+    def add_learner(self, node: int, address: Address, *, expect: Expect | None, wait_s: float) -> ActionReply:
+        """Returns when the learner has caught up, or after `wait_s`."""
+
+    def set_address(self, node: int, address: Address, *, expect: Expect | None, wait_s: float) -> ActionReply: ...
+
+    def init(self, members: Mapping[int, Address], *, wait_s: float) -> ActionReply:
+        """Form the cluster, through the first endpoint that is a member."""
+
+    def abort_init(self) -> ActionReply: ...
+
+    def set_runtime_config(self, node: int, flags: Mapping[str, bool], *, wait_s: float) -> ActionReply: ...
+
+    def barrier(self, exclude: Sequence[int], *, digest: bool, expect: Expect | None, wait_s: float) -> BarrierReply: ...
 
     def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:
         """Return the refusal of each node that denies the caller this role. It only reads."""
@@ -111,14 +133,6 @@ class ClusterClient(Protocol):
 
     def statuses_at(self, urls: Sequence[str]) -> Mapping[str, NodeStatus | CtlError]:
         """Return the status at each URL, of whichever cluster, or why there is none."""
-
-    def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:
-        """Return by how many seconds, at least and at most, the clock of each node is ahead. Nodes
-        that do not answer are left out.
-        """
-
-    def listen(self, node: int, last_id: str | None) -> Iterator[RawEvent]:
-        """Yield the events of a node after `last_id`, until the stream ends. Thread-safe."""
 
     def stop_raft(self, node: int) -> ActionReply: ...
 
@@ -160,14 +174,5 @@ class ClusterClient(Protocol):
         says whose check failed.
         """
 
-    def kv_put(self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str) -> WriteReply:
-        """`request_id`: a write that is repeated with the same id happens once."""
-
-    def kv_get(self, key: bytes, *, consistency: str) -> Value: ...
-
-    def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> WriteReply: ...
-
     def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> KeyPage:
         """Return a page of keys. `content`: `rows`, `revisions` (rows without values), `keys` or `count`."""
-
-    def close(self) -> None: ...

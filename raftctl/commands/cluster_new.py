@@ -153,7 +153,7 @@ def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: W
     flags = Flags(context=context[0]) if context else flags
     with closing(Session(flags.but(engine=Engine.RAFT, request_timeout=_ANSWER_WITHIN, dry_run=True, quiet=True))) as asking:
         try:
-            with closing(asking.client_of(urls)) as client:
+            with closing(asking.engine_at(urls)) as client:
                 answers = list(client.statuses_at(urls).values())
         except CtlError as error:
             answers = [error]

@@ -57,8 +57,8 @@ def init(
 
     def send() -> ActionReply:
         if abort:
-            return session.client.abort_init()
-        reply = formed or session.client.init(members, wait_s=wait_s(session))
+            return session.engine.abort_init()
+        reply = formed or session.engine.init(members, wait_s=wait_s(session))
         return msgspec.structs.replace(reply, detail=outcome(reply.leader)) if reply.observed and reply.changed else reply
 
     action = Action(
@@ -84,7 +84,7 @@ def _bind_context(session: Session) -> None:
     """Bind a context that has no cluster yet to the new one, so that `cluster new` knows of it while its nodes are down."""
     name, entry = session.settings.context_name, session.settings.context
     if name and entry and session.settings.endpoints_are_of_context and not entry.cluster_id and recall(name) is None:
-        answers = session.client.statuses_at(session.settings.endpoints)
+        answers = session.engine.statuses_at(session.settings.endpoints)
         formed = {url: one for url, one in answers.items() if isinstance(one, NodeStatus) and one.cluster_id}
         if len({one.cluster_id for one in formed.values()}) == 1:
             ClusterIdentity(name).adopt(formed)
@@ -211,7 +211,7 @@ def runtime_config_set(
         requested=requests.SetRuntimeConfig(**flags),
         tier=Tier.MILD if all(flags.values()) else Tier.MODERATE,
         cluster=observed.cluster,
-        send=lambda: session.client.set_runtime_config(chosen, flags, wait_s=wait_s(session)),
+        send=lambda: session.engine.set_runtime_config(chosen, flags, wait_s=wait_s(session)),
         seen=seen,
         steps=steps,
     )

@@ -85,7 +85,7 @@ def _started(numbers: list[int], nodes: int) -> str:
 def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
     """Return the cluster once it is healthy."""
     files = sandbox.client_files
-    client = session.client_of(sandbox.endpoints, Tls() if files is None else Tls(*files, always=True))
+    client = session.engine_at(sandbox.endpoints, Tls() if files is None else Tls(*files, always=True))
     observed = Observation(nodes=())
     try:
         while True:

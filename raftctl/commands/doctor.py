@@ -163,7 +163,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         lock_left_s=lock.left_s if lock is not None else None,
         backup_problem=_backup_problem(session, now),
         settings=settings,
-        retired={} if now.is_etcd else Reports(now, "retired data", session.client.retired).found,
+        retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
         has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None], tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
         latest_certificates=_latest_certificates(session, now) if tokens is not None else {},
@@ -183,7 +183,7 @@ def _latest_certificates(session: Session, observed: Observation) -> dict[int, t
 
 
 def _revoked_names(session: Session, observed: Observation) -> frozenset[str]:
-    return revoked_names(log.items for log in Reports(observed, "history", session.client.audit_lines).found.values())
+    return revoked_names(log.items for log in Reports(observed, "history", session.engine.audit_lines).found.values())
 
 
 def _living_cluster(session: Session, observed: Observation) -> Finding | None:

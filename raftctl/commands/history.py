@@ -45,7 +45,7 @@ def history(
         if since is None
         else (now - timedelta(seconds=min(parse_duration(since, "--since"), now.timestamp()))).isoformat()
     )
-    logs = Reports(session.observe(), "history", session.client.audit_lines)
+    logs = Reports(session.observe(), "history", session.engine.audit_lines)
     logs.require_any(session)
     for node, log in logs.found.items():
         if not log.complete and str(log.items[0].get("at")) > begin:

@@ -15,7 +15,7 @@ import msgspec
 from raft_engine.common.tls import with_https
 from raftctl.actions.new_cluster import ask_again, may_be_starting
 from raftctl.advice import Advice
-from raftctl.client.interface import ClusterClient
+from raftctl.client.interface import EngineClient
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.config.endpoint_url import endpoint_url, with_port
 from raftctl.deadline import STARTED_WITHIN_S
@@ -88,7 +88,7 @@ def _ask(session: Session, named: _Named) -> tuple[int, Address]:
     scheme = next(iter(session.settings.endpoints_or_none), "http").partition(":")[0]
     url = endpoint_url(named.url, scheme=scheme)
     asked = with_https(url) if session.settings.always_tls else url
-    client = session.client_of([asked])
+    client = session.engine_at([asked])
     if named.node is None or not named.raft:
         node, address = _advertised(_await_status(session, client, asked), asked)
         if named.node not in {None, node}:
@@ -109,11 +109,11 @@ def _ask(session: Session, named: _Named) -> tuple[int, Address]:
 
 def _members_of_context(session: Session) -> list[NodeStatus]:
     endpoints = session.settings.endpoints_or_none
-    answers = session.client_of(endpoints).statuses_at(endpoints)
+    answers = session.engine_at(endpoints).statuses_at(endpoints)
     return [status for status in answers.values() if isinstance(status, NodeStatus)]
 
 
-def _await_status(session: Session, client: ClusterClient, url: str) -> NodeStatus:
+def _await_status(session: Session, client: EngineClient, url: str) -> NodeStatus:
     """A node that does not answer may have been started a moment ago. Raises: CtlError."""
     starting, is_noted = session.deadline.within(STARTED_WITHIN_S), False
     status = client.statuses_at([url])[url]

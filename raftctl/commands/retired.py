@@ -74,7 +74,7 @@ def remove(
     session.changes.check_with = Command("retired list")
     for at, one in chosen:
         session.deadline.restart()
-        session.client.remove_retired(at, cluster=observed.cluster, retired=one.name)
+        session.engine.remove_retired(at, cluster=observed.cluster, retired=one.name)
         session.output.note(f"node {at}: {printable(one.name)} deleted")
     view = [f"deleted: {amount}" if chosen else "nothing to delete", *map(session.output.prose, kept)]
     session.output.show("retired-removed", plan.details, view, names=[one.name for _, one in chosen])
@@ -105,7 +105,7 @@ def _found(session: Session, observed: Observation, node: int | None) -> tuple[l
         if report.status is None:
             raise CtlError("unreachable", f"node {node} {report.silence}")
         observed = Observation(nodes=(report,))
-    reports = Reports(observed, "retired data", session.client.retired)
+    reports = Reports(observed, "retired data", session.engine.retired)
     reports.require_any(session)
     return [(at, one) for at, reply in reports.found.items() for one in reply.items], not reports.missing
 

@@ -86,7 +86,6 @@ def _without_keys(log: AuditLines) -> AuditLines:
 
 def _parts(session: Session, observed: Observation, missing: list[str]) -> Iterator[tuple[str, object]]:
     """Yield the name and content of each file, and add a sentence to `missing` for every gap."""
-    client = session.client
     yield "status.json", cluster_data(observed)
     session.deadline.restart()
     yield "doctor.json", diagnosis(session)
@@ -95,7 +94,7 @@ def _parts(session: Session, observed: Observation, missing: list[str]) -> Itera
         missing.append("etcd reports no history and no settings; its metrics are at /metrics of each member")
         return
 
-    answering = Observation(nodes=tuple(node for node in observed.nodes if node.status is not None))
+    client, answering = session.engine, Observation(nodes=tuple(node for node in observed.nodes if node.status is not None))
     session.deadline.restart()
     logs = Reports(answering, "history", client.audit_lines)
     missing += logs.missing

@@ -96,7 +96,7 @@ def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(clus
     cluster.done("rejoin-node", "2", *YES, "--override", "no-lock")
     away.rename(journal)
     cluster.etcdctl("del", "raftctl/runs", everywhere=True)  # as if an earlier version had finished the run
-    assert cluster.raftctl("runs", "resume", journal.stem).returncode == 9
+    assert cluster.raftctl("runs", "resume", journal.stem).returncode == 5
     assert cluster.data("verify", "digest")["equal"] is True
     journal.unlink()
     cluster.etcdctl("del", "raftctl/lock", everywhere=True)
@@ -120,7 +120,8 @@ def test_a_corrupt_member_is_rebuilt_while_etcd_refuses_writes(cluster: EtcdClus
     assert cluster.raftctl("verify", "digest").returncode == 14
     assert "corrupt cluster" in cluster.etcdctl("put", "refused", "x", everywhere=True).stderr
     assert "data-agrees" in cluster.raftctl("alarm", "clear", "--yes").stderr
-    cluster.done("rejoin-node", "2", *YES)
+    fixed = cluster.done(*(("rejoin-node", "2") if blamed is None else ("doctor", "--fix")), *YES)
+    assert blamed is None or "rejoin-node 2" in fixed
     assert cluster.etcdctl("put", "accepted", "x", everywhere=True).returncode == 0
     assert cluster.data("verify", "digest")["equal"] is True
 

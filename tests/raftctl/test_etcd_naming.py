@@ -51,7 +51,7 @@ def test_an_unknown_name_is_answered_with_the_members():
 
 
 def test_a_node_of_our_own_engine_has_no_name(cluster, raftctl):
-    assert "'cp1' is not a whole number" in raftctl("drain --yes cp1", code=2).err
+    assert "no node has the id or host cp1" in raftctl("drain --yes cp1", code=2).err
     assert [] == cluster.requests
 
 

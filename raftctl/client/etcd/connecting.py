@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import Mapping, Sequence
-from typing import cast
 
 import msgspec
 
@@ -15,7 +14,6 @@ from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.http_types import Tls
-from raftctl.client.interface import ClusterClient
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.config.file import ContextEntry, NodeEntry
 from raftctl.config.settings import Settings
@@ -31,7 +29,7 @@ def connect(
     deadline: Deadline,
     changes: UnconfirmedChanges,
     needs_quota: bool = False,
-) -> ClusterClient:
+) -> EtcdClient:
     """Return the client.
 
     Args:
@@ -51,10 +49,7 @@ def connect(
     poller = Poller(
         channels, [_with_port(url) for url in endpoints], numbering, name or "", identity, needs_quota=needs_quota
     )
-    client = EtcdClient(
-        channels, poller, request_timeout_s=settings.request_timeout_s, poll_timeout_s=settings.poll_timeout_s
-    )
-    return cast("ClusterClient", client)
+    return EtcdClient(channels, poller, request_timeout_s=settings.request_timeout_s, poll_timeout_s=settings.poll_timeout_s)
 
 
 def _with_port(url: str) -> str:

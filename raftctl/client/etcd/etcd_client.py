@@ -1,5 +1,5 @@
-"""`ClusterClient` for etcd. Commands without a counterpart are refused before they use it
-(`verbs.py`).
+"""`ClusterClient` for etcd. Commands without a counterpart are refused before they use it, by their row
+in `command_table.py`.
 """
 
 from __future__ import annotations
@@ -7,7 +7,7 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Final
 
 import msgspec
 
@@ -56,19 +56,6 @@ class EtcdClient:
         self._request_timeout_s = request_timeout_s
         self._poll_timeout_s = poll_timeout_s
         self._seen: Observation | None = None
-
-    if not TYPE_CHECKING:  # which finds calls of methods that are not there
-
-        def __getattr__(self, name: str) -> Any:
-            """A method that etcd has no counterpart of."""
-            if name.startswith("_"):
-                raise AttributeError(name)
-
-            def refuse(*_arguments: object, **_options: object) -> NoReturn:
-                hint = "raftctl --engine etcd help lists what works on etcd"
-                raise CtlError("not_supported", f"etcd has no counterpart of {name.replace('_', '-')}", hint=hint)
-
-            return refuse
 
     def close(self) -> None:
         self._channels.close()

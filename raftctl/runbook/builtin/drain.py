@@ -154,6 +154,6 @@ def _set(run: Run, node: int, *, campaigns: bool) -> None:
         return status is not None and not status.stopped and status.runtime_config.enable_elect is campaigns
 
     def switch(_observed: Observation) -> None:
-        run.client.set_runtime_config(node, {"enable_elect": campaigns}, wait_s=_WAIT_S)
+        run.session.engine.set_runtime_config(node, {"enable_elect": campaigns}, wait_s=_WAIT_S)
 
     reach(run, is_set, switch, f"node {node} still does not have enable_elect = {str(campaigns).lower()}", told_by=(node,))

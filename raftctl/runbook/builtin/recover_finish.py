@@ -180,7 +180,7 @@ class FinishRecovery(Runbook):
     def _at_new_addresses(self, session: Session, observed: Observation) -> dict[int, NodeStatus]:
         """Return the status of nodes that are neither endpoints nor members yet."""
         urls = {node: address.management for node, address in self.params.members.items() if observed.report(node) is None}
-        answers = session.client.statuses_at(list(urls.values()))
+        answers = session.engine.statuses_at(list(urls.values()))
         return {
             node: status
             for node, url in urls.items()

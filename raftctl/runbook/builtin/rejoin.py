@@ -119,7 +119,7 @@ class Rejoin(Runbook):
             or not self.still_holds(observed)
         ):
             return ""
-        listing = run.client.retired([node])[node]
+        listing = run.session.engine.retired([node])[node]
         return (
             f"node {node} has been rebuilt"
             if isinstance(listing, RetiredList) and wipe.retired_since(state, listing)
@@ -335,7 +335,7 @@ class Rejoin(Runbook):
             leader = leader_without(observed, self._target)
             barrier = barrier_without(run, observed, leader, self._target)
             expect = Expect(term=leader.term, leader=leader.node_id)
-            run.client.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
+            run.session.engine.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
             self.state.leader, self.state.term, self.state.barrier = leader.node_id, leader.term, barrier
             return f"the barrier, {barrier.log_id}, is on {node_list(barrier.acked_by)}; node {self._target} may rejoin with less data"
 
@@ -440,7 +440,7 @@ class Rejoin(Runbook):
 
 def _retired_before(session: Session, status: NodeStatus | None) -> list[str] | None:
     """Return the retired data of a node that no wipe of this run will name; None if it is not known."""
-    listing = None if status is None else session.client.retired([status.node_id])[status.node_id]
+    listing = None if status is None else session.engine.retired([status.node_id])[status.node_id]
     if status is None or not isinstance(listing, RetiredList):
         return None
     names = [one.name for one in listing.items]

@@ -198,7 +198,9 @@ class RejoinBlank(Runbook):
             run.guard()
             try:
                 run.note(
-                    printable(run.client.retire(node, cluster=self.state.cluster, incarnation=status.incarnation).detail)
+                    printable(
+                        run.session.engine.retire(node, cluster=self.state.cluster, incarnation=status.incarnation).detail
+                    )
                 )
             except CtlError as error:
                 if error.status != HTTPStatus.NOT_FOUND:
@@ -228,7 +230,7 @@ class RejoinBlank(Runbook):
             self._check_incarnation(run)
             leader = leader_without(observed, self._target)
             expect = Expect(term=leader.term, leader=leader.node_id)
-            run.client.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
+            run.session.engine.allow_next_revert(self._target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
             return f"node {leader.node_id}, leader of term {leader.term}, may admit it once"
 
         return retry_on_leader_change(run, attempt)

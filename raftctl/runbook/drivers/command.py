@@ -85,7 +85,13 @@ def verb_words(entry: NodeEntry, node: int, verb: str, values: Mapping[str, obje
 
 
 def check_templates(
-    entry: NodeEntry, node: int, *, wipes: bool, loads: bool = False, examples: Mapping[str, str] = _EXAMPLES
+    entry: NodeEntry,
+    node: int,
+    *,
+    wipes: bool,
+    loads: bool = False,
+    examples: Mapping[str, str] = _EXAMPLES,
+    context: str = "NAME",
 ) -> dict[str, str]:
     """Check all commands of a node in advance; return the program of each.
 
@@ -93,6 +99,7 @@ def check_templates(
         wipes: Whether the node is going to be wiped; a restart needs no command for that.
         loads: Whether a member of etcd is going to get the data of a snapshot.
         examples: A command for each verb of the node's engine.
+        context: The name of the context, for messages.
 
     Raises:
         CtlError: config.
@@ -102,7 +109,7 @@ def check_templates(
         if getattr(entry, verb) is not None:
             programs[f"{verb} of node {node}"] = verb_words(entry, node, verb, dict.fromkeys(_NAMES, "x"))[0]
         elif verb in {"stop", "start", *["wipe"] * wipes, *["load", "restore"] * loads}:
-            message = f"the driver command needs contexts.NAME.nodes.{node}.{verb}"
+            message = f"the driver command needs contexts.{context}.nodes.{node}.{verb}"
             raise CtlError("config", message, hint=f"for example: {verb} = {example!r}")
     return programs
 

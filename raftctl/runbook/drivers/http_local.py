@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from raftctl.client.interface import ClusterClient
+from raftctl.client.interface import EngineClient
 from raftctl.cluster.models import NodeStatus
 from raftctl.errors import CtlError
 from raftctl.local_cluster import Sandbox
@@ -26,7 +26,7 @@ class HttpDriver:
 
     def __init__(
         self,
-        client: ClusterClient,
+        client: EngineClient,
         node: int,
         cluster: str,
         poll: Poll,
@@ -124,7 +124,7 @@ class LocalDriver:
     undoes_wipes = True
     names_retired = True
 
-    def __init__(self, sandbox: Path, client: ClusterClient, node: int, poll: Poll) -> None:
+    def __init__(self, sandbox: Path, client: EngineClient, node: int, poll: Poll) -> None:
         self._sandbox = Sandbox.load(sandbox)
         self._client = client
         self._node = node

@@ -145,7 +145,7 @@ def _unguarded(run: Run, node: int, name: str, cluster: str, limit_s: float, *, 
 
     match name:
         case "local":
-            return LocalDriver(_sandbox(run.session), run.client, node, run.poll)
+            return LocalDriver(_sandbox(run.session), run.session.engine, node, run.poll)
         case "command":
             check_commands_are_ours()
             return CommandDriver(run.client, node, cluster, run.session.settings.node(node), run.poll, report, wipes=wipes)
@@ -153,7 +153,7 @@ def _unguarded(run: Run, node: int, name: str, cluster: str, limit_s: float, *, 
             return ManualDriver(run.client, node, run.poll, run.output.say, limit_s, partial(run.poll, guarded=True))
         case _:
             retry_s = min(START_STOP_S, run.session.settings.timeout_s(START_STOP_S))
-            return HttpDriver(run.client, node, cluster, run.poll, report, retry_s)
+            return HttpDriver(run.session.engine, node, cluster, run.poll, report, retry_s)
 
 
 def _sandbox(session: Session) -> Path:

@@ -58,8 +58,9 @@ def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool
     if name != "manual":
         check_commands_are_ours()
     if name == "command":
-        check_templates(session.settings.node(node), node, wipes=wipes, loads=loads, examples=_EXAMPLES)
-        warn_of_templates(session.output, session.settings.node(node), node)
+        entry, context = session.settings.node(node), session.settings.context_name or "NAME"
+        check_templates(entry, node, wipes=wipes, loads=loads, examples=_EXAMPLES, context=context)
+        warn_of_templates(session.output, entry, node)
     return name
 
 

@@ -86,7 +86,7 @@ def _compare(run: Run, target: int) -> Proof | None:
     """Return the proof, None if another mark is needed."""
     begun = time.monotonic()
     try:
-        mark = run.client.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
+        mark = run.session.engine.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
         leader = mark.log_id.node_id
         other = leader if leader != target else _furthest_voter(run.client.observe(), target)
         found = _digests_at(run, [other, target], mark.log_id.index)

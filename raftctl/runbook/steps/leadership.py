@@ -96,7 +96,7 @@ def add_learner(run: Run, node: int, address: Address) -> None:
 
     def add(observed: Observation) -> None:
         if observed.role(node) == "-":
-            run.client.add_learner(node, address, expect=same_members(observed), wait_s=0.0)
+            run.session.engine.add_learner(node, address, expect=same_members(observed), wait_s=0.0)
 
     reach(run, lambda observed: is_settled(observed) and observed.role(node) != "-", add, f"node {node} is not a member")
 
@@ -108,7 +108,7 @@ def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target:
     Raises: CtlError: errors of the leader; `quorum_impossible`: too few voters hold it.
     """
     expect = Expect(term=leader.term, leader=leader.node_id)
-    barrier = run.client.barrier([target], digest=False, expect=expect, wait_s=BARRIER_WAIT_S)
+    barrier = run.session.engine.barrier([target], digest=False, expect=expect, wait_s=BARRIER_WAIT_S)
     voters = observed.membership.voters
     holders = {node_id for node_id in barrier.acked_by if node_id in voters and node_id != target}
     needed = in_every_majority(len(voters))
@@ -127,7 +127,7 @@ def allow_revert(run: Run, target: int) -> None:
     def attempt() -> None:
         leader = leader_without(run.client.observe(), target)
         expect = Expect(term=leader.term, leader=leader.node_id)
-        run.client.allow_next_revert(target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
+        run.session.engine.allow_next_revert(target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
 
     retry_on_leader_change(run, attempt)
 
@@ -143,7 +143,7 @@ def disarm(run: Run, target: int) -> bool:
         replication = observed.replication(target)
         if observed.leader is None or replication is None or not replication.revert_armed:
             return False
-        run.client.allow_next_revert(target, allow=False, ttl_s=0.0, expect=None)
+        run.session.engine.allow_next_revert(target, allow=False, ttl_s=0.0, expect=None)
         return True
 
     return retry_on_leader_change(run, attempt)

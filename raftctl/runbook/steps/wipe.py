@@ -111,7 +111,7 @@ def is_seen(run: Run, state: WipeState, target: int) -> bool:
     """
 
     def ask() -> tuple[NodeStatus, RetiredList | None]:
-        status, listing = run.client.status(target), run.client.retired([target])[target]
+        status, listing = run.client.status(target), run.session.engine.retired([target])[target]
         if isinstance(listing, CtlError) and listing.status != HTTPStatus.NOT_FOUND:
             raise listing
         return status, None if isinstance(listing, CtlError) else listing
