@@ -23,8 +23,8 @@ def test_the_undo_of_a_restore_goes_on_past_a_machine_that_is_off(tmp_path: Path
 
 def test_the_return_of_the_old_cluster_ends_a_restore_and_leaves_the_undo_open(tmp_path: Path):
     lab = play(tmp_path, Case("survivor", "kubeadm", "start-cp1-1", "killed", "members-return", "resume"))
-    assert (lab.codes[1:], "key-meanwhile" in lab.keys) == ([9, 0], True)
-    assert " load " not in lab.log.partition("raftctl runs resume")[2]
+    assert (lab.codes[1:], "key-meanwhile" in lab.keys) == ([5, 0], True)
+    assert "kubeadm.sh load" not in lab.log.partition("raftctl runs resume")[2]
 
 
 def test_a_member_that_starts_as_another_cluster_is_stopped_and_emptied_again(tmp_path: Path):

@@ -32,13 +32,17 @@ def quorum_lost(observed: Observation) -> Finding:
     return finding("quorum-lost", True, measured, wanted)
 
 
-def old_cluster_stopped(returned: Sequence[int]) -> Finding:
+def old_cluster_stopped(returned: Sequence[int], run_id: str, *, can_undo: bool) -> Finding:
     """Return the rule that the old cluster is not back. `returned`: the members that have answered for it."""
+    keep = Advice("to keep the old cluster", Command("runs abort", run_id)) if can_undo else None
+    hint = Advice(keep, "to discard its writes", Command("runs resume", run_id, override="old-cluster-stopped"))
     back = (
         f"the old cluster is back: {node_list(returned, 'has', 'have')} answered for it, and it may have acknowledged writes"
     )
     wanted = "no member answers for the old cluster after the stop"
-    return finding("old-cluster-stopped", not returned, back if returned else "none has", wanted, overridable=True)
+    return finding(
+        "old-cluster-stopped", not returned, back if returned else "none has", wanted, hint=hint, overridable=True
+    )
 
 
 def members_known(observed: Observation, listening: Mapping[int, str], moved: Container[int] = ()) -> Finding:

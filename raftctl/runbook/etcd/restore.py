@@ -44,7 +44,7 @@ from raftctl.runbook.etcd.restore_plan import (
     plan_restore,
     restores,
 )
-from raftctl.runbook.framework import AWAITS_OPERATOR, Plan, Run, Runbook, Step
+from raftctl.runbook.framework import AWAITS_OPERATOR, Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.journal import runs_path
 from raftctl.runbook.state import Facts, State
 from raftctl.session import Session
@@ -66,6 +66,7 @@ class EtcdRestore(Runbook):
         self.params: EtcdRestoreParams = params
         self._nodes = sorted(params.members)
         self._drivers: dict[int, MemberDriver] = {}
+        self._is_undoing = False
         self._loaded: set[int] = set()
         """The members that this process has loaded."""
 
@@ -132,10 +133,11 @@ class EtcdRestore(Runbook):
 
     def _to_load(self, run: Run, _observed: Observation) -> list[Finding]:
         returned = self._returned(run, self._clusters(run)) if "stop" in run.progress.done else []
-        return [self._is_latest(run), old_cluster_stopped(returned)]
+        return [self._is_latest(run), old_cluster_stopped(returned, run.run_id, can_undo=not self.state.serves)]
 
     def _to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
-        serves = self._successor(run) is None and self._cluster_id in self._clusters(run).values()
+        """`why_no_undo` decides whether an undo begins. This ends one during which the new cluster has formed."""
+        serves = self._is_undoing and self._cluster_id in self._clusters(run).values()
         return [
             finding(
                 "not-serving", not serves, "it answers" if serves else "it does not", "the restored cluster does not answer"
@@ -299,6 +301,7 @@ class EtcdRestore(Runbook):
         if (successor := self._successor(run)) is not None:
             run.note(f"the members are left as run {successor} has made them")
             return
+        self._is_undoing = True
         state, driven, old = self.state, self._driven(run), self._clusters(run)
         touched = [node for node in driven if node in state.stopping and node not in state.back]
         loaded, ran = touched if run.has_begun("load") else [], {*state.running, *state.returned}
@@ -323,8 +326,9 @@ class EtcdRestore(Runbook):
                 try:
                     act(node)
                 except CtlError as error:
-                    if error.code == "refused":  # the new cluster answers after all
-                        raise
+                    if "not-serving" in error.rule_ids:
+                        self._note_serving(run, self._clusters(run))
+                        raise point_of_no_return("the restored cluster may have accepted writes") from error
                     failed[node] = error
         state.back = [*state.back, *(node for node in touched if node not in failed)]
         run.save()
@@ -442,12 +446,10 @@ class EtcdRestore(Runbook):
                 self._driver(run, node).stop_stranger(f"for the cluster {clusters[node]}, so its data was not exchanged")
         self.state.returned = self._returned(run, clusters)
         run.save()
-        rule = old_cluster_stopped(self.state.returned)
+        rule = old_cluster_stopped(self.state.returned, run.run_id, can_undo=not self.state.serves)
         if rule.verdict.refuses and rule.rule not in run.overrides:
-            keep = None if self.state.serves else Advice("to keep the old cluster", Command("runs abort", run.run_id))
-            hint = Advice(keep, "to discard its writes", Command("runs resume", run.run_id, override=rule.rule))
             message = f"{rule.measured}; do not type any command that was printed before"
-            raise CtlError(AWAITS_OPERATOR, message, hint=hint, rule_ids=[rule.rule])
+            raise CtlError(AWAITS_OPERATOR, message, hint=rule.hint, rule_ids=[rule.rule])
         return left
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
