@@ -1,8 +1,7 @@
 """Errors, and the exit code of each: one table.
 
 Scripts branch on the exit code; people read the message and the hint. A message says what failed,
-where, and what was measured. The hint is a command to type. Error codes of the endpoint are used
-unchanged.
+where, and what was measured. The hint is an `Advice`. Error codes of the endpoint are used unchanged.
 Source: docs/cli.md (exit codes); docs/http-api.md (errors).
 """
 
@@ -214,11 +213,8 @@ class CtlError(Exception):
 
     @property
     def hint(self) -> Advice:
+        """What to do next. It cannot be replaced; see `add_hint`."""
         return self._hint
-
-    @hint.setter
-    def hint(self, hint: Hint) -> None:
-        self._hint = Advice(hint)
 
     def add_hint(self, *parts: Hint) -> None:
         """Add steps after the present ones. A caller knows less about the cause, so it never replaces them."""

@@ -36,7 +36,6 @@ from raftctl.config.warning import warnings_to
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.deadline import TRANSIENT_S, Deadline, TimeoutMeaning, timeout_meaning_of
 from raftctl.errors import CtlError, ExitCode
-from raftctl.output.aiming import SHOW_USERS_TEXT
 from raftctl.output.prompt import Tier, check_name, confirm
 from raftctl.output.render import Output
 from raftctl.text import expiry, printable
@@ -349,13 +348,14 @@ class Session:
         """Print the error that ends the command. A refusal speaks of one request, and knows neither
         the changes before it nor whether its hint can be followed now.
         """
+        judged = None
         if self.changes.has_changed:
             error.message = re.sub(r"nothing was (changed|done)\b", r"nothing more was \1", error.message)
         elif self.seen is not None and error.exit_code is ExitCode.REFUSED:
-            error.hint = workable(self.seen, error.hint)
+            judged = workable(self.seen, error.hint)
         elif self.seen is None and error.exit_code in _WITHOUT_ACCESS and (name := context_with(self.settings)):
             error.add_hint(f"--endpoint leaves out the credentials of context {name}; to use them, add -c {name}")
-        self.output.error(error)
+        self.output.error(error, judged)
 
     def close(self) -> None:
         if "client" in self.__dict__:
@@ -391,7 +391,6 @@ class Invocation:
         self.session.command = path.removeprefix("explain ").removeprefix("trigger ")
         if path.startswith("explain "):
             self.session.only_explain()
-        self.session.output.shows_users_text = COMMANDS[path].function.startswith(SHOW_USERS_TEXT)
         signals.allow_interrupts()
         session = self.session
 

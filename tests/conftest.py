@@ -13,6 +13,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from raft_engine.common import pacer
+from raftctl.advice import Advice, Command
 
 pytest_plugins = ["tests.skips"]
 
@@ -23,6 +24,13 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # No deadline, as a busy machine is no failure.
 settings.register_profile("all", deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 settings.register_profile("quick", settings.get_profile("all"), max_examples=25)
+
+
+def _refuse_formatting(advice: object, _format: str) -> str:
+    raise AssertionError(f"{advice!r} is formatted into a string, where it does not get the options of the cluster")
+
+
+Advice.__format__ = Command.__format__ = _refuse_formatting
 
 
 def pytest_configure(config: pytest.Config) -> None:

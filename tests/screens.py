@@ -39,6 +39,8 @@ def on_terminal(line: str, environment: dict[str, str]) -> tuple[int, str]:
 def assert_fits(shown: str) -> None:
     """It fits 80 x 24 below the command line, in plain words. Only a command or path is wider."""
     lines = shown.splitlines()
-    assert all(len(line) <= 80 or len(pieces(line)) == 1 for line in lines), shown
+    assert all(
+        len(line) <= 80 or len(pieces(line)) == 1 or line.startswith(("raftctl ", "raft-engine ")) for line in lines
+    ), shown
     assert sum(max(1, -(-len(line) // 80)) for line in lines) <= 23, shown
     assert not NOTATION.search(shown), shown

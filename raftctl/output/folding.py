@@ -1,7 +1,7 @@
 """Folds text to the width of a terminal. Nothing else inserts line ends into output.
 
-A word, a path, a quoted string or a command is never broken. One that is wider than the terminal
-stands on a line of its own, which the terminal wraps and still copies as one line.
+A word, a path, a quoted string, a run of options or the command of a step is never broken. One that is
+wider than the terminal stands on a line of its own, which the terminal wraps and still copies as one line.
 """
 
 from __future__ import annotations
@@ -12,9 +12,7 @@ from typing import Final
 
 _QUOTED: Final = r"""\$?'[^']*'|"[^"]*\""""
 _WORD: Final = rf"\S*?(?<![\w'\"])(?:{_QUOTED})\S*|\S+"
-_PROGRAM: Final = r"\W*(raftctl|raft-engine|etcdctl|etcdutl|systemctl|journalctl|chmod|curl|ssh|scp|sudo|--[a-z][\w=-]*)"
-_PROSE: Final = r"\(.*|(the|an?|its?|this|that|to|of|on|in|for|with|as|and|or|then|if|is|are|once|when|wh(at|ich))\W?"
-"""Words that end a command, as they continue the sentence around it."""
+_OPTION: Final = r"--[a-z]\S*(?<![,;:.)])"
 _HEAD: Final = r" *(?:\d+\. |\[\d+/\d+\] |\S+(?: \S+)?  +|(?:fix|Note): )"
 """A number or a label, below whose end a line continues."""
 _COLOUR: Final = r"\x1b\[\d+m"
@@ -76,15 +74,15 @@ def _with_tilde(line: str, width: int) -> str:
 def pieces(line: str) -> list[str]:
     """Return the parts of a line that must not be broken, each with the spaces before it."""
     found: list[str] = []
-    is_command = False
+    before = ""
     for match in re.finditer(rf"\s*({_WORD})", line):
         word = re.sub(_COLOUR, "", match[1])
-        is_command = is_command and not re.fullmatch(_PROSE, word)
-        if is_command:
+        is_next_option = word.startswith("--") and before[-1:] not in ",;:.)" and found[-1].lstrip().startswith("--")
+        if is_next_option or re.fullmatch(_OPTION, before):
             found[-1] += match[0]
         else:
             found.append(match[0])
-        is_command = (is_command or bool(re.fullmatch(_PROGRAM, word))) and not re.search(r"(?<!\.\.)[,;:.)]$", word)
+        before = word
     return found
 
 

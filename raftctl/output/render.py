@@ -12,13 +12,13 @@ from typing import Final, NamedTuple, TextIO
 
 from raft_engine.common.progress import ProgressBar
 from raftctl import signals
-from raftctl.advice import Advice, Command, Hint, Labelled, Step
+from raftctl.advice import Advice, Command, Hint, Labelled
+from raftctl.command_table import reaches_cluster
 from raftctl.config.settings import ColorChoice, OutputFormat, Settings
 from raftctl.errors import CtlError
 from raftctl.output import document, streams
-from raftctl.output.aiming import aimed, aimed_fields, on_cluster
-from raftctl.output.folding import Verbatim, folded, folded_step
-from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, paint, plain, widened, with_texts
+from raftctl.output.folding import folded, folded_step
+from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, paint, plain, widened
 from raftctl.text import printable
 
 Part = Table | Cell | Labelled | Hint
@@ -36,6 +36,7 @@ class Page(NamedTuple):
 
 _QUOTED: Final = ("| ", "$ ")
 """The beginning of a line that a runbook's command printed, or that is such a command."""
+_ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "password_file")
 _MARK: Final = "the items"
 _UNFOLDED: Final = 100_000
 """The width of a pipe."""
@@ -55,8 +56,6 @@ class Output:
         """A change was sent: the exit code must report its outcome, whatever happens to the
         output.
         """
-        self.shows_users_text = False
-        """The result has keys, values or recorded lines, which stay as they are."""
         self._lost_by: streams.OutputLostError | None = None
 
     # -- data --------------------------------------------------------------------------------------
@@ -155,13 +154,25 @@ class Output:
         name, at = self._settings.context_name, document.now()
         plain = (document.with_advice(item, self.aim) for item in items)
         whole = (document.document(kind, name, one, self.warnings, at) for one in plain)
-        if not self.shows_users_text:
-            whole = (aimed_fields(one, self._settings) for one in whole)
         self._write("".join(document.as_text(one, indent=indent) + "\n" for one in whole))
 
     def aim(self, hint: Hint) -> Advice:
         """Return advice whose commands have the options with which this command chose its cluster."""
-        return Advice(hint).with_commands(lambda command: on_cluster(command, self._settings))
+
+        def aimed(command: Command) -> Command:
+            is_ours = command.program == Command.program and "help" not in command.options
+            return command.on_cluster(self._typed_options()) if is_ours and reaches_cluster(command.path) else command
+
+        return Advice(hint).with_commands(aimed)
+
+    def _typed_options(self) -> dict[str, object]:
+        """Return the options of the command line that choose the cluster, and give access to it."""
+        flags = self._settings.flags
+        try:
+            endpoints = ",".join(self._settings.endpoints) if flags.endpoint else None
+        except CtlError:  # an invalid URL may hold a password
+            return {}
+        return {"c": flags.context, "e": endpoints} | {name: getattr(flags, name) for name in _ACCESS}
 
     def _steps(self, label: str, hint: Hint, stream: TextIO, tone: Tone = Tone.PLAIN) -> str:
         """Return advice with one step on each line, aligned after the label."""
@@ -169,7 +180,7 @@ class Output:
         first = paint(label.rstrip(), tone, color=self._colors(stream)) + label[len(label.rstrip()) :]
         lines: list[str] = []
         for text, command in self.aim(hint).steps:
-            words = printable(aimed(text, self._settings)) + (": " if text and command else "")
+            words = printable(text) + (": " if text and command else "")
             lines.append(folded_step((below if lines else first) + words, str(command or ""), width, f"{below}  "))
         return "\n".join(lines)
 
@@ -181,21 +192,14 @@ class Output:
         if isinstance(part, Advice | Command):
             return self._steps("", part, stream)
         if isinstance(part, str):
-            return _fitted(self._aimed(part), stream)
-        if not self.shows_users_text:
-            part = with_texts(part, self._aimed)
+            return _fitted(part, stream)
         if not stream.isatty():
             return drawn(part, _UNFOLDED, color=True) if self._colors(stream) else plain(part)
         return drawn(part, terminal_columns(stream), color=self._colors(stream))
 
     def prose(self, text: str, indent: str = "  ") -> str:
         """Return a sentence for a view, folded with this indent. `text` must be printable."""
-        return _fitted(self._aimed(text), sys.stdout, indent)
-
-    def _aimed(self, text: str) -> str:
-        """Return a line with this command's `-c` or `-e` in the commands that it recommends."""
-        is_ours = not (self.shows_users_text or isinstance(text, Verbatim) or text.lstrip().startswith(_QUOTED))
-        return aimed(text, self._settings) if is_ours else text
+        return _fitted(text, sys.stdout, indent)
 
     def line(self, text: str, tone: Tone = Tone.PLAIN) -> str:
         """Return a coloured line for a view. `text` must be printable."""
@@ -267,7 +271,7 @@ class Output:
 
     def warn(self, *parts: Hint) -> None:
         """Print a warning, and keep it for the JSON document. `parts` are those of an `Advice`."""
-        self.warnings.append(printable(aimed(str(self.aim(Advice(*parts))), self._settings)))
+        self.warnings.append(printable(str(self.aim(Advice(*parts)))))
         if self.for_people and not self._settings.flags.quiet:
             _write_stderr(self._steps("warning: ", Advice(*parts), sys.stderr, Tone.WARN))
 
@@ -275,9 +279,9 @@ class Output:
         """Return `text` coloured for stderr."""
         return paint(text, tone, color=self.colors_stderr)
 
-    def error(self, error: CtlError) -> None:
-        """Print `error:` and `hint:`, or a document with `-o json`."""
-        hint = Advice(*(Step(aimed(text, self._settings), command) for text, command in self.aim(error.hint).steps))
+    def error(self, error: CtlError, judged: Advice | None = None) -> None:
+        """Print `error:` and `hint:`, or a document with `-o json`. `judged`: the hint after `workable`."""
+        hint = self.aim(judged or error.hint)
         output = self._settings.output_of_errors
         if output in {OutputFormat.JSON, OutputFormat.JSONL}:
             indent = 2 if output is OutputFormat.JSON and not self._settings.flags.progress else None

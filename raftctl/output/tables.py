@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import enum
 import io
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from operator import itemgetter
 from typing import Final, NamedTuple, cast
@@ -85,15 +85,6 @@ def cell_texts(cells: Sequence[Cell | str]) -> Sequence[str]:
         if "".join(texts).isprintable():
             return texts
     return list(map(_text, cells))
-
-
-def with_texts(table: Table, change: Callable[[str], str]) -> Table:
-    """Return the table with the text of each cell changed."""
-    rows = [
-        [cell._replace(text=change(cell.text)) if isinstance(cell, Cell) else change(cell) for cell in row]
-        for row in table.rows
-    ]
-    return Table(table.columns, rows)
 
 
 def widened(table: Table) -> list[Column]:

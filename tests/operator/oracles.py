@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 
-from raftctl.output.aiming import LOCAL
+from raftctl.command_table import reaches_cluster
 from tests.operator.command import Command
 from tests.operator.drawing import is_long
 from tests.operator.kernel import kernel
@@ -148,7 +148,7 @@ def _judge_output(world, command):
     if command.code == 14 and command.name != "backup verify" and "damaged.raftbackup" not in str(command):
         world.fail("untrue", f"{command} reports damage, and there is none")
     advice = "\n".join(_ADVICE_FIELD.findall(text)) if command.option("-o") in {"json", "jsonl"} else text
-    is_aimed = (command.has("-e") or command.has("-c")) and not command.name.startswith((*LOCAL, "history"))
+    is_aimed = (command.has("-e") or command.has("-c")) and reaches_cluster(command.path) and command.name != "history"
     if is_aimed and (found := _UNAIMED.search(advice)):
         world.fail("bad advice", f"{command} recommends {found[0]} for the current context")
     if command.option("-o") != "json" or command.code in {KILLED, 130} or command.name in {"watch", "top", "help"}:

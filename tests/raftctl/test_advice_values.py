@@ -16,6 +16,7 @@ from raftctl.config.settings import Flags, OutputFormat, Settings
 from raftctl.errors import CtlError
 from raftctl.output.folding import folded_step
 from raftctl.output.render import Output
+from tests.raftctl.fake_cluster import REFUSED, problem, url
 
 REPLACE = Advice("start its process", "if its machine is gone", Command("replace-node", 3, with_=URL))
 
@@ -144,3 +145,33 @@ def test_advice_is_judged_without_the_node_that_an_earlier_step_deals_with(clust
     cluster.nodes[3]["alarms"] = [{"code": "x", "hint": "empty its directory; then: raftctl rejoin-node 3 --blank"}]
     fixes = [one["fix"] for one in raftctl("doctor -o json", code=10).data["findings"] if one["rule"] == "alarms"]
     assert fixes == ["empty its directory; then: raftctl rejoin-node 3 --blank"]
+
+
+@pytest.mark.parametrize("options", ["-c demo", f"-e {url(1)},{url(2)}"])
+@pytest.mark.parametrize("output", ["table", "json"])
+def test_hints_of_nodes_and_fixes_keep_the_options_that_chose_the_cluster(cluster, raftctl, options, output):
+    cluster.answers("/v1/trigger/heartbeat", problem(409, "precondition_failed", hint="raftctl transfer-leader --to 3"))
+    assert f"raftctl {options} transfer-leader --to 3" in raftctl(f"heartbeat {options} -o {output}", code=6).err
+    cluster.nodes[2]["alarms"] = [{"code": "x", "hint": "raftctl drain 2"}]
+    assert f"raftctl {options} drain 2" in raftctl(f"status {options} -o {output}").out
+    cluster.down[3] = REFUSED
+    assert f"raftctl {options} replace-node 3" in raftctl(f"doctor {options} -o {output}", code=None).out
+
+
+def test_advice_to_delete_keys_names_the_context(cluster, raftctl):
+    cluster.keys[b"config/a"] = (b"1", 7)
+    assert "raftctl -c demo kv delete --prefix config/" in raftctl("-c demo kv delete config/", code=None).err
+
+
+def test_a_name_that_looks_like_a_command_stays_as_it_is(cluster, raftctl, tmp_path):
+    file = str(tmp_path / "my raftctl status.jsonl")
+    result = raftctl("-c demo kv export --to", file)
+    assert file in result.out + result.err
+
+
+def test_a_hint_is_added_to_and_never_replaced():
+    error = CtlError("forbidden", "no", hint="use another token")
+    error.add_hint("then repeat the command")
+    assert str(error.hint) == "use another token; then repeat the command"
+    with pytest.raises(AttributeError):
+        error.hint = Advice("repeat the command")

@@ -8,6 +8,7 @@ import pytest
 
 from raftctl.actions.etcd import members
 from raftctl.actions.explain import explain_action
+from raftctl.advice import Advice, Command
 from raftctl.checks.advice import workable
 from raftctl.checks.diagnosis import DoctorInput
 from raftctl.checks.doctor import examine
@@ -193,13 +194,13 @@ def test_a_leader_that_is_out_of_reach_is_no_lost_quorum():
 @pytest.mark.parametrize(
     ("advice", "obstacle"),
     [
-        ("raftctl rejoin-node 2", "; that is refused at present: 1 other voter up"),
-        ("raftctl compact --upto 40, then raftctl defragment", "; that is refused at present: silent: 3"),
-        ("raftctl member remove 3", ""),
+        (Command("rejoin-node", 2), "; that is refused at present: 1 other voter up"),
+        (Advice(Command("compact", upto=40), "then", Command("defragment")), "; that is refused at present: silent: 3"),
+        (Command("member remove", 3), ""),
     ],
 )
 def test_advice_says_which_rule_of_etcd_would_refuse_it(advice, obstacle):
-    assert str(workable(observe(Replies({"m1": 90, "m2": 90}), "m1"), advice)) == advice + obstacle
+    assert str(workable(observe(Replies({"m1": 90, "m2": 90}), "m1"), advice)) == str(advice) + obstacle
 
 
 def test_a_new_member_is_explained_by_its_name():

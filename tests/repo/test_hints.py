@@ -154,6 +154,11 @@ def test_the_parser_of_the_engine_accepts_every_command_in_the_source(monkeypatc
         make_parser().parse_args(with_plausible_values(command, flags, {}).argv[1:])
 
 
+def test_no_text_of_raftctl_contains_a_command():
+    found = [(name, text) for name, text in texts("raftctl") if IN_TEXT.search(text) and name not in NOT_ADVICE]
+    assert [] == [f"{name}: {text}" for name, text in found if not text.startswith(NOT_FOR_THIS_MACHINE)]
+
+
 def test_every_command_in_a_text_of_the_engine_or_the_help_exists(why_not):
     every = [*texts("raft_engine"), *(one for one in texts("raftctl") if one[0] != "raftctl/cli/reference.py")]
     commands = [(name, one) for name, text in every for one in advice_of_node(text.replace("`", "; ")).commands]
