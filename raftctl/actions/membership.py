@@ -19,14 +19,14 @@ from raftctl.checks.findings import Finding, Verdict, finding
 from raftctl.checks.member_rules import config_settled, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.trigger_rules import check_member, has_leader
-from raftctl.cluster.majority import majority
 from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.quorum import Count, count
 from raftctl.cluster.states import Flow, Role
 from raftctl.deadline import TRANSIENT_S, poll
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
-from raftctl.text import are, by_count, node_list
+from raftctl.text import are, by_count, counted, node_list
 
 
 def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_NODES) -> Observation:
@@ -91,8 +91,8 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
         f"{'voter' if as_voters else 'learner'}{by_count(len(members), '', 's')}",
         findings=findings,
         steps=[
-            f"before: {_words(_arithmetic(observed, before))}",
-            f"after:  {_words(_arithmetic(observed, after, joining=after - {*before}))}",
+            f"before: {_words(count(observed, voters=before))}",
+            f"after:  {_words(count(observed, voters=after, joining=after - {*before}))}",
             *(f"node {node} ({address.raft}) receives all data, and {then}" for node, address in new.items()),
             *(f"node {node} is a voter already" for node in members if node not in new),
         ],
@@ -253,7 +253,7 @@ def _change(
     more: Sequence[Hint],
 ) -> Action:
     leader = leader_of(session, observed)
-    before, after = _arithmetic(observed, observed.membership.voters), _arithmetic(observed, voters)
+    before, after = count(observed, voters=observed.membership.voters), count(observed, voters=voters)
     findings = [has_leader(observed), config_settled(observed, None), *rules]
     changes = set(voters) != set(observed.membership.voters)
     if changes:
@@ -262,7 +262,7 @@ def _change(
             _quorum("quorum-after", observed, voters),
         ]
         findings += _even(voters)
-    lowers = changes and after[2] < before[2]
+    lowers = changes and after.failure_tolerance < before.failure_tolerance
     return Action(
         name=name,
         what=what,
@@ -285,32 +285,21 @@ def _expectation(leader: NodeStatus | None) -> Expect | None:
     return Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)
 
 
-def _arithmetic(observed: Observation, voters: Collection[int], joining: Collection[int] = ()) -> tuple[int, int, int]:
-    """Return the number of voters, the quorum, and how many more voters may fail at present."""
-    up = [node_id for node_id in voters if node_id in joining or observed.is_up(node_id)]
-    needed = majority(len(voters))
-    return len(voters), needed, len(up) - needed
-
-
-def _words(numbers: tuple[int, int, int]) -> str:
-    count, needed, tolerance = numbers
+def _words(numbers: Count) -> str:
+    tolerance = numbers.failure_tolerance
     spare = f"{tolerance} more may fail" if tolerance > 0 else "no more may fail" if tolerance == 0 else "no quorum"
-    return f"{count} voter{'s' if count != 1 else ''}, {needed} needed; {spare}"
+    return f"{counted(numbers.voters, 'voter')}, {numbers.needed} needed; {spare}"
 
 
 def _quorum(rule: str, observed: Observation, voters: Collection[int]) -> Finding:
     """During the change both voter sets must agree; without a quorum in each it can neither finish
     nor be undone.
     """
-    count, needed, tolerance = _arithmetic(observed, voters)
-    measured = (
-        f"{needed + tolerance} of {count} voters {by_count(needed + tolerance, 'is', 'are')} up"
-        if count
-        else "no voter remains"
-    )
-    return finding(
-        rule, count > 0 and tolerance >= 0, measured, f"{needed} of {count} up" if count else "at least one voter"
-    )
+    if not voters:
+        return finding(rule, False, "no voter remains", "at least one voter")
+    now = count(observed, voters=voters)
+    measured = f"{now.up} of {now.voters} voters {by_count(now.up, 'is', 'are')} up"
+    return finding(rule, now.up >= now.needed, measured, f"{now.needed} of {now.voters} up")
 
 
 def _even(voters: Collection[int]) -> list[Finding]:

@@ -13,11 +13,11 @@ from collections.abc import Collection
 import msgspec
 
 from raftctl.cluster.majority import in_every_majority, majority
-from raftctl.cluster.models import LogId, index_of
+from raftctl.cluster.models import BEFORE_LOG, LogId, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.text import node_list
 
-NO_ENTRY = LogId(0, 0, 0)
+Ids = Collection[int]
 
 
 class Count(msgspec.Struct, frozen=True):
@@ -29,10 +29,6 @@ class Count(msgspec.Struct, frozen=True):
     needed: int
     up: int
     failure_tolerance: int
-
-    @property
-    def writes(self) -> bool:
-        return self.voters > 0 and self.failure_tolerance >= 0
 
 
 class Candidate(msgspec.Struct, frozen=True):
@@ -46,41 +42,31 @@ class Candidate(msgspec.Struct, frozen=True):
     why: str
 
 
-def voter_sets(observed: Observation, voters: Collection[int] | None = None) -> tuple[tuple[int, ...], ...]:
-    """Return the voter sets that must each agree: the present ones, and `voters` if they differ."""
-    present = observed.membership.configs
-    if voters is None or any(set(voters) == set(config) for config in present):
-        return present
-    return (*present, tuple(sorted(voters)))
-
-
-def count(observed: Observation, *, voters: Collection[int] | None = None, without: Collection[int] = ()) -> Count:
+def count(observed: Observation, *, voters: Ids | None = None, without: Ids = (), joining: Ids = ()) -> Count:
     """Return the numbers of the voter set that tolerates the fewest failures.
 
     Args:
         voters: this set instead of the present ones.
         without: nodes that are assumed to have failed.
+        joining: nodes that are assumed to be up.
     """
-    sets = observed.membership.configs if voters is None else (tuple(voters),)
-    counts = [_count(observed, config, without) for config in sets]
-    return min(counts, key=lambda one: one.failure_tolerance, default=Count(0, 0, 0, 0))
+    return _weakest(observed, observed.membership.configs if voters is None else (voters,), without, joining)
 
 
-def joint_count(observed: Observation, voters: Collection[int], *, without: Collection[int] = ()) -> Count:
+def joint_count(observed: Observation, voters: Ids, *, without: Ids = ()) -> Count:
     """Return the same while the present sets and `voters` must both agree."""
-    counts = [_count(observed, config, without) for config in voter_sets(observed, voters)]
+    return _weakest(observed, (*observed.membership.configs, voters), without, ())
+
+
+def _weakest(observed: Observation, sets: Collection[Ids], without: Ids, joining: Ids) -> Count:
+    counts = []
+    for config in sets:
+        up = sum(node not in without and (node in joining or observed.is_up(node)) for node in config)
+        counts.append(Count(len(config), majority(len(config)), up, up - majority(len(config))))
     return min(counts, key=lambda one: one.failure_tolerance, default=Count(0, 0, 0, 0))
 
 
-def _count(observed: Observation, config: Collection[int], without: Collection[int]) -> Count:
-    needed = majority(len(config))
-    up = len([node for node in config if node not in without and observed.is_up(node)])
-    return Count(len(config), needed, up, up - needed)
-
-
-def next_to_fail(
-    observed: Observation, *, voters: Collection[int] | None = None, without: Collection[int] = ()
-) -> int | None:
+def next_to_fail(observed: Observation, *, voters: Ids | None = None, without: Ids = ()) -> int | None:
     """Return the voter whose failure would be worst after `without`: the leader, else any that is
     up.
     """
@@ -92,9 +78,7 @@ def next_to_fail(
     return up[0] if up else None
 
 
-def candidates(
-    observed: Observation, *, voters: Collection[int] | None = None, without: Collection[int] = ()
-) -> list[Candidate]:
+def candidates(observed: Observation, *, voters: Ids | None = None, without: Ids = ()) -> list[Candidate]:
     """Return for each voter except `without` whether it could win the next election.
 
     A recovering node votes, but does not campaign.
@@ -108,13 +92,13 @@ def candidates(
     return [_candidate(observed, node, sets, electors) for node in everybody]
 
 
-def _candidate(observed: Observation, node: int, sets: Collection[Collection[int]], electors: Collection[int]) -> Candidate:
+def _candidate(observed: Observation, node: int, sets: Collection[Ids], electors: Ids) -> Candidate:
     status, absence = observed.status(node), observed.absence(node)
     if absence is Absence.RECOVERING:
         return Candidate(node, False, (), "is recovering, and does not campaign until it has caught up")
     if status is None or absence is not None:
         return Candidate(node, False, (), str(absence))
-    own = status.last_log or NO_ENTRY
+    own = status.last_log or BEFORE_LOG
     votes = tuple(other for other in electors if other == node or _log_end(observed, other) <= own)
     refuses = [other for other in electors if other not in votes]
     if all(len([other for other in config if other in votes]) >= majority(len(config)) for config in sets):
@@ -130,13 +114,13 @@ def _log_end(observed: Observation, node: int) -> LogId:
     """The last entry that a candidate's log must have to get the vote of this node."""
     status = observed.status(node)
     if status is None:
-        return NO_ENTRY
-    end = status.last_log or NO_ENTRY
+        return BEFORE_LOG
+    end = status.last_log or BEFORE_LOG
     until = status.recovering.until if status.recovering is not None else None
     return max(end, until) if until is not None else end
 
 
-def holders(observed: Observation, *, without: Collection[int] = ()) -> tuple[int, list[int]]:
+def holders(observed: Observation, *, without: Ids = ()) -> tuple[int, list[int]]:
     """Return the committed index of the leader, and the voters except `without` that are known to
     hold it on disk.
     """
