@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from raftctl.actions.requests import Request
-from raftctl.advice import Advice, Command, Hint
+from raftctl.advice import Advice, Command, Hint, Labelled
 from raftctl.checks.findings import Finding
 from raftctl.cluster.models import ActionReply, Expect, NodeStatus
 from raftctl.cluster.observation import Observation
@@ -78,10 +78,20 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             "action": self.name,
             "node": self.node,
             "tier": self.tier.value,
-            "steps": list(map(Advice, self.steps)),
+            "steps": self.sentences,
             "rules": list(self.findings),
             **self.details,
         }
+
+    @property
+    def lines(self) -> list[Labelled]:
+        """The steps for people."""
+        return [Labelled("  ", step) for step in self.steps]
+
+    @property
+    def sentences(self) -> list[Advice]:
+        """The steps for JSON and for `explain`."""
+        return [Advice(step) for step in self.steps]
 
 
 class Action(Plan, frozen=True, kw_only=True):

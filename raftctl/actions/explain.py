@@ -11,9 +11,8 @@ from collections.abc import Sequence
 import msgspec
 
 from raftctl.actions import requests
-from raftctl.actions.action import Action
+from raftctl.actions.action import Action, Plan
 from raftctl.advice import Advice, Command, Hint
-from raftctl.checks.findings import Finding
 from raftctl.cluster import quorum
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -35,8 +34,7 @@ class Meaning(msgspec.Struct, frozen=True, kw_only=True):
 
 def explain_action(observed: Observation, action: Action) -> Explanation:
     """Explain one request."""
-    meaning, plan = _meaning(observed, action), (action.name, action.what, action.node)
-    return explanation_of(observed, meaning, *plan, action.requested, action.tier, action.steps, action.findings)
+    return explanation_of(observed, _meaning(observed, action), action, action.requested)
 
 
 def _meaning(observed: Observation, action: Action) -> Meaning:
@@ -78,17 +76,7 @@ def show_explanations(session: Session, explanations: Sequence[Explanation]) -> 
     )
 
 
-def explanation_of(
-    observed: Observation,
-    meaning: Meaning,
-    name: str,
-    what: str,
-    node: int | None,
-    requested: object,
-    tier: str,
-    steps: Sequence[Hint],
-    findings: Sequence[Finding],
-) -> Explanation:
+def explanation_of(observed: Observation, meaning: Meaning, plan: Plan, requested: object) -> Explanation:
     elections = [Elections("now", quorum.candidates(observed))]
     if meaning.voters is not None:
         elections.append(Elections("afterwards", quorum.candidates(observed, voters=meaning.voters)))
@@ -96,19 +84,19 @@ def explanation_of(
         gone = node_list(meaning.without)
         elections.append(Elections(f"without {gone}", quorum.candidates(observed, without=meaning.without)))
     return Explanation(
-        action=name,
-        what=what,
+        action=plan.name,
+        what=plan.what,
         cluster=observed.cluster,
-        node=node,
+        node=plan.node,
         requested=requested,
-        tier=tier,
-        effect=list(map(Advice, (*steps, *meaning.effect))),
+        tier=plan.tier,
+        effect=[*plan.sentences, *map(Advice, meaning.effect)],
         quorum=[Case("now", quorum.count(observed)), *meaning.cases],
         elections=elections,
         data_to_send=list(meaning.data_to_send),
         undo=Advice(meaning.undo),
-        rules=list(findings),
-        refused=any(item.verdict.refuses for item in findings),
+        rules=list(plan.findings),
+        refused=any(item.verdict.refuses for item in plan.findings),
     )
 
 

@@ -17,7 +17,7 @@ from raft_engine.common.progress import ProgressBar
 from raftctl.actions.action import Action, LeftOut, Plan
 from raftctl.actions.explain import explain_actions
 from raftctl.actions.roles import ROLES, check_role
-from raftctl.advice import Advice, Labelled, see
+from raftctl.advice import Advice, see
 from raftctl.checks.findings import Finding, Verdict, refusal, with_overrides
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
@@ -26,7 +26,7 @@ from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
-from raftctl.output.tables import Tone
+from raftctl.output.tables import Cell, Tone
 from raftctl.session import Session
 from raftctl.text import are, listed, node_list, printable
 from raftctl.views.catch_up import show_catch_up
@@ -134,9 +134,8 @@ def _ask(session: Session, plans: Sequence[Plan]) -> None:
     asks = first.tier is not Tier.MILD and not session.flags.yes
     if asks:
         session.output.say(session.output.tone(f"Plan: {question}", Tone.STRONG))
-        for plan in plans:
-            for step in plan.steps:
-                session.output.say(Labelled("  ", step))
+        for line in (line for plan in plans for line in plan.lines):
+            session.output.say(line)
     if asks or session.flags.verbose:
         show_rules(session, findings)
     warn_of(session, findings)
@@ -297,20 +296,25 @@ def _effect_text(reply: ActionReply) -> str | None:
     return None
 
 
-def _show_plans(session: Session, plans: Sequence[Plan]) -> None:
-    """Print the plans. Raises: CtlError: a rule refuses one."""
+def print_plans(session: Session, plans: Sequence[Plan], names: Sequence[object] = ()) -> None:
+    """Print plans as the result of a dry run. `names`: for `-o name`, in place of their nodes."""
     data = [plan.data for plan in plans]
     view: list[Part] = []
     for plan in plans:
-        view += [
-            session.output.line(f"Plan: {plan.what}", Tone.STRONG),
-            *(Labelled("  ", step) for step in plan.steps),
-        ]
-        if plan.findings:
-            view += ["", rules_table(plan.findings)]
+        view += [Cell(f"Plan: {plan.what}", Tone.STRONG), *plan.lines]
+        view += ["", rules_table(plan.findings)] if plan.findings else []
     view.append("Nothing was done: --dry-run.")
-    nodes = [plan.node for plan in plans if plan.node is not None]
-    session.output.show("plan", data[0] if len(data) == 1 else {"items": data}, view, items=data, names=nodes)
+    names = names or [plan.node for plan in plans if plan.node is not None]
+    session.output.show("plan", data[0] if len(data) == 1 else {"items": data}, view, items=data, names=names)
+
+
+def _show_plans(session: Session, plans: Sequence[Plan]) -> None:
+    """Print the plans.
+
+    Raises:
+        CtlError: A rule refuses one of them.
+    """
+    print_plans(session, plans)
     errors = [error for plan in plans if (error := refusal(plan.findings, plan.what)) is not None]
     _check_roles(session, plans)
     if errors:

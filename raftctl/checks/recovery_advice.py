@@ -58,7 +58,7 @@ def must_retire(observed: Observation, status: NodeStatus) -> bool:
         return False
     if observed.is_new_incarnation(status):
         return status.is_older_copy or (status.is_started and status.last_log is not None)
-    return status.is_older_copy or (target is not None and target.state == "reverted" and not target.revert_armed)
+    return status.is_older_copy or (target is not None and target.state == Flow.REVERTED and not target.revert_armed)
 
 
 def is_retired(observed: Observation, node: NodeReport) -> bool:

@@ -20,10 +20,8 @@ def explain_runbook(
 ) -> None:
     """Explain a runbook. By default the effect is that `plan.node` is away for a while."""
     meaning = _RUNBOOKS.get(name, _one_away)(observed, plan.node)
-    requested: dict[str, object] = msgspec.to_builtins(params, str_keys=True)
-    effect = [*plan.steps, *plan.notes]
-    explanation = explanation_of(observed, meaning, name, plan.what, plan.node, requested, plan.tier, effect, findings)
-    show_explanations(session, [explanation])
+    judged = msgspec.structs.replace(plan, name=name, findings=findings)
+    show_explanations(session, [explanation_of(observed, meaning, judged, params)])
 
 
 def _one_away(observed: Observation, node: int | None) -> Meaning:

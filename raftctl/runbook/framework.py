@@ -60,7 +60,8 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress, Stage
 from raftctl import signals
-from raftctl.advice import Advice, Command, see
+from raftctl.actions import action
+from raftctl.advice import Advice, Command, Hint, Labelled, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, refusal, with_overrides
 from raftctl.client.interface import ClusterClient
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -91,21 +92,26 @@ _MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "backup", "where"})
 """Parameters that say how a run is done, not what it is for."""
 
 
-class Plan(msgspec.Struct, frozen=True, kw_only=True):
+class Plan(action.Plan, frozen=True, kw_only=True):
     """The steps of a run as text, and its rules.
 
     `notes`: remarks below the steps, such as what Ctrl-C does. `state`: the one that the run begins with.
     """
 
-    cluster: str
-    what: str
-    findings: Sequence[Finding]
-    steps: Sequence[str]
-    notes: Sequence[str] = ()
+    name: str = ""
     tier: Tier = Tier.SEVERE
-    node: int | None = None
+    notes: Sequence[Hint] = ()
     facts: Facts = {}
     state: State | None = None
+
+    @property
+    def lines(self) -> list[Labelled]:
+        steps = [Labelled(f"  {number}. ", step) for number, step in enumerate(self.steps, start=1)]
+        return [*steps, *(Labelled("  Note: ", note) for note in self.notes)]
+
+    @property
+    def sentences(self) -> list[Advice]:
+        return [Advice(one) for one in (*self.steps, *self.notes)]
 
 
 def _nothing(_run: Run) -> None:

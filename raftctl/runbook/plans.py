@@ -6,17 +6,15 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from raftctl.actions.perform import show_rules
+from raftctl.actions.perform import print_plans, show_rules
 from raftctl.checks.findings import Finding, Verdict
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.output.render import Part
 from raftctl.output.tables import Tone
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.session import Session
 from raftctl.text import printable
-from raftctl.views.findings import rules_table
 
 
 def steps_left(runbook: Runbook, run: Run, *, undo: bool) -> list[Step]:
@@ -79,7 +77,7 @@ def announce_plan(session: Session, plan: Plan, findings: Sequence[Finding]) -> 
     output = session.output
     output.note(output.tone(f"Plan: {plan.what}", Tone.STRONG))
     if session.flags.verbose or not any(item.verdict.refuses for item in findings):
-        for line in _plan_lines(plan):
+        for line in plan.lines:
             output.note(line)
     show_rules(session, findings)
 
@@ -88,21 +86,6 @@ def show_plan(
     session: Session, runbook: Runbook, plan: Plan, findings: Sequence[Finding], more: Mapping[str, object] | None = None
 ) -> None:
     """Print the plan as the result of a dry run. `more`: further fields, with the `run` that it continues."""
-    data = {
-        "action": runbook.name.replace("-", "_"),
-        "cluster": plan.cluster,
-        "node": plan.node,
-        "tier": plan.tier.value,
-        "steps": [*plan.steps, *plan.notes],  # as released: one list for both
-        "rules": list(findings),
-        **(more or {}),
-    }
-    title = session.output.line(f"Plan: {plan.what}", Tone.STRONG)
-    rules: list[Part] = ["", rules_table(findings)] if findings else []
-    view = [title, *_plan_lines(plan), *rules, "", "Nothing was done: --dry-run."]
-    session.output.show("plan", data, view, names=[more["run"]] if more else [] if plan.node is None else [plan.node])
-
-
-def _plan_lines(plan: Plan) -> list[str]:
-    steps = [f"  {number}. {step}" for number, step in enumerate(plan.steps, start=1)]
-    return [*steps, *(f"  Note: {note}" for note in plan.notes)]
+    name, details = runbook.name.replace("-", "_"), {"cluster": plan.cluster, **(more or {})}
+    shown = msgspec.structs.replace(plan, name=name, findings=findings, details=details)
+    print_plans(session, [shown], [more["run"]] if more else ())

@@ -29,6 +29,7 @@ from raftctl.checks.recovery_advice import must_retire
 from raftctl.checks.rejoin_rules import blank_rules, quorum_stays
 from raftctl.cluster.models import Expect, index_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.rejoin import RejoinParams, proof_lines, with_own_driver
@@ -287,7 +288,7 @@ class RejoinBlank(Runbook):
         applied = index_of(status.applied) if status is not None else 0
         seconds = round(time.monotonic() - watch.begun, 3)
         self.state.catch_up = CatchUp(seconds, applied, observed.lag(self._target) or 0, watch.snapshot_bytes, 0)
-        role = "votes again" if observed.role(self._target) == "voter" else "has caught up, and was demoted meanwhile"
+        role = "votes again" if observed.role(self._target) == Role.VOTER else "has caught up, and was demoted meanwhile"
         return f"node {self._target} {role}, after {human_seconds(seconds)}"
 
     def _is_replaced(self, observed: Observation) -> bool:

@@ -31,6 +31,7 @@ from raftctl.checks.rejoin_rules import voters_have_quorum
 from raftctl.checks.trigger_rules import check_member
 from raftctl.cluster.models import Address
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
@@ -180,7 +181,9 @@ class ReplaceNode(Runbook):
                 run.client.remove_member(new, expect=same_members(observed), wait_s=BARRIER_WAIT_S)
 
         if not self.state.was_learner:
-            reach(run, lambda seen: is_settled(seen) and seen.role(new) == "-", remove, f"node {new} is still a learner")
+            reach(
+                run, lambda seen: is_settled(seen) and seen.role(new) == Role.NONE, remove, f"node {new} is still a learner"
+            )
 
     def _catch_up(self, run: Run) -> str:
         new = self.params.new
@@ -202,7 +205,7 @@ class ReplaceNode(Runbook):
         old, new = self.params.old, self.params.new
 
         def is_replaced(observed: Observation) -> bool:
-            return is_settled(observed) and observed.role(new) == "voter" and observed.role(old) == "-"
+            return is_settled(observed) and observed.role(new) == Role.VOTER and observed.role(old) == Role.NONE
 
         def replace(observed: Observation) -> None:
             expect = same_members(observed)
@@ -210,7 +213,7 @@ class ReplaceNode(Runbook):
                 return
             if expect.leader == old:  # it was elected again
                 hand_over(run, old)
-            elif observed.role(old) == "learner" and observed.role(new) == "voter":
+            elif observed.role(old) == Role.LEARNER and observed.role(new) == Role.VOTER:
                 run.client.remove_member(old, expect=expect, wait_s=BARRIER_WAIT_S)
             else:
                 run.guard()

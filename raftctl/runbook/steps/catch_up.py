@@ -13,6 +13,7 @@ import msgspec
 from raftctl.advice import Advice, Command
 from raftctl.cluster.models import LogId, Replication, index_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.states import Flow
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
 from raftctl.runbook.steps.leadership import allow_revert
@@ -86,7 +87,7 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
                 bar.finish()
                 return watch.result(replication, until)
             _check_incarnation(observed, target, incarnation)
-            if replication is not None and replication.state == "reverted" and not replication.revert_armed:
+            if replication is not None and replication.state == Flow.REVERTED and not replication.revert_armed:
                 _allow_again(run, observed, target, watch)
             watch.note(observed, target)
             show_catch_up(bar, observed, target, until.index)

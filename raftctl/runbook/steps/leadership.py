@@ -11,6 +11,7 @@ from raftctl.checks.trigger_rules import best_successor
 from raftctl.cluster.majority import in_every_majority
 from raftctl.cluster.models import Address, BarrierReply, Expect, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.states import Flow, Role
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
 from raftctl.runbook.steps.goal import is_settled, leader_of, reach, retry_on_leader_change, same_members
@@ -56,7 +57,7 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
         heirs = [
             node_id
             for node_id, progress in (leader.replication or {}).items()
-            if node_id in observed.membership.voters and progress.state == "replicate"
+            if node_id in observed.membership.voters and progress.state == Flow.REPLICATE
         ]
         if not heirs and observed.up_without(target):
             return  # a new leader has yet to hear from them
@@ -98,7 +99,9 @@ def add_learner(run: Run, node: int, address: Address) -> None:
         if observed.role(node) == "-":
             run.session.engine.add_learner(node, address, expect=same_members(observed), wait_s=0.0)
 
-    reach(run, lambda observed: is_settled(observed) and observed.role(node) != "-", add, f"node {node} is not a member")
+    reach(
+        run, lambda observed: is_settled(observed) and observed.role(node) != Role.NONE, add, f"node {node} is not a member"
+    )
 
 
 def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target: int) -> BarrierReply:

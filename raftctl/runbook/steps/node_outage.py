@@ -17,6 +17,7 @@ from raftctl.checks.member_rules import (
     quorum_without_target,
 )
 from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Rules, Run, Step
 from raftctl.runbook.steps.catch_up import LAG_SMALL
@@ -66,7 +67,7 @@ def target_member(observed: Observation, node: int) -> Finding:
 
 def why_gone(node: int, observed: Observation, *, incarnation: str = "") -> str:
     """Return why the node that a run began with is no more; empty if it may be there."""
-    if is_settled(observed) and observed.role(node) == "-":
+    if is_settled(observed) and observed.role(node) == Role.NONE:
         return f"node {node} is no longer a member"
     status = observed.status(node)
     if incarnation and status is not None and status.incarnation != incarnation:
