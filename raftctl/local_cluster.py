@@ -96,8 +96,10 @@ class Sandbox:
 
     @classmethod
     def load(cls, directory: Path) -> Sandbox:
-        """Return the local cluster in a directory, with its running processes. Raises: CtlError:
-        there is none.
+        """Return the local cluster in a directory, with its running processes.
+
+        Raises:
+            CtlError: There is none.
         """
         path = directory / _STATE_FILE
         try:
@@ -119,7 +121,9 @@ class Sandbox:
 
         Args:
             tls: also make certificates for them and for a client.
-        Raises: CtlError: ports or directory cannot be used.
+
+        Raises:
+            CtlError: Ports or directory cannot be used.
         """
         if not 1 <= base_port <= 65535 - _RAFT_OFFSET - count:
             raise usage(f"--base-port {base_port} is out of range", f"choose one below {65535 - _RAFT_OFFSET - count}")
@@ -147,7 +151,11 @@ class Sandbox:
         return sandbox
 
     def check_ports(self, numbers: Container[int]) -> None:
-        """Raises: CtlError: `port_taken`, naming the first port that is in use."""
+        """Check that the ports are free.
+
+        Raises:
+            CtlError: `port_taken`, naming the first port that is in use.
+        """
         for number, node in self.state.nodes.items():
             if number not in numbers:
                 continue
@@ -162,7 +170,9 @@ class Sandbox:
         """Remove the directory with all data. Only while no node runs.
 
         The state file is removed last, so that a failed purge can be repeated.
-        Raises: CtlError: something cannot be removed; everything else is.
+
+        Raises:
+            CtlError: Something cannot be removed; everything else is.
         """
         state = self.directory / _STATE_FILE
         left = [failure for path in sorted(self.directory.iterdir()) if path != state for failure in _remove(path)]
@@ -275,8 +285,10 @@ class Sandbox:
         return done.stdout.strip()
 
     def check_alive(self, numbers: Iterable[int] | None = None) -> None:
-        """Raises: CtlError: a process has ended, with the end of its log. `numbers` None: check
-        all.
+        """Check that the processes of the nodes run.
+
+        Raises:
+            CtlError: A process has ended, with the end of its log. `numbers` None: check all.
         """
         for number in self.state.nodes if numbers is None else numbers:
             if not self.running(number) and not self._adopted(number):

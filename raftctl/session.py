@@ -276,7 +276,9 @@ class Session:
         Args:
             full_timeout_for: as in `ClusterClient.observe`.
             last: in a loop, the poll before; it is returned if the deadline cuts this one short.
-        Raises: CtlError: no node answers.
+
+        Raises:
+            CtlError: No node answers.
         """
         observed = self.unless_cut_short(self.client.observe(full_timeout_for=full_timeout_for), last)
         if not observed.statuses:
@@ -298,7 +300,9 @@ class Session:
         Args:
             full_timeout_for: as in `ClusterClient.observe`.
         Returns: the last observation. It may have no leader.
-        Raises: CtlError: no node answers.
+
+        Raises:
+            CtlError: No node answers.
         """
         observed = self.observe(full_timeout_for=full_timeout_for)
         election_ms = max((status.election_timeout_max_ms or 0.0 for status in observed.statuses), default=0.0)
@@ -314,7 +318,8 @@ class Session:
         """Return the id of a node as it was typed: by its id or host; on etcd by its name, or by the id that
         etcdctl prints.
 
-        Raises: CtlError: usage; on etcd also not_found_here, unreachable.
+        Raises:
+            CtlError: `usage`; on etcd also not_found_here, unreachable.
         """
         if self.settings.engine is not Engine.ETCD:
             return node_at(typed, self.observe()) if is_host(typed) else node_number(typed)
@@ -337,7 +342,11 @@ class Session:
         return number
 
     def check_name(self, cluster: str) -> None:
-        """Check `--confirm`, if it was given. Raises: CtlError: it names another cluster."""
+        """Check `--confirm`, if it was given.
+
+        Raises:
+            CtlError: It names another cluster.
+        """
         check_name(self.settings, cluster)
 
     def confirm(self, tier: Tier, question: str, cluster: str) -> None:

@@ -35,7 +35,11 @@ def block_interrupts() -> None:
 
 
 def allow_interrupts() -> None:
-    """Let Ctrl-C through. Raises: KeyboardInterrupt: one was deferred."""
+    """Let Ctrl-C through.
+
+    Raises:
+        KeyboardInterrupt: One was deferred.
+    """
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # else raftctl was started with Ctrl-C ignored
         _handle(signal.SIGINT, interrupt)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
@@ -71,7 +75,11 @@ def end_by_interrupt() -> None:
 
 
 def interrupt(number: int, frame: FrameType | None) -> None:
-    """Handle SIGINT or SIGTERM. Raises: KeyboardInterrupt."""
+    """Handle SIGINT or SIGTERM.
+
+    Raises:
+        KeyboardInterrupt: The command is to end.
+    """
     if number == signal.SIGTERM:
         _sigterm_came.append(number)
     while frame is not None:

@@ -93,7 +93,11 @@ class Readable(Protocol):
 
 
 class BackupFile:
-    """One backup, read from front to end. Raises: CtlError: `damaged`, `newer_format`."""
+    """One backup, read from front to end.
+
+    Raises:
+        CtlError: `damaged`, `newer_format`.
+    """
 
     def __init__(self, stream: Readable, name: str) -> None:
         self._name = name
@@ -107,7 +111,11 @@ class BackupFile:
         return self.about.state_machine == STATE_MACHINE
 
     def require_keys(self) -> None:
-        """Raises: CtlError: `not_supported`: it is of the state machine of another program."""
+        """Check that the backup holds keys.
+
+        Raises:
+            CtlError: `not_supported`: it is of the state machine of another program.
+        """
         if not self.has_keys:
             raise CtlError(
                 "not_supported",
@@ -164,7 +172,11 @@ def damage_named(name: str) -> Iterator[None]:
 
 
 def require_file(path: Path, command: str) -> None:
-    """Refuse a pipe for a command that reads a backup more than once. Raises: CtlError: usage."""
+    """Refuse a pipe for a command that reads a backup more than once.
+
+    Raises:
+        CtlError: `usage`.
+    """
     if is_pipe(path):
         message = f"{command} reads the backup more than once, so it needs a file, and {path} is a pipe"
         raise usage(message, "save what the pipe delivers to a file, and name that file")
@@ -172,8 +184,10 @@ def require_file(path: Path, command: str) -> None:
 
 @contextmanager
 def opened(path: Path) -> Iterator[tuple[BinaryIO, str]]:
-    """Open a file, or for `-` standard input; also return how messages call it. Raises:
-    CtlError.
+    """Open a file, or for `-` standard input; also return how messages call it.
+
+    Raises:
+        CtlError: It is not possible; the message says why.
     """
     if str(path) == "-":
         if sys.stdin.isatty():

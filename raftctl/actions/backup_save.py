@@ -180,7 +180,11 @@ class Saver:
     # -- into a file -------------------------------------------------------------------------------
 
     def to_file(self, target: Target, plan: SavePlan) -> Saved:
-        """Save a backup, then delete older ones. Raises: CtlError."""
+        """Save a backup, then delete older ones.
+
+        Raises:
+            CtlError: It is not possible; the message says why.
+        """
         observed = self._session.observe_with_leader()
         begun = self._begun(target, observed)
         is_resumed = begun is not None
@@ -294,7 +298,9 @@ class Saver:
 
     def to_stdout(self) -> tuple[int, BackupDescription, str]:
         """Write it to standard output; return node, description and checksum. Nothing is recorded.
-        Raises: CtlError.
+
+        Raises:
+            CtlError: It is not possible; the message says why.
         """
         source = self._make(self._session.observe_with_leader())
 
@@ -320,7 +326,11 @@ class Saver:
     # -- from a node -------------------------------------------------------------------------------
 
     def _make(self, observed: Observation) -> Source:
-        """Have a node make a backup, the best one first. Raises: CtlError."""
+        """Have a node make a backup, the best one first.
+
+        Raises:
+            CtlError: It is not possible; the message says why.
+        """
         gives_up_at = time.monotonic() + _QUORUM_WITHIN_S
         while True:
             node = self._chosen(observed)
@@ -355,7 +365,11 @@ class Saver:
             return self._chosen(observed)
 
     def _wait_for_busy(self) -> bool:
-        """Wait if a node was busy, and return whether one was. Raises: CtlError: `busy`: the time is over."""
+        """Wait if a node was busy, and return whether one was.
+
+        Raises:
+            CtlError: `busy`: the time is over.
+        """
         busy = sorted(node for node, error in self._failed.items() if error.code == "busy")
         if not busy:
             return False
@@ -367,7 +381,11 @@ class Saver:
         return True
 
     def _next_node(self, node: int, error: CtlError) -> None:
-        """Note that a node failed. Raises: CtlError: no other one may be asked."""
+        """Note that a node failed.
+
+        Raises:
+            CtlError: No other one may be asked.
+        """
         if error.code == "not_found":
             error = CtlError(error.code, "its version makes no backups", hint="upgrade the node", status=error.status)
         if self._node is not None and error.code != "busy":
@@ -466,7 +484,11 @@ class Saver:
 
 
 def _read_back(part: PartFile, sha256: str) -> None:
-    """Raises: CtlError: `damaged`: the file does not hold what was written."""
+    """Verify the file that was written.
+
+    Raises:
+        CtlError: `damaged`: the file does not hold what was written.
+    """
     digest = hashlib.sha256()
     with damage_named(str(part.path)):
         for piece in part.pieces():
@@ -520,8 +542,10 @@ def _is_later(known: BackupRecord, revision: int, mine: BackupRecord) -> bool:
 
 
 def read_record(session: Session) -> BackupRecord | None:
-    """Return the record of the last backup; without a quorum, as one node has it. Raises:
-    CtlError.
+    """Return the record of the last backup; without a quorum, as one node has it.
+
+    Raises:
+        CtlError: It is not possible; the message says why.
     """
     return _recorded(session, or_stale=True)[0]
 

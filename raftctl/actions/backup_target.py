@@ -54,7 +54,11 @@ class Target:
     """A file, or a directory in which each backup has a name of its own."""
 
     def __init__(self, path: Path, written: str) -> None:
-        """Raises: CtlError: usage, it cannot be one."""
+        """Check the place for a backup.
+
+        Raises:
+            CtlError: `usage`, it cannot be one.
+        """
         refuse_pipe(path.absolute(), Advice("to write to a pipe", Command("backup save", "-")))
         if path.is_symlink():
             path = path.resolve()  # the link stays, and leads to the new backup
@@ -81,7 +85,10 @@ class Target:
 
     def backups(self, cluster: str) -> dict[str, list[Stored]]:
         """Return the backups of clusters with this name by cluster id, in the order of their log
-        ids: a recovery begins a new cluster with the old name. Raises: OSError.
+        ids: a recovery begins a new cluster with the old name.
+
+        Raises:
+            OSError: The file system reports an error.
         """
         found: dict[str, list[Stored]] = {}
         for each in self._stored(cluster):
@@ -171,7 +178,9 @@ def described(path: Path) -> BackupDescription | None:
 def delete(path: Path) -> None:
     """Delete a file, and free its space in steps: syncs on the same disk wait while it frees much
     at once. A file that has another name, or that another process reads, is left to the system.
-    Raises: OSError.
+
+    Raises:
+        OSError: The file system reports an error.
     """
     with contextlib.ExitStack() as opened:
         file = None
@@ -198,8 +207,10 @@ def _is_ours_alone(descriptor: int) -> bool:
 
 
 class PartFile:
-    """An unfinished file, locked while one process writes it. Raises: CtlError: `locked`,
-    `target_failed`.
+    """An unfinished file, locked while one process writes it.
+
+    Raises:
+        CtlError: `locked`, `target_failed`.
     """
 
     def __init__(self, path: Path) -> None:
@@ -222,7 +233,11 @@ class PartFile:
         self.size = 0
 
     def need(self, size_bytes: int) -> None:
-        """Check that the rest fits. Raises: CtlError: `target_failed`."""
+        """Check that the rest fits.
+
+        Raises:
+            CtlError: `target_failed`.
+        """
         status = os.statvfs(self.path.parent)
         free, missing = status.f_bavail * status.f_frsize, size_bytes - self.size
         if status.f_blocks and free < missing + _FREE_BYTES_MIN:  # some network file systems do not say
@@ -249,7 +264,11 @@ class PartFile:
         _forget_cached(self._descriptor)
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield what it holds. Raises: OSError."""
+        """Yield what it holds.
+
+        Raises:
+            OSError: The file system reports an error.
+        """
         for offset in range(0, self.size, _READ_BYTES):
             yield os.pread(self._descriptor, _READ_BYTES, offset)
 

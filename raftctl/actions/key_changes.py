@@ -71,7 +71,11 @@ class Keys:
 
 
 class Changes:
-    """Changes in a private temporary file. Raises: CtlError: `target_failed`."""
+    """Changes in a private temporary file.
+
+    Raises:
+        CtlError: `target_failed`.
+    """
 
     def __init__(self) -> None:
         self._file: IO[bytes] = tempfile.SpooledTemporaryFile(_IN_MEMORY_BYTES)  # noqa: SIM115 (see close)

@@ -30,8 +30,9 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
     """Retry until the answer is final. Repeating a write is safe: its request id makes it happen
     once.
 
-    Raises: CtlError: the final answer, or the last one at the deadline. An attempt that may have
-        been carried out takes precedence over a later one that was not.
+    Raises:
+        CtlError: The final answer, or the last one at the deadline. An attempt that may have been
+            carried out takes precedence over a later one that was not.
     """
     try_for_s = session.timeout_s
     last: CtlError | None = None

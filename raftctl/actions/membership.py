@@ -32,7 +32,8 @@ from raftctl.text import are, by_count, counted, node_list
 def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_NODES) -> Observation:
     """Poll the nodes for a plan; again for a moment, while the last change has not reached them all.
 
-    Raises: CtlError: no node answers.
+    Raises:
+        CtlError: No node answers.
     """
     again = poll(min(TRANSIENT_S, session.deadline.left_s / 2) if session.deadline.seconds else 0)
     while True:

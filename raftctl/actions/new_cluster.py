@@ -201,7 +201,11 @@ class BackupUpload:
         self._node = plan.first
 
     def run(self) -> Observation:
-        """Return the new cluster, once it has a leader. Raises: CtlError."""
+        """Return the new cluster, once it has a leader.
+
+        Raises:
+            CtlError: It is not possible; the message says why.
+        """
         if not self._plan.has_begun:
             with self._file.open("rb") as file:
                 cluster_id = self._send(file)

@@ -42,7 +42,11 @@ class Reports(Generic[T]):
                 self.missing.append(f"no {what} of node {node}: {reply.message}")
 
     def require_any(self, session: Session) -> None:
-        """Warn of the missing reports. Raises: CtlError: there is none at all."""
+        """Warn of the missing reports.
+
+        Raises:
+            CtlError: There is none at all.
+        """
         if not self.found:
             raise self._error or CtlError("not_supported", "; ".join(self.missing), hint="upgrade the nodes")
         for sentence in self.missing:

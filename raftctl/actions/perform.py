@@ -84,8 +84,9 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
 
     Nodes that are left out cause a warning first, are rows of the result, and make the exit code
     10.
-    Raises: CtlError: the first action that was refused or not observed; `--confirm` names another
-    cluster.
+
+    Raises:
+        CtlError: The first action that was refused or not observed; `--confirm` names another cluster.
     """
     for one in left_out:
         session.output.warn(f"{one.why}, and is left out", "once it runs", one.later)
@@ -109,7 +110,8 @@ def perform(session: Session, actions: Sequence[Action], left_out: Sequence[Left
 def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[], Action]]) -> None:
     """Confirm `whole` once, then plan and carry out each step when the one before was observed.
 
-    Raises: CtlError: the first step that was refused or not observed; those before it are printed.
+    Raises:
+        CtlError: The first step that was refused or not observed; those before it are printed.
     """
     if session.explains:
         perform(session, [whole])
@@ -173,8 +175,10 @@ class _Sent(msgspec.Struct, frozen=True):
 
 
 def _do(session: Session, actions: Sequence[Action], results: list[ActionReply]) -> None:
-    """Add observed results to `results`. Raises: CtlError: the first action that was refused or not
-    observed.
+    """Add observed results to `results`.
+
+    Raises:
+        CtlError: The first action that was refused or not observed.
     """
     if first := [action.first for action in actions if action.first is not None]:
         _do(session, first, [])
@@ -208,8 +212,10 @@ def _sent(session: Session, action: Action) -> _Sent:
 
 
 def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar | None) -> None:
-    """Poll until all effects are observed. Raises: CtlError: `not_observed`, the first that is not
-    in time.
+    """Poll until all effects are observed.
+
+    Raises:
+        CtlError: `not_observed`, the first that is not in time.
     """
     last = ""
     left = list(waiting)

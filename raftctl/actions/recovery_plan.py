@@ -32,7 +32,8 @@ def plan_recovery(
 ) -> None:
     """Show the plan, and write it to the new file `to`.
 
-    Raises: CtlError: `refused`, a rule does not hold; usage.
+    Raises:
+        CtlError: `refused`, a rule does not hold; usage.
     """
     reports = [_read(name).skipping_damaged(skips=skip_damaged) for name in names]
     choice = choose(reports, lost)
@@ -117,7 +118,11 @@ def _read(name: str) -> Report:
 
 
 def _write(path: Path, data: bytes) -> None:
-    """Write a new file, durably. Raises: CtlError."""
+    """Write a new file, durably.
+
+    Raises:
+        CtlError: It is not possible; the message says why.
+    """
     try:
         with path.open("xb") as file:
             file.write(data)

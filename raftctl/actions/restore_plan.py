@@ -114,7 +114,11 @@ class Planner:
         self._selected = 0
 
     def plan(self, cluster: str, changes: Changes) -> RestorePlan:
-        """Read the whole backup and compare it. Raises: CtlError: `damaged`, `key_not_found`."""
+        """Read the whole backup and compare it.
+
+        Raises:
+            CtlError: `damaged`, `key_not_found`.
+        """
         about, request, keys = self._backup.about, self._request, self._keys
         for change in differences(self._saved(), self._present()):
             fate = fate_of(change, request, self._history, about.last_log_id.index)

@@ -338,7 +338,8 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
 def leader_of(session: Session, observed: Observation) -> NodeStatus | None:
     """Return the leader. Only a dry run continues without one, to show the failed rule.
 
-    Raises: CtlError: there is no leader.
+    Raises:
+        CtlError: There is no leader.
     """
     if observed.leader is None and not session.flags.dry_run:
         message, hint = no_leader(observed)
@@ -365,7 +366,11 @@ def left_out(observed: Observation, later: Command) -> list[LeftOut]:
 
 
 def reachable_status(observed: Observation, node: int) -> NodeStatus:
-    """Return the status of a node. Raises: CtlError: it does not answer, or does not exist."""
+    """Return the status of a node.
+
+    Raises:
+        CtlError: It does not answer, or does not exist.
+    """
     report = observed.report(node)
     if report is None:
         known = [item.node_id for item in observed.nodes if item.node_id is not None]

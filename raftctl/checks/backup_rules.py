@@ -27,7 +27,9 @@ def sources(observed: Observation, *, stale: bool, failed: Mapping[int, str]) ->
     Args:
         stale: without a quorum the node with the latest state is the best.
         failed: nodes that were asked in vain, and what they answered.
-    Raises: CtlError: `no_healthy_member`, with the reason for each.
+
+    Raises:
+        CtlError: `no_healthy_member`, with the reason for each.
     """
     reasons = {status.node_id: why_not(observed, status) for status in observed.statuses}
     able = [status for status in observed.statuses if not reasons[status.node_id] and status.node_id not in failed]

@@ -79,7 +79,8 @@ def unknown(rule: str, why: str, threshold: str, *, hint: Hint = "", overridable
 def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> list[Finding]:
     """Return the findings with the named rules overridden.
 
-    Raises: CtlError: usage, a name is no rule of this action or must not be overridden.
+    Raises:
+        CtlError: `usage`, a name is no rule of this action or must not be overridden.
     """
     known = {item.rule: item for item in findings}
     for rule in overrides:

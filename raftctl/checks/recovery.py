@@ -227,7 +227,8 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
 def read_report(data: bytes, name: str) -> Report:
     """Return a report of `raft-engine inspect -o json`.
 
-    Raises: CtlError: usage, it is none, or the identity of the node is lost.
+    Raises:
+        CtlError: `usage`, it is none, or the identity of the node is lost.
     """
     try:
         return msgspec.json.decode(data, type=Report)
@@ -238,7 +239,8 @@ def read_report(data: bytes, name: str) -> Report:
 def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     """Return what to do with these survivors.
 
-    Raises: CtlError: usage, the reports do not belong together, or one is missing.
+    Raises:
+        CtlError: `usage`, the reports do not belong together, or one is missing.
     """
     _check_together(reports, lost)
     configuration = _newest_configuration(reports)

@@ -19,8 +19,10 @@ from raftctl.text import are, listed
 
 
 def check_member(observed: Observation, node: int) -> None:
-    """Raises: CtlError: `node_not_found`, the cluster has no such member. A wrong id is not a
-    matter of rules.
+    """Check that a node is a member.
+
+    Raises:
+        CtlError: `node_not_found`, the cluster has no such member. A wrong id is not a matter of rules.
     """
     members = observed.membership.members
     if members and node not in members:

@@ -59,7 +59,11 @@ def send_to_node(
 
 
 def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str], silent_s: float) -> Iterator[bytes]:
-    """Yield a stream of `node`. Raises: CtlError: as `Http.pieces`."""
+    """Yield a stream of `node`.
+
+    Raises:
+        CtlError: As `Http.pieces`.
+    """
     named = {**headers, "x-raft-node": str(node), "connection": "close"}
     for _ in range(TRIES_MAX):
         try:
@@ -76,7 +80,8 @@ def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None
     """Check an address that is not the node's own, before a change in a cluster with nodes before
     0.3: those carry out what is meant for another node.
 
-    Raises: CtlError: `other_node`, it leads to several nodes.
+    Raises:
+        CtlError: `other_node`, it leads to several nodes.
     """
     search = Search(http, f"{url}/v1/status", 1, is_balancer=is_balancer)
     while not search.is_balancer and search.next(str(node)) is not None:

@@ -153,8 +153,10 @@ class ClusterIdentity:
         return Advice("correct the endpoints", "if that is the right cluster now", Command("context use", self._context))
 
     def check_is_one(self) -> None:
-        """Raises: CtlError: the endpoints belong to several clusters, and nothing says which one is
-        meant.
+        """Check that it is clear which cluster is meant.
+
+        Raises:
+            CtlError: The endpoints belong to several clusters, and nothing says which one is meant.
         """
         if self._mixed:
             message = f"the endpoints belong to different clusters: {self._mixed}; nothing was sent"

@@ -217,7 +217,9 @@ class Discovery:
 
         Once one has answered, the others are not awaited for long; what too few reported is not
         remembered.
-        Raises: CtlError: they belong to different clusters.
+
+        Raises:
+            CtlError: They belong to different clusters.
         """
         if self.identity.must_be_learned(len(self.endpoints)):
 

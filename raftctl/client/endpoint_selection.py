@@ -83,8 +83,10 @@ class EndpointSelector:
         return None
 
     def reach(self, url: str) -> None:
-        """Make sure that this endpoint answers. Raises: CtlError: unreachable; another one may be
-        tried.
+        """Make sure that this endpoint answers.
+
+        Raises:
+            CtlError: `unreachable`; another one may be tried.
         """
         if self._is_needed and url not in self._known.answered and url not in self.silent:
             self._probe([url])

@@ -95,8 +95,8 @@ class Watch:
     def events(self, deadline: float | None) -> Iterator[Event]:
         """Yield events until `deadline` (monotonic clock; None: forever).
 
-        Raises: CtlError: `unauthorized`, `forbidden`: a node refuses access, and no other one is
-            connected.
+        Raises:
+            CtlError: `unauthorized`, `forbidden`: a node refuses access, and no other one is connected.
         """
         while True:
             try:

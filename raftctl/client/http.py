@@ -119,9 +119,11 @@ class Http:
         Args:
             wait_s: how long the node may hold back its reply, in addition to the timeout.
             within_s: replaces the request timeout.
-        Raises: CtlError: `unreachable` (it never arrived, or it was a GET), `reply_lost` (it may
-            have been carried out), `out_of_time` (the deadline has passed, and it was not sent);
-            NoTimeLeftError: as `unreachable`, of a GET.
+
+        Raises:
+            CtlError: `unreachable` (it never arrived, or it was a GET), `reply_lost` (it may have been
+                carried out), `out_of_time` (the deadline has passed, and it was not sent).
+            NoTimeLeftError: As `unreachable`, of a GET.
         """
         url = self.as_asked(url)
         if self._read_only and method != "GET":
@@ -195,7 +197,9 @@ class Http:
 
         Args:
             silent_s: the stream has failed if nothing arrives for this time.
-        Raises: CtlError: `unreachable`, `unauthorized`, `forbidden`.
+
+        Raises:
+            CtlError: `unreachable`, `unauthorized`, `forbidden`.
         """
         url = self.as_asked(url)
         tls = None if is_plain(url) else self._context
@@ -210,7 +214,11 @@ class Http:
         self._transport.close()
 
     def check_tls(self) -> None:
-        """Load the certificates, before anything is sent. Raises: CtlError: config."""
+        """Load the certificates, before anything is sent.
+
+        Raises:
+            CtlError: `config`.
+        """
         _ = self._context
 
     @functools.cached_property

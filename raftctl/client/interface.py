@@ -155,8 +155,10 @@ class EngineClient(ClusterClient, Protocol):
         """Have a node make a backup. `stale`: without asking a quorum. `skip_damaged`: of its intact keys."""
 
     def backup_part(self, node: int, backup_id: str, begin: int, count: int, *, wait_s: float) -> BackupPart:
-        """Return at most `count` bytes from `begin`. Raises: CtlError: `timed_out`: it is still
-        being made.
+        """Return at most `count` bytes from `begin`.
+
+        Raises:
+            CtlError: `timed_out`: it is still being made.
         """
 
     def drop_backup(self, node: int, backup_id: str) -> ActionReply:
@@ -170,8 +172,10 @@ class EngineClient(ClusterClient, Protocol):
         """
 
     def kv_write_all(self, operations: Sequence[Mapping[str, object]], *, request_id: str) -> WriteReply:
-        """Do all operations in one entry, or none. Raises: CtlError: `precondition_failed`; `key`
-        says whose check failed.
+        """Do all operations in one entry, or none.
+
+        Raises:
+            CtlError: `precondition_failed`; `key` says whose check failed.
         """
 
     def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> KeyPage:

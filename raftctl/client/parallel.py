@@ -39,7 +39,7 @@ class ParallelCalls(Generic[T, R]):
     def next(self, within_s: float | None = None) -> tuple[T, R] | None:
         """Return an item and its result; None: no call is left, or none finished within that time.
 
-        Raises: whatever `ask` raised.
+        An exception of `ask` is raised here.
         """
         if within_s is None and not self._running and len(self._waiting) == 1:
             item = self._waiting.popleft()

@@ -83,7 +83,8 @@ def require_explanation(reply: Reply, method: str, url: str) -> Reply:
     """Return the reply, unless a change failed without an error document: a proxy may have passed
     the change on.
 
-    Raises: CtlError: `unclear_answer`.
+    Raises:
+        CtlError: `unclear_answer`.
     """
     if method == "GET" or reply.status < 500 or code_of(reply):
         return reply
@@ -94,8 +95,8 @@ def require_explanation(reply: Reply, method: str, url: str) -> Reply:
 def require_endpoint(reply: Reply, method: str, url: str, path: str) -> Reply:
     """Return a successful reply about a key only if it comes from a management endpoint.
 
-    Raises: CtlError: `not_an_endpoint`; after a change `unclear_answer`, as a proxy may have passed
-    it on.
+    Raises:
+        CtlError: `not_an_endpoint`; after a change `unclear_answer`, as a proxy may have passed it on.
     """
     if not 200 <= reply.status < 300 or "x-raft-node" in reply.headers or _reads_as_ours(reply, method, path):
         return reply

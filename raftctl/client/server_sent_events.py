@@ -27,7 +27,8 @@ class RawEvent(NamedTuple):
 def parsed(pieces: Iterable[bytes]) -> Iterator[RawEvent]:
     """Yield the events of a stream; comments and unknown fields are skipped.
 
-    Raises: ValueError: a line is too long.
+    Raises:
+        ValueError: A line is too long.
     """
     event_id, kind, data = "", "message", bytearray()
     for line in _lines(pieces):

@@ -32,7 +32,8 @@ _PROBE_TIMEOUT_S: Final = 2.0
 def context_of(files: Tls) -> ssl.SSLContext:
     """Return what checks the nodes: the authorities of the system, or those in `cacert` alone.
 
-    Raises: CtlError: config, a file cannot be used.
+    Raises:
+        CtlError: `config`, a file cannot be used.
     """
     with as_config_error():
         return client_context(read_credentials(files.cert, files.key, files.cacert))
@@ -50,7 +51,8 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
         in_use: The subjects of the authorities that vouch for the nodes. If there is none of them
             in `cacert`, its last authority to end counts.
 
-    Raises: CtlError: config, a file cannot be used.
+    Raises:
+        CtlError: `config`, a file cannot be used.
     """
     with as_config_error():
         own = read_credentials(files.cert, files.key, files.cacert)
@@ -116,7 +118,8 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
     """Return the certificate that a server presents, and why it is not trusted. Nothing is sent to
     it.
 
-    Raises: CtlError: config, unreachable.
+    Raises:
+        CtlError: `config`, unreachable.
     """
     context = context_of(files)
     try:
@@ -151,7 +154,11 @@ def speak_no_tls(urls: Sequence[str]) -> bool:
 
 
 def presented(url: str, files: Tls, within_s: float) -> Certificate:
-    """Return the certificate that a server presents, without trusting it. Raises: NotSentError."""
+    """Return the certificate that a server presents, without trusting it.
+
+    Raises:
+        NotSentError: No connection was made.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -64,8 +64,10 @@ def show_all(session: Session, judge: Judge, timeout: str = "2s") -> None:
 
 
 def _config_of(session: Session) -> ConfigFile:
-    """Return the configuration. Raises: CtlError: it has no context, or a credential would go to
-    every cluster.
+    """Return the configuration.
+
+    Raises:
+        CtlError: It has no context, or a credential would go to every cluster.
     """
     given = [name for name in ("context", "endpoint", "token_file", "password_file") if getattr(session.flags, name)]
     if given:

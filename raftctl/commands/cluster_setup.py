@@ -104,7 +104,8 @@ def _formed(observed: Observation, members: dict[int, Address]) -> ActionReply |
 def _members(session: Session, given: list[str]) -> dict[int, Address]:
     """Return the named members; without any, the nodes at the endpoints, which must all answer.
 
-    Raises: CtlError: two of them have the same id, or are set up for different clusters.
+    Raises:
+        CtlError: Two of them have the same id, or are set up for different clusters.
     """
     if given:
         return ask_members(session, given)

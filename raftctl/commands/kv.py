@@ -182,8 +182,10 @@ def _texts(some: Sequence[bytes]) -> list[str]:
 
 
 def _check_cluster_name(session: Session) -> None:
-    """Check `--confirm`. Without it, no node has to be polled. Raises: CtlError: it names another
-    cluster.
+    """Check `--confirm`. Without it, no node has to be polled.
+
+    Raises:
+        CtlError: It names another cluster.
     """
     if session.flags.confirm is not None:
         session.check_name(session.observe().cluster)

@@ -34,7 +34,11 @@ class _Named(msgspec.Struct, frozen=True):
 
 
 def _parse(text: str) -> _Named:
-    """Return the parts of `HOST`, `ID=HOST`, `URL` or `ID=RAFT,URL`. Raises: CtlError: usage."""
+    """Return the parts of `HOST`, `ID=HOST`, `URL` or `ID=RAFT,URL`.
+
+    Raises:
+        CtlError: `usage`.
+    """
     node, equals, addresses = (part.strip() for part in text.partition("="))
     raft, comma, url = (part.strip() for part in addresses.partition(","))
     host, _colon, port = raft.rpartition(":")
@@ -51,25 +55,38 @@ def _parse(text: str) -> _Named:
 
 
 def _with_port(text: str) -> str:
-    """Return a URL as it is, and a host alone with the usual port. Raises: CtlError."""
+    """Return a URL as it is, and a host alone with the usual port.
+
+    Raises:
+        CtlError: It is not possible; the message says why.
+    """
     endpoint_url(whole := with_port(text))
     return whole
 
 
 def urls_of(texts: Sequence[str]) -> list[str]:
-    """Return the URLs as they were typed, without asking. Raises: CtlError: usage."""
+    """Return the URLs as they were typed, without asking.
+
+    Raises:
+        CtlError: `usage`.
+    """
     return [_parse(text).url for text in texts]
 
 
 def ask_member(session: Session, text: str) -> tuple[int, Address]:
-    """Return the id and the addresses to store for one node. Raises: CtlError."""
+    """Return the id and the addresses to store for one node.
+
+    Raises:
+        CtlError: It is not possible; the message says why.
+    """
     return ask_members(session, [text]).popitem()
 
 
 def ask_members(session: Session, texts: Sequence[str]) -> dict[int, Address]:
     """Return the addresses to store, by id, in the order given.
 
-    Raises: CtlError: a node of which only the URL is known does not answer; an id occurs twice.
+    Raises:
+        CtlError: A node of which only the URL is known does not answer; an id occurs twice.
     """
     named = [_parse(text) for text in texts]
     _check_distinct([one.node for one in named if one.node is not None])
@@ -133,7 +150,8 @@ def _await_status(session: Session, client: EngineClient, url: str) -> NodeStatu
 def _advertised(status: NodeStatus, url: str) -> tuple[int, Address]:
     """Return what a node says of itself; with https, if raftctl speaks nothing else.
 
-    Raises: CtlError: it does not say.
+    Raises:
+        CtlError: It does not say.
     """
     if not status.advertised.raft:
         raise usage(f"the node at {url} does not report its addresses", _OTHERWISE)

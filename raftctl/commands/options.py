@@ -305,7 +305,11 @@ def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
 
 
 def parse_number(text: str | int, *, least: float | None, most: float | None) -> int:
-    """Return a whole number as it was typed. Raises: ValueError."""
+    """Return a whole number as it was typed.
+
+    Raises:
+        ValueError: It is not valid.
+    """
     number = whole_number(str(text))
     if (least is not None and number < least) or (most is not None and number > most):
         bounds = [f"at least {least}"] * (least is not None) + [f"at most {most}"] * (most is not None)

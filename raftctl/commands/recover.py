@@ -111,7 +111,11 @@ def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str,
 
 
 def read_plan(name: str) -> RecoveryPlan:
-    """Return the plan in a file. Raises: CtlError: usage."""
+    """Return the plan in a file.
+
+    Raises:
+        CtlError: `usage`.
+    """
     try:
         with path_of(name, "PLAN", code="usage").open("rb") as file:
             return decode_plan(file.read(PLAN_BYTES_MAX))

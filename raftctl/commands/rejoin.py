@@ -75,7 +75,11 @@ def _rejoin(session: Session, node: int, driver: str | None, backup: str | None,
 
 
 def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, backup: str | None) -> None:
-    """Raises: CtlError: config, there is no context: the numbers of the members are kept there."""
+    """Rebuild a member of etcd.
+
+    Raises:
+        CtlError: `config`, there is no context: the numbers of the members are kept there.
+    """
     if session.settings.context is None:
         hint = Command("context add", NAME, engine="etcd", endpoint=URL)
         raise CtlError("config", "rebuilding a member of etcd needs a context, which keeps its number", hint=hint)
@@ -86,7 +90,11 @@ def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, back
 
 
 def _check_known(observed: Observation, node: int) -> None:
-    """Raises: CtlError: `not_found_here`, no member and no endpoint has this id."""
+    """Check that the node exists.
+
+    Raises:
+        CtlError: `not_found_here`, no member and no endpoint has this id.
+    """
     members = observed.membership.members
     if members and node not in members and observed.report(node) is None:
         raise CtlError(

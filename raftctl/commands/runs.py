@@ -163,7 +163,11 @@ def export(
 
 
 def _show_export_plan(session: Session, found: RunFile, size: int, to: Path | None) -> None:
-    """Raises: CtlError: the file exists; an export replaces nothing."""
+    """Print what an export would write.
+
+    Raises:
+        CtlError: The file exists; an export replaces nothing.
+    """
     if to is not None and os.path.lexists(to):
         raise CtlError("config", f"{to} cannot be written: {os.strerror(errno.EEXIST)}")
     fields = {"run": found.run_id, "file": str(to) if to is not None else None, "bytes": size, "records": len(found.records)}
@@ -208,7 +212,8 @@ def _confirm_foreign(session: Session, copy: RunFile) -> None:
     """Show who began a run elsewhere and which commands are in its journal, and ask. Anybody can
     write a valid journal.
 
-    Raises: CtlError: `declined`, `confirmation_needed`.
+    Raises:
+        CtlError: `declined`, `confirmation_needed`.
     """
     began = copy.began
     what = f"{began.get('command')} on cluster {began.get('cluster')}"

@@ -56,8 +56,10 @@ def status(
 
 
 def _watch(session: Session, every_s: float, limit_s: float) -> None:
-    """Show the status again and again. Raises: CtlError: no node answered the last poll within the
-    limit.
+    """Show the status again and again.
+
+    Raises:
+        CtlError: No node answered the last poll within the limit.
     """
     ends_at = time.monotonic() + limit_s
     session.deadline.lift()

@@ -127,7 +127,8 @@ def _observe_chosen(session: Session, node: int | None, *, everywhere: bool) -> 
 def _chosen(session: Session, observed: Observation, node: int | None, *, everywhere: bool) -> Sequence[int]:
     """Return the chosen nodes that can be asked.
 
-    Raises: CtlError: both options were given; there is no leader to default to; no engine runs.
+    Raises:
+        CtlError: Both options were given; there is no leader to default to; no engine runs.
     """
     if everywhere and node is not None:
         raise usage("--node and --all are mutually exclusive")

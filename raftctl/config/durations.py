@@ -18,7 +18,9 @@ def parse_duration(text: str, name: str, *, may_be_zero: bool = False, code: str
         name: the option, variable or key that holds it.
         may_be_zero: 0 has a meaning of its own; elsewhere it leaves no time for anything.
         code: of the error.
-    Raises: CtlError: `code`.
+
+    Raises:
+        CtlError: `code`.
     """
     try:
         found = min(seconds(text), _LONGEST_S)

@@ -54,7 +54,8 @@ def _editing(name: str, *, forgets: bool = True, may_be_new: bool = False) -> It
 def use_context(name: str) -> None:
     """Make `name` the current context, for whichever cluster its endpoints belong to now.
 
-    Raises: CtlError: there is no such context.
+    Raises:
+        CtlError: There is no such context.
     """
     with _editing(name, forgets=False) as (path, text, config):
         document = tomlkit.parse(text)

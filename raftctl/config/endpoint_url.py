@@ -28,7 +28,9 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
     Args:
         where: the option, variable or key that holds it.
         scheme: of a text that has none.
-    Raises: CtlError: usage or config, it is no such URL.
+
+    Raises:
+        CtlError: Usage or config, it is no such URL.
     """
     written, separator, rest = text.partition("://")
     whole = f"{written.lower()}://{rest}" if separator else f"{scheme}://{text}"
@@ -64,7 +66,9 @@ def machine_host(text: str, where: str) -> str:
 
     Args:
         where: the option or argument that holds it.
-    Raises: CtlError: usage.
+
+    Raises:
+        CtlError: `usage`.
     """
     hint = "write a name or an address, as in 10.0.0.1"
     try:

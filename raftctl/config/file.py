@@ -101,14 +101,19 @@ class ConfigFile(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fie
 def read_config() -> ConfigFile:
     """Return the file's contents; no file: no context.
 
-    Raises: CtlError: config.
+    Raises:
+        CtlError: `config`.
     """
     path = config_path()
     return parse(text_of(path), path)
 
 
 def text_of(path: Path | str) -> str:
-    """Return the text of the file; no file: none. Raises: CtlError: config."""
+    """Return the text of the file; no file: none.
+
+    Raises:
+        CtlError: `config`.
+    """
     try:
         return read_text(path)
     except FileNotFoundError:
@@ -116,7 +121,11 @@ def text_of(path: Path | str) -> str:
 
 
 def parse(text: str, path: Path | str) -> ConfigFile:
-    """Return the contents of the file at `path`. Raises: CtlError: config."""
+    """Return the contents of the file at `path`.
+
+    Raises:
+        CtlError: `config`.
+    """
     if not text.strip():
         return ConfigFile()
     document = parse_toml(text, str(path))
@@ -153,7 +162,11 @@ def _node(node_id: str, written: object, where: str) -> tuple[int, NodeEntry]:
 
 
 def _converted(written: object, kind: type[T], where: str) -> T:
-    """Return a table as `kind`. Raises: CtlError: config, naming the key behind `where`."""
+    """Return a table as `kind`.
+
+    Raises:
+        CtlError: `config`, naming the key behind `where`.
+    """
     if not isinstance(written, dict):
         raise CtlError("config", f"{where.rstrip('. ')} is not a table")
     try:

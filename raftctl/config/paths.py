@@ -23,7 +23,9 @@ def path_of(text: str, where: str, base: Path | None = None, *, code: str = "con
 
     Args:
         where: the option, variable or key that holds it.
-    Raises: CtlError: `code`.
+
+    Raises:
+        CtlError: `code`.
     """
     try:
         return expand(text, base)
@@ -32,7 +34,11 @@ def path_of(text: str, where: str, base: Path | None = None, *, code: str = "con
 
 
 def variable_path(name: str) -> Path:
-    """Return the path in RAFTCTL_`name`, which is set. Raises: CtlError: config."""
+    """Return the path in RAFTCTL_`name`, which is set.
+
+    Raises:
+        CtlError: `config`.
+    """
     return path_of(variable(name) or "", f"RAFTCTL_{name}")
 
 

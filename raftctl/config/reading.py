@@ -36,7 +36,9 @@ def read_bytes(path: Path | str, limit: int = BYTES_MAX) -> bytes:
 def read_text(path: Path | str) -> str:
     """Return the text of a file, in whichever way it was saved.
 
-    Raises: FileNotFoundError; CtlError: config, it cannot be read.
+    Raises:
+        FileNotFoundError: There is no such file.
+        CtlError: `config`, it cannot be read.
     """
     try:
         data = read_bytes(path)
@@ -48,22 +50,32 @@ def read_text(path: Path | str) -> str:
 
 
 def decoded(data: bytes, name: str) -> str:
-    """Return the text of a file named `name`. Raises: CtlError: config, naming line and
-    character.
+    """Return the text of a file named `name`.
+
+    Raises:
+        CtlError: `config`, naming line and character.
     """
     with as_config_error():
         return common.decode(data, name)
 
 
 def parse_toml(text: str, name: str) -> dict[str, Any]:
-    """Return a TOML document. Raises: CtlError: config, naming the line."""
+    """Return a TOML document.
+
+    Raises:
+        CtlError: `config`, naming the line.
+    """
     with as_config_error():
         return common.parse_toml(text, name)
 
 
 @contextlib.contextmanager
 def as_config_error() -> Iterator[None]:
-    """Raises: CtlError: config, a reader of `raft_engine.common` cannot use a file."""
+    """Turn the errors of the shared readers into those of raftctl.
+
+    Raises:
+        CtlError: `config`, a reader of `raft_engine.common` cannot use a file.
+    """
     try:
         yield
     except (common.UnreadableTextError, TlsFileError) as error:

@@ -109,7 +109,11 @@ class Written(NamedTuple):
 
 
 class Settings:
-    """All settings, each resolved on first use. Raises: CtlError: config, usage."""
+    """All settings, each resolved on first use.
+
+    Raises:
+        CtlError: `config`, usage.
+    """
 
     def __init__(self, flags: Flags, config: ConfigFile | None = None) -> None:
         """
@@ -123,7 +127,8 @@ class Settings:
         """Check what a command may need only after it has changed something, and the durations on
         the command line.
 
-        Raises: CtlError: config, usage.
+        Raises:
+            CtlError: `config`, usage.
         """
         _ = self.output, self.color
         for name in ("context", "confirm", "reason"):
@@ -356,7 +361,11 @@ class Settings:
 
     @property
     def password(self) -> str:
-        """The password of that user. Raises: CtlError: config, there is none."""
+        """The password of that user.
+
+        Raises:
+            CtlError: `config`, there is none.
+        """
         from_env = variable("PASSWORD")
         path = self._path("password_file")
         if from_env is not None and self.flags.password_file is None:
@@ -421,7 +430,11 @@ class Settings:
 
 
 def _one_of(kind: type[Choice], written: Written) -> Choice:
-    """Return the member of an enumeration, in any case. Raises: CtlError, naming the members."""
+    """Return the member of an enumeration, in any case.
+
+    Raises:
+        CtlError: Naming the members.
+    """
     try:
         return kind(written.text.strip().lower())
     except ValueError:
@@ -447,7 +460,11 @@ def _secret_in(path: Path, what: str) -> str:
 
 
 def _one_token(text: str, where: str) -> str:
-    """Return the token in `text`. Raises: CtlError: config; never quotes it."""
+    """Return the token in `text`.
+
+    Raises:
+        CtlError: `config`; never quotes it.
+    """
     token = unquoted(text).removeprefix("Bearer ").strip()
     if not token or not token.isascii() or not token.isprintable() or " " in token:
         words = len(token.split())

@@ -70,7 +70,11 @@ def wanted_node(node_id: int, hosts: Sequence[str], days: int | None = None) -> 
 
 
 def wanted_client(name: str, days: int | None = None, role: str = "") -> Wanted:
-    """Raises: CtlError: usage, it can be no part of a DNS name."""
+    """Return the description of a client's certificate.
+
+    Raises:
+        CtlError: `usage`, it can be no part of a DNS name.
+    """
     lowered = name.lower()
     if _CLIENT.fullmatch(lowered) is None or lowered.startswith("node-"):
         why = "is the name of a node" if lowered.startswith("node-") else "cannot be a part of a DNS name"
@@ -81,7 +85,8 @@ def wanted_client(name: str, days: int | None = None, role: str = "") -> Wanted:
 class CertificateFolder:
     """`dry_run`: everything is checked, and nothing is written.
 
-    Raises: CtlError: `config`, a file in it cannot be used; `refused`, one exists.
+    Raises:
+        CtlError: `config`, a file in it cannot be used; `refused`, one exists.
     """
 
     def __init__(self, path: Path, *, dry_run: bool = False) -> None:
@@ -410,7 +415,11 @@ class CertificateFolder:
 
 
 def checked_domain(text: str) -> str:
-    """Return the domain in lower case. Raises: CtlError: usage, it is no DNS name."""
+    """Return the domain in lower case.
+
+    Raises:
+        CtlError: `usage`, it is no DNS name.
+    """
     domain = text.strip().lower()
     if not is_domain(domain):
         raise usage(f"--domain: {text!r} is no DNS name", "use letters, digits and -, as in orders or orders.example.com")
@@ -418,7 +427,11 @@ def checked_domain(text: str) -> str:
 
 
 def certificates_in(path: Path) -> Sequence[Certificate]:
-    """Return the certificates of a file. Raises: CtlError: config."""
+    """Return the certificates of a file.
+
+    Raises:
+        CtlError: `config`.
+    """
     with as_config_error():
         return read_credentials(None, None, path).authorities
 

@@ -57,7 +57,9 @@ def new_certificate(authority: Pair, names: Sequence[str], *, serves: bool, days
     Args:
         names: hosts and addresses; the first one names it.
         serves: for a node, not only for a client.
-    Raises: UnusableError.
+
+    Raises:
+        UnusableError: The file cannot be read as text.
     """
     issuer, issuer_key = _signer(authority)
     key = ec.generate_private_key(ec.SECP256R1())
@@ -74,7 +76,11 @@ def new_certificate(authority: Pair, names: Sequence[str], *, serves: bool, days
 
 
 def first_of(pem: bytes) -> bytes:
-    """Return the first certificate of a file alone. Raises: ValueError."""
+    """Return the first certificate of a file alone.
+
+    Raises:
+        ValueError: It is not valid.
+    """
     return x509.load_pem_x509_certificates(pem)[0].public_bytes(serialization.Encoding.PEM)
 
 

@@ -62,7 +62,11 @@ class Machine(NamedTuple):
 
 
 def parse_machine(text: str) -> Machine:
-    """Return the parts of `[ID=]HOST[:PORT[:RAFT-PORT]]`. Raises: CtlError: usage."""
+    """Return the parts of `[ID=]HOST[:PORT[:RAFT-PORT]]`.
+
+    Raises:
+        CtlError: `usage`.
+    """
     found = _TYPED.fullmatch(text.strip().removeprefix("https://").rstrip("/"))
     if found is not None:
         node_id, host, written, raft = found.groups()

@@ -34,7 +34,11 @@ class NewFile(NamedTuple):
 
 
 def check_absent(paths: Sequence[Path], hint: Hint) -> None:
-    """Raises: CtlError: refused, naming the files that exist."""
+    """Check that none of the files exists.
+
+    Raises:
+        CtlError: `refused`, naming the files that exist.
+    """
     found = [path for path in paths if os.path.lexists(path)]
     if found:
         is_one = len(found) == 1
@@ -50,7 +54,9 @@ def write(
     Args:
         hint: for files that exist.
         first: called when everything is on the disk; if one fails, no file is written.
-    Raises: CtlError: refused, a file exists; target_failed, it cannot be written.
+
+    Raises:
+        CtlError: `refused`, a file exists; target_failed, it cannot be written.
     """
     if not replaces:
         check_absent([file.path for file in files], hint)
@@ -104,7 +110,11 @@ def _write_one(path: Path, file: NewFile) -> None:
 
 
 def _put(draft: Path, path: Path, *, replaces: bool) -> None:
-    """Give a file its name. Raises: FileExistsError."""
+    """Give a file its name.
+
+    Raises:
+        FileExistsError: The name is taken.
+    """
     if not replaces:
         try:
             os.link(draft, path)

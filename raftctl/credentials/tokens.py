@@ -36,7 +36,11 @@ class Token(NamedTuple):
 
 
 def check_role(role: str) -> None:
-    """Raises: CtlError: usage."""
+    """Check that a role exists.
+
+    Raises:
+        CtlError: `usage`.
+    """
     if role not in ROLES:
         raise usage(f"there is no role {role!r}", f"roles: {', '.join(ROLES)}, each with the rights of those before it")
 
@@ -58,7 +62,8 @@ def has_id(host: str) -> bool:
 def read_lines(path: Path) -> list[tuple[str, TokenLine | None]]:
     """Return each line of a tokens file as it is written, and its client if it has one.
 
-    Raises: CtlError: config, nodes would refuse the file.
+    Raises:
+        CtlError: `config`, nodes would refuse the file.
     """
     lines = []
     try:
@@ -73,7 +78,11 @@ def read_lines(path: Path) -> list[tuple[str, TokenLine | None]]:
 
 
 def new_token(role: str, name: str) -> Token:
-    """Raises: CtlError: usage, there is no such role, or the name does not fit into a line."""
+    """Return a new token.
+
+    Raises:
+        CtlError: `usage`, there is no such role, or the name does not fit into a line.
+    """
     check_role(role)
     if _NAME.fullmatch(name) is None:
         raise usage(

@@ -29,7 +29,8 @@ class Tier(enum.StrEnum):
 def check_name(settings: Settings, cluster: str) -> None:
     """Check `--confirm`, if it was given, before anything is planned.
 
-    Raises: CtlError: `confirmation_mismatch`.
+    Raises:
+        CtlError: `confirmation_mismatch`.
     """
     named = settings.flags.confirm
     if named is not None and named != cluster:
@@ -43,7 +44,8 @@ def check_name(settings: Settings, cluster: str) -> None:
 def confirm(settings: Settings, output: Output, tier: Tier, question: str, cluster: str) -> None:
     """Return if the action is confirmed.
 
-    Raises: CtlError: `declined`, or `confirmation_needed` naming the missing options.
+    Raises:
+        CtlError: `declined`, or `confirmation_needed` naming the missing options.
     """
     flags = settings.flags
     asks = settings.may_ask and sys.stdin.isatty() and sys.stderr.isatty()

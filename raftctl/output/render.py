@@ -76,7 +76,9 @@ class Output:
             view: for people.
             items: for `-o jsonl`, one document each; None: `data` is the only item.
             names: for `-o name`, one line each.
-        Raises: CtlError: `output_lost`, unless a change was sent.
+
+        Raises:
+            CtlError: `output_lost`, unless a change was sent.
         """
         if self.acted:
             signals.block_interrupts()  # the outcome is known: Ctrl-C must not change the exit code
@@ -101,7 +103,9 @@ class Output:
         Args:
             columns: of the table for people.
             ending: what the JSON document has besides `items`; called after the last page.
-        Raises: CtlError: `output_lost`.
+
+        Raises:
+            CtlError: `output_lost`.
         """
         output = self._settings.output
         between = ""
@@ -137,7 +141,9 @@ class Output:
     def show_one_of_many(self, kind: str, data: object, line: str, *, name: str) -> None:
         """Write one item of an endless stream, on one line, also as JSON.
 
-        Raises: OutputLostError: the pipe was closed; CtlError: `output_lost`.
+        Raises:
+            OutputLostError: The pipe was closed.
+            CtlError: `output_lost`.
         """
         match self._settings.output:
             case OutputFormat.JSON | OutputFormat.JSONL:

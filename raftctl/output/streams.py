@@ -115,7 +115,11 @@ def guarded() -> Iterator[None]:
 
 
 def write_bytes(data: bytes) -> None:
-    """Write raw bytes to standard output. Raises: OutputLostError."""
+    """Write raw bytes to standard output.
+
+    Raises:
+        OutputLostError: The output cannot be written.
+    """
     stream: Any = sys.stdout
     stream.write_bytes(data)
 

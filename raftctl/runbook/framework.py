@@ -445,8 +445,9 @@ class Run:
     def forward(self, runbook: Runbook) -> None:
         """Run the remaining steps.
 
-        Raises: CtlError: `undone`, `interrupted` (and undone), `needs_attention`, or the first
-        failure itself if no step had started.
+        Raises:
+            CtlError: `undone`, `interrupted` (and undone), `needs_attention`, or the first failure
+                itself if no step had started.
         """
         steps = runbook.steps(self)
         current = steps[0]

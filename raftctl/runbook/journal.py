@@ -57,7 +57,11 @@ def runs_path() -> Path:
 
 
 def _create_unique(folder: Path, prefix: str) -> tuple[Path, int]:
-    """Create a journal whose name no other run of this second has. Raises: OSError."""
+    """Create a journal whose name no other run of this second has.
+
+    Raises:
+        OSError: The file system reports an error.
+    """
     while True:
         path = folder / f"{prefix}-{secrets.token_hex(2)}.jsonl"
         try:
@@ -80,7 +84,8 @@ class Journal:
     def begin(cls, what: str) -> Journal:
         """Return a new journal for a run of `what`.
 
-        Raises: CtlError: config, the state directory cannot be written.
+        Raises:
+            CtlError: `config`, the state directory cannot be written.
         """
         now = dt.datetime.now(dt.UTC)
         folder = runs_path()
@@ -97,8 +102,9 @@ class Journal:
     def reopen(cls, run_id: str) -> tuple[Journal, RunFile]:
         """Open the journal of a run to continue it; an incomplete last line is cut off.
 
-        Raises: CtlError: not found; `locked`, another process of this machine is running it;
-        `journal_damaged`.
+        Raises:
+            CtlError: Not found; `locked`, another process of this machine is running it;
+                `journal_damaged`.
         """
         path = _path_of(run_id)
         handle = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CLOEXEC)
@@ -117,8 +123,9 @@ class Journal:
     def write(self, event: str, **facts: object) -> None:
         """Append one record and wait until it is on disk.
 
-        Raises: CtlError: `needs_attention`, it cannot be written: the run must not continue without
-        a record.
+        Raises:
+            CtlError: `needs_attention`, it cannot be written: the run must not continue without a
+                record.
         """
         record = {"seq": self._sequence + 1, "at": now_text(), "event": event, "prev": self._previous}
         body = msgspec.json.encode(record | msgspec.to_builtins(facts, str_keys=True))
@@ -206,7 +213,11 @@ class RunFile(msgspec.Struct, frozen=True, kw_only=True):
         return [resume] if point_of_no_return else [resume, abort]
 
     def check_intact(self) -> None:
-        """Raises: CtlError: `journal_damaged`, naming the line."""
+        """Check that the journal is intact.
+
+        Raises:
+            CtlError: `journal_damaged`, naming the line.
+        """
         if self.broken_at is not None:
             hint = Advice(
                 "check with", Command("runs show", self.run_id), "repair the cluster yourself, or copy the journal again"
@@ -286,7 +297,11 @@ def is_running(path: Path) -> bool:
 
 
 def find_run(run_id: str) -> RunFile:
-    """Return one run. Raises: CtlError: not found."""
+    """Return one run.
+
+    Raises:
+        CtlError: Not found.
+    """
     return read_run(_path_of(run_id))
 
 
@@ -346,7 +361,8 @@ def _path_of(run_id: str) -> Path:
 def _copied(source: Path) -> bytes:
     """Return a journal as it was written: a copy may have other line ends, or another encoding.
 
-    Raises: CtlError: not found.
+    Raises:
+        CtlError: Not found.
     """
     try:
         data = read_bytes(source.absolute(), _COPY_BYTES_MAX)
@@ -361,7 +377,8 @@ def _copied(source: Path) -> bytes:
 def read_copy(source: Path) -> RunFile:
     """Return a journal file from another machine, under the id that it contains.
 
-    Raises: CtlError: not found; `journal_damaged`.
+    Raises:
+        CtlError: Not found; `journal_damaged`.
     """
     return _copied_run(source, _copied(source))
 
@@ -384,7 +401,9 @@ def import_journal(source: Path, confirm: Callable[[RunFile], None] = lambda _ru
 
     Args:
         confirm: called before a run is imported that this machine does not know.
-    Raises: CtlError: as `read_copy`; `config`, this machine has a different journal of that run.
+
+    Raises:
+        CtlError: As `read_copy`; `config`, this machine has a different journal of that run.
     """
     data = _copied(source)
     run = _copied_run(source, data)

@@ -121,7 +121,9 @@ def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale
 
     Args:
         stale: as one node has it, which needs no quorum.
-    Raises: CtlError: the cluster cannot answer.
+
+    Raises:
+        CtlError: The cluster cannot answer.
     """
     try:
         value = client.kv_get(LOCK_KEY, consistency="stale" if stale else "linearizable")
@@ -181,7 +183,9 @@ class ClusterLock:
                 lock either.
         An alarm of etcd makes it refuse every write. The run that fixes this goes on without the
         lock, and takes it as soon as it can.
-        Raises: CtlError: `locked`, naming holder, host, start and expiry; errors of the cluster.
+
+        Raises:
+            CtlError: `locked`, naming holder, host, start and expiry; errors of the cluster.
         """
         try:
             self._take(force=force, resuming=resuming)
@@ -275,13 +279,18 @@ class ClusterLock:
         """Renew the lock if it is due, or the run has gone on. Called before each step and during
         waits.
 
-        Raises: CtlError: `lock_lost`, naming the new holder.
+        Raises:
+            CtlError: `lock_lost`, naming the new holder.
         """
         if self._is_news or not self.is_held or time.monotonic() - self._renewed_at >= _RENEW_AFTER_S:
             self.renew()
 
     def renew(self) -> None:
-        """Renew the lock now. Raises: CtlError: `lock_lost`."""
+        """Renew the lock now.
+
+        Raises:
+            CtlError: `lock_lost`.
+        """
         self._is_news = False
         try:
             # not held: there was no quorum when the run was resumed

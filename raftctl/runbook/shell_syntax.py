@@ -78,7 +78,11 @@ def _ends_command(word: str) -> bool:
 
 
 def check_program(word: str, where: str) -> None:
-    """Raises: CtlError: config, this machine has no such program."""
+    """Check that a program exists.
+
+    Raises:
+        CtlError: `config`, this machine has no such program.
+    """
     if shutil.which(word) is None:
         what = f"there is no program {word!r}" if word else "the program has no name"
         raise CtlError("config", f"{where}: {what} on this machine", hint="write its whole path, or install it")

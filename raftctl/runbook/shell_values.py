@@ -43,7 +43,8 @@ _WITH_VALUE: Final = re.compile(r"-[A-Za-z]*[BbcDEeFIiJLlmOopQRSWw]")
 def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: str) -> list[str]:
     """Return the words of a runbook's command with its parameters.
 
-    Raises: CtlError: config, two shells would read a value and interpret it.
+    Raises:
+        CtlError: `config`, two shells would read a value and interpret it.
     """
     filled = fill(words, values, lambda text: _ScriptOfRunbook(text, where))
     if _remote_command(words) == words[-1:] and _PLACEHOLDER.fullmatch(words[-1]):
@@ -52,8 +53,10 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
 
 
 def fill(words: Sequence[str], values: Mapping[str, object], script: Callable[[str], _Script] | None = None) -> list[str]:
-    """Return the words of a command with their values. Raises: KeyError: a placeholder has no
-    value.
+    """Return the words of a command with their values.
+
+    Raises:
+        KeyError: A placeholder has no value.
     """
     programs = [word.rpartition("/")[2] for word in words]
     joined_from = next((at for at, program in enumerate(programs) if program in JOINS_WORDS), len(words)) + 1
@@ -73,7 +76,8 @@ def fill(words: Sequence[str], values: Mapping[str, object], script: Callable[[s
 def check_harmless(value: str, what: str, where: str) -> None:
     """Check text that a node sent. It may reach a shell that raftctl does not know of.
 
-    Raises: CtlError: config, it has characters that a shell interprets, or looks like an option.
+    Raises:
+        CtlError: `config`, it has characters that a shell interprets, or looks like an option.
     """
     if _HARMLESS.fullmatch(value) is None:
         raise CtlError(

@@ -451,7 +451,8 @@ def with_own_driver(session: Session, params: RejoinParams, progress: RunProgres
     """Return the progress of an earlier run for one with these parameters, which may skip the step
     that checks its driver.
 
-    Raises: CtlError: config, the settings of the driver are missing or wrong.
+    Raises:
+        CtlError: `config`, the settings of the driver are missing or wrong.
     """
     check_driver(session, params.node, params.driver, wipes=not params.blank)
     return msgspec.structs.replace(progress, facts=progress.facts | {"driver": params.driver})

@@ -257,7 +257,11 @@ class RejoinBlank(Runbook):
         return self.state.incarnation in observed.membership.incarnations.get(self._target, ())
 
     def _check_incarnation(self, run: Run) -> None:
-        """Raises: CtlError: refused, the incarnation has changed again."""
+        """Check that the node has the incarnation that the plan saw.
+
+        Raises:
+            CtlError: `refused`, the incarnation has changed again.
+        """
         status = status_if_up(run.client, self._target)
         if status is not None and status.incarnation != self.state.incarnation:
             message = (

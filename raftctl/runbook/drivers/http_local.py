@@ -93,8 +93,10 @@ class HttpDriver:
             return False
 
     def _answered(self, ask: Callable[[], T]) -> T:
-        """Repeat a request until it is answered. Raises: CtlError: `reply_lost`, also for a refusal
-        after a lost reply.
+        """Repeat a request until it is answered.
+
+        Raises:
+            CtlError: `reply_lost`, also for a refusal after a lost reply.
         """
         again = self._poll(self._retry_s)
         is_lost = is_reported = False

@@ -25,8 +25,11 @@ from raftctl.session import Session
 
 
 def check_commands_are_ours() -> None:
-    """Raises: CtlError: config, other users can change the file with the commands that raftctl is
-    going to run.
+    """Check who can change the commands of the context.
+
+    Raises:
+        CtlError: `config`, other users can change the file with the commands that raftctl is going to
+            run.
     """
     path = config_path()
     try:
@@ -57,7 +60,8 @@ def _is_private_group(group: int) -> bool:
 def driver_name(session: Session, node: int, asked: str | None) -> str:
     """Return the driver's name.
 
-    Raises: CtlError: usage, there is none of that name; config, others could change its commands.
+    Raises:
+        CtlError: `usage`, there is none of that name; config, others could change its commands.
     """
     name = asked or session.settings.node(node).driver
     if name not in DRIVERS:
@@ -81,7 +85,8 @@ def with_driver(command: Command | str, names: Iterable[str]) -> Command | str:
 def check_driver(session: Session, node: int, name: str, *, wipes: bool = False) -> None:
     """Check the settings of a node's driver before the first node is restarted.
 
-    Raises: CtlError: usage, there is no such driver; config, its settings are missing or wrong.
+    Raises:
+        CtlError: `usage`, there is no such driver; config, its settings are missing or wrong.
     """
     if name not in DRIVERS:
         raise usage(f"there is no driver {name!r}", f"known drivers: {', '.join(DRIVERS)}")

@@ -75,7 +75,9 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, timeou
 
     A new leader fences the node, because the permission belonged to its predecessor; it is granted
     again. The acknowledgements of the old data are protected by the barrier, under every leader.
-    Raises: CtlError: `needs_attention`: the node failed, is stuck, or did not finish in time.
+
+    Raises:
+        CtlError: `needs_attention`: the node failed, is stuck, or did not finish in time.
     """
     watch = Watch()
     again = run.poll(timeout_s + STALL_S, every_s=_POLL_EVERY_S)

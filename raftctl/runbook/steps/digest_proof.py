@@ -52,7 +52,8 @@ def prove_equal(run: Run, target: int) -> Proof:
     """Compare the state machine of the target with that of the leader, or of another voter if
     the target leads.
 
-    Raises: CtlError: `digest_mismatch`; `needs_attention`, there was no digest.
+    Raises:
+        CtlError: `digest_mismatch`; `needs_attention`, there was no digest.
     """
     again = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
     for attempt in range(MARKS_MAX + 1):
@@ -99,7 +100,11 @@ def _compare(run: Run, target: int) -> Proof | None:
 
 
 def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) -> Proof:
-    """Return the proof of two digests at one entry. Raises: CtlError: `digest_mismatch`."""
+    """Return the proof of two digests at one entry.
+
+    Raises:
+        CtlError: `digest_mismatch`.
+    """
     ours, theirs = found[other], found[target]
     if ours.digest != theirs.digest:
         message = (
@@ -122,7 +127,8 @@ def _furthest_voter(observed: Observation, target: int) -> int:
 def _digests_at(run: Run, nodes: list[int], index: int) -> dict[int, DigestReply]:
     """Return the digest of each node at a mark, computed in parallel.
 
-    Raises: CtlError: a node has none, or not in time.
+    Raises:
+        CtlError: A node has none, or not in time.
     """
     found: dict[int, DigestReply] = {}
     again = run.poll(PROOF_S, every_s=0.2)

@@ -77,7 +77,8 @@ def retry_on_leader_change(
     """Return the result of `attempt`, repeated while it fails because leadership changes or a reply
     is lost. For a goal that only the reply shows, such as a barrier. The options are those of `reach`.
 
-    Raises: CtlError: the error of the last attempt.
+    Raises:
+        CtlError: The error of the last attempt.
     """
     again = run.poll(leader_wait_s(run) if within_s is None else within_s, every_s=_POLL_EVERY_S)
     last_message = ""
@@ -102,7 +103,11 @@ def retry_on_leader_change(
 
 
 def leader_of(observed: Observation) -> NodeStatus:
-    """Return the leader. Raises: CtlError: there is none."""
+    """Return the leader.
+
+    Raises:
+        CtlError: There is none.
+    """
     if observed.leader is None:
         raise CtlError("no_leader", "no node leads at the moment")
     return observed.leader
@@ -111,7 +116,8 @@ def leader_of(observed: Observation) -> NodeStatus:
 def same_members(observed: Observation) -> Expect:
     """Return the condition of a change of members: leader, term and members are as in this poll.
 
-    Raises: CtlError: no node leads.
+    Raises:
+        CtlError: No node leads.
     """
     leader = leader_of(observed)
     return Expect(term=leader.term, leader=leader.node_id, membership_log_id=leader.membership.log_id)

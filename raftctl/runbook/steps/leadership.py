@@ -25,7 +25,11 @@ _POLL_EVERY_S: Final = 0.05
 
 
 def leader_without(observed: Observation, target: int) -> NodeStatus:
-    """Return the leader. Raises: CtlError: there is none, or it is the target."""
+    """Return the leader.
+
+    Raises:
+        CtlError: There is none, or it is the target.
+    """
     leader = leader_of(observed)
     if leader.node_id == target:
         raise CtlError("is_leader", f"node {target} leads; this is not possible for the leader", rule_ids=["not-leader"])
@@ -80,8 +84,10 @@ def wait_for_writes(run: Run, node: int, timeout_s: float) -> None:
     """Return when the node has applied its log, and so answered all writes that it accepted as
     leader.
 
-    Entries that the new leader overwrites do not count. Raises: CtlError: `not_observed`, it has
-    not done so in time.
+    Entries that the new leader overwrites do not count.
+
+    Raises:
+        CtlError: `not_observed`, it has not done so in time.
     """
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     status = run.client.status(node)
@@ -108,7 +114,8 @@ def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target:
     """Make this leader, in this term, append an entry that enough voters other than the target
     hold.
 
-    Raises: CtlError: errors of the leader; `quorum_impossible`: too few voters hold it.
+    Raises:
+        CtlError: Errors of the leader; `quorum_impossible`: too few voters hold it.
     """
     expect = Expect(term=leader.term, leader=leader.node_id)
     barrier = run.session.engine.barrier([target], digest=False, expect=expect, wait_s=BARRIER_WAIT_S)

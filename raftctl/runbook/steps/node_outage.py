@@ -102,8 +102,10 @@ def all_healthy(observed: Observation, *, overridable: bool = False) -> Finding:
 
 
 def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
-    """Return the observation once the cluster is healthy. Raises: CtlError: `not_observed`, it is
-    not in time.
+    """Return the observation once the cluster is healthy.
+
+    Raises:
+        CtlError: `not_observed`, it is not in time.
     """
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     while True:

@@ -144,8 +144,11 @@ def check_seen(run: Run, state: WipeState, target: int) -> None:
 
 
 def check_wiped(run: Run, state: WipeState, target: int) -> None:
-    """Raises: CtlError: `not_observed`: the node is stopped and not recovering, so it was not
-    wiped. A dead process proves nothing.
+    """Check that the wipe has happened.
+
+    Raises:
+        CtlError: `not_observed`: the node is stopped and not recovering, so it was not wiped. A dead
+            process proves nothing.
     """
     order = state.wipe_order
     status = status_if_up(run.client, target)

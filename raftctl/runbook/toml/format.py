@@ -91,7 +91,11 @@ class RunbookFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 
 def read_text(path: Path) -> str:
-    """Raises: CtlError: `not_found_here`; config, it cannot be read."""
+    """Return the text of a runbook.
+
+    Raises:
+        CtlError: `not_found_here`; config, it cannot be read.
+    """
     hint = Advice("for the available runbooks", Command("runbook list"))
     try:
         data = read_bytes(path)
@@ -109,8 +113,10 @@ def digest_of(text: str) -> str:
 
 
 def parse(text: str, where: str) -> RunbookFile:
-    """Return the runbook in `text`. Raises: CtlError: config, naming `where`, the step and its
-    line.
+    """Return the runbook in `text`.
+
+    Raises:
+        CtlError: `config`, naming `where`, the step and its line.
     """
     document = _coerced(parse_toml(text, where))
     try:
@@ -271,7 +277,11 @@ def warnings_of(file: RunbookFile, text: str, where: str) -> Iterator[str]:
 
 
 def values_of(file: RunbookFile, given: Sequence[str], where: str) -> dict[str, str]:
-    """Return every parameter's value. Raises: CtlError: usage, one is missing or unknown."""
+    """Return every parameter's value.
+
+    Raises:
+        CtlError: `usage`, one is missing or unknown.
+    """
     values = {name: entry.default for name, entry in file.parameters.items()}
     for text in given:
         name, equals, value = text.partition("=")
@@ -295,7 +305,11 @@ def filled(template: str, values: Mapping[str, object]) -> str:
 
 
 def entry_of(step: StepEntry, values: Mapping[str, object], where: str) -> int:
-    """Return the log entry that `upto` names. Raises: CtlError: config, it names none."""
+    """Return the log entry that `upto` names.
+
+    Raises:
+        CtlError: `config`, it names none.
+    """
     text = filled(str(step.upto), values).strip()
     if not text.isdecimal() or int(text) < 1:
         hint = Advice("write the index of the last entry to delete, as in upto = 1200", see("status"))
@@ -304,8 +318,10 @@ def entry_of(step: StepEntry, values: Mapping[str, object], where: str) -> int:
 
 
 def nodes_of(step: StepEntry, values: Mapping[str, object], observed: Observation, where: str) -> list[int]:
-    """Return the nodes of a step, the leader last. Raises: CtlError: config, a node is not a
-    member.
+    """Return the nodes of a step, the leader last.
+
+    Raises:
+        CtlError: `config`, a node is not a member.
     """
     membership = observed.membership
     members = {*membership.members}

@@ -126,7 +126,8 @@ class FileRunbook(Runbook):
         """Check with its values what a step would otherwise find out after earlier steps have
         changed nodes.
 
-        Raises: CtlError: config, naming file and line.
+        Raises:
+            CtlError: `config`, naming file and line.
         """
         values = {**self._values(observed.cluster), "node": nodes[0] if nodes else ""}
         if step.upto is not None:
