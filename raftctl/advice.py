@@ -101,7 +101,7 @@ class Command:
         return f"{line} > {quoted(self.output_file)}" if self.output_file else line
 
     def __repr__(self) -> str:
-        return f"<{self}>"
+        return f"<{self!s}>"
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Command) and self.argv == other.argv

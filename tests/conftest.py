@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import gc
 import signal
+import sys
 from collections import Counter
 from contextlib import suppress
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from hypothesis import HealthCheck, settings
 
 from raft_engine.common import pacer
 from raftctl.advice import Advice, Command
+from raftctl.command_table import reaches_cluster
 
 pytest_plugins = ["tests.skips"]
 
@@ -26,8 +28,12 @@ settings.register_profile("all", deadline=None, suppress_health_check=[HealthChe
 settings.register_profile("quick", settings.get_profile("all"), max_examples=25)
 
 
-def _refuse_formatting(advice: object, _format: str) -> str:
-    raise AssertionError(f"{advice!r} is formatted into a string, where it does not get the options of the cluster")
+def _refuse_formatting(advice: Advice | Command, _format: str) -> str:
+    """Fail if raftctl formats a command into a string, where it does not get the options of the cluster."""
+    is_ours = sys._getframe(1).f_globals["__name__"].startswith("raftctl.")
+    commands = [one for one in Advice(advice).commands if one.program == Command.program and reaches_cluster(one.path)]
+    assert not (is_ours and commands), f"{commands} is formatted into a string"
+    return str(advice)
 
 
 Advice.__format__ = Command.__format__ = _refuse_formatting

@@ -57,7 +57,7 @@ def member_rules(
             not full,
             node_list(full, "has data", "have data") if full else "no node has other data",
             "every node is empty",
-            hint=f"{emptying}, which keeps the old data",
+            hint=Advice(emptying, "that keeps the old data"),
         ),
         finding(
             "same-cluster",

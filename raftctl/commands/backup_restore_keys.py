@@ -13,6 +13,7 @@ from raftctl.actions.backup_history import history_of
 from raftctl.actions.key_changes import Changes, KeyWriter
 from raftctl.actions.perform import approve
 from raftctl.actions.restore_plan import Fate, Planner, Request, RestorePlan
+from raftctl.advice import Labelled
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.session import Session
@@ -110,5 +111,4 @@ def _carry_out(session: Session, plan: RestorePlan) -> None:
     ]
     if count:
         session.exit_code = ExitCode.DEGRADED
-    prose = session.output.prose
-    session.output.show("backup-restored", data, [view[0], *(prose(f"  {line}", " " * 4) for line in view[1:])], names=names)
+    session.output.show("backup-restored", data, [view[0], *(Labelled("  ", line) for line in view[1:])], names=names)
