@@ -99,8 +99,9 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 def compare(session: Session, at: int | None) -> Comparison:
     """Return every member's digest at one entry.
 
-    Raises: CtlError: no node answers, or none may be asked; `not_observed`, the nodes were never at
-    the same entry.
+    Raises:
+        CtlError: No node answers, or none may be asked; `not_observed`, the nodes were never at the
+            same entry.
     """
     observed = session.observe(full_timeout_for=ALL_NODES)
     members = observed.membership.members

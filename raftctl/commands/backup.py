@@ -125,8 +125,10 @@ def save(
 
 
 def _kept_for_s(text: str) -> float:
-    """Return the time in `--keep-within`. Raises: CtlError: usage: it is short, as `7` would be, or
-    `6m` for months.
+    """Return the time in `--keep-within`.
+
+    Raises:
+        CtlError: Usage: it is short, as `7` would be, or `6m` for months.
     """
     seconds = parse_duration(text, "--keep-within")
     if seconds < _KEPT_FOR_S_MIN:

@@ -131,7 +131,11 @@ def _members_of_context(session: Session) -> list[NodeStatus]:
 
 
 def _await_status(session: Session, client: EngineClient, url: str) -> NodeStatus:
-    """A node that does not answer may have been started a moment ago. Raises: CtlError."""
+    """A node that does not answer may have been started a moment ago.
+
+    Raises:
+        CtlError: The node does not answer in time.
+    """
     starting, is_noted = session.deadline.within(STARTED_WITHIN_S), False
     status = client.statuses_at([url])[url]
     while isinstance(status, CtlError):

@@ -96,7 +96,11 @@ def finish(
 
 
 def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str, urls: list[str]) -> None:
-    """Raises: CtlError: refused, the node to go on with still belongs to the old cluster."""
+    """Check that the plan was carried out.
+
+    Raises:
+        CtlError: `refused`, the node to go on with still belongs to the old cluster.
+    """
     for status in session.engine.statuses_at(urls).values():
         if isinstance(status, NodeStatus) and (status.node_id, status.cluster_id) == (
             recovery.chosen,

@@ -101,7 +101,7 @@ class Plan(action.Plan, frozen=True, kw_only=True):
     name: str = ""
     tier: Tier = Tier.SEVERE
     notes: Sequence[Hint] = ()
-    facts: Facts = {}
+    facts: Facts = msgspec.field(default={})
     state: State | None = None
 
     @property

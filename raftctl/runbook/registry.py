@@ -52,7 +52,8 @@ RUNBOOKS: Final[Mapping[str, Callable[[Mapping[str, Any]], Runbook]]] = {
 def runbook_of(began: Record) -> Runbook:
     """Return the runbook of a run, from its journal's first record.
 
-    Raises: CtlError: `journal_damaged`, this version has no such runbook or other parameters.
+    Raises:
+        CtlError: `journal_damaged`, this version has no such runbook or other parameters.
     """
     command = str(began.get("command"))
     make = RUNBOOKS.get(command)

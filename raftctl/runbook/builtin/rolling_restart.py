@@ -231,7 +231,7 @@ def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
     return sorted(members, key=place)
 
 
-def restart_command(only: Sequence[int], drivers: Mapping[int, str]) -> Command | str:
+def restart_command(only: Sequence[int], drivers: Mapping[int, str]) -> Command:
     return with_driver(Command("rolling-restart", only=[*only]), drivers.values())
 
 

@@ -59,7 +59,8 @@ _POLL_EVERY_S: Final = 0.1
 def words_of(template: str, values: Mapping[str, object], where: str) -> list[str]:
     """Return the argument list of a template.
 
-    Raises: CtlError: config, naming the error in the template.
+    Raises:
+        CtlError: `config`, naming the error in the template.
     """
     check_plain(template, where)
     try:
@@ -132,7 +133,8 @@ def run_words(
 ) -> str:
     """Run one command, show its output as it arrives, and return it.
 
-    Raises: CtlError: `command_failed`, with its exit status and last lines.
+    Raises:
+        CtlError: `command_failed`, with its exit status and last lines.
     """
     report(f"$ {shlex.join(words)}")
     try:
@@ -232,7 +234,8 @@ class CommandDriver:
     def _run(self, verb: str, more: Mapping[str, object] | None = None) -> str:
         """Run one command; return its output.
 
-        Raises: CtlError: `command_failed`, with its exit status and last lines.
+        Raises:
+            CtlError: `command_failed`, with its exit status and last lines.
         """
         where = f"{verb} of node {self._node}"
         values = {"node": self._node, "cluster": self._cluster} | dict(more or {})

@@ -72,14 +72,14 @@ def driver_name(session: Session, node: int, asked: str | None) -> str:
     return name
 
 
-def with_driver(command: Command | str, names: Iterable[str]) -> Command | str:
+def with_driver(command: Command, names: Iterable[str]) -> Command:
     """Return a command with its `--driver`: none for the default, or for several, which only a
     context can name.
     """
     name, *others = {*names} or {"http"}
     if others or name == "http":
         return command
-    return f"{command} --driver {name}" if isinstance(command, str) else command.with_options(driver=name)
+    return command.with_options(driver=name)
 
 
 def check_driver(session: Session, node: int, name: str, *, wipes: bool = False) -> None:

@@ -102,7 +102,7 @@ def add_learner(run: Run, node: int, address: Address) -> None:
     """Return when the node is a member."""
 
     def add(observed: Observation) -> None:
-        if observed.role(node) == "-":
+        if observed.role(node) == Role.NONE:
             run.session.engine.add_learner(node, address, expect=same_members(observed), wait_s=0.0)
 
     reach(
