@@ -374,7 +374,7 @@ class Session:
 def _of_engine(client: ClusterClient) -> EngineClient:
     if not isinstance(client, HttpClusterClient):
         raise CtlError(
-            "not_supported", "etcd has no counterpart of this request", hint=Command("help").on_cluster({"engine": "etcd"})
+            "not_supported", "etcd has no counterpart of this request", hint=Command("", engine="etcd", help=True)
         )
     return client
 

@@ -30,7 +30,7 @@ def plan(
     session: Session,
     report: Annotated[
         list[str],
-        typer.Argument(metavar="REPORT...", help="Output of raft-engine inspect DIR -o json for each surviving node."),
+        typer.Argument(metavar="REPORT...", help="Output of `raft-engine inspect DIR -o json` for each surviving node."),
     ],
     lost: Annotated[
         list[str] | None,

@@ -231,7 +231,9 @@ class RunFile(msgspec.Struct, frozen=True, kw_only=True):
             )
         if self.began.get("journal", FORMAT) > FORMAT:
             message = f"{self.path} has format {self.began['journal']}, this version reads up to {FORMAT}"
-            raise CtlError("journal_damaged", message, hint="use the raftctl version that started the run, or a later one")
+            raise CtlError(
+                "journal_damaged", message, hint="use the version of raftctl that started the run, or a later one"
+            )
         if not self.records:
             raise CtlError(
                 "not_found_here", f"{self.path} has no record: the run ended before its first step, and nothing was changed"

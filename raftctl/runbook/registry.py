@@ -64,4 +64,4 @@ def runbook_of(began: Record) -> Runbook:
         return make(began["params"])
     except (msgspec.ValidationError, KeyError) as error:
         message = f"the journal has invalid parameters for {command}: {error}"
-        raise CtlError("journal_damaged", message, hint="use the raftctl version that started the run") from error
+        raise CtlError("journal_damaged", message, hint="use the version of raftctl that started the run") from error

@@ -645,7 +645,7 @@ def _check_steps(runbook: Runbook, run: Run, file: RunFile) -> None:
         message = (
             f"run {file.run_id} has the steps {begun}, but {runbook.name} of this version has {known}; nothing was done"
         )
-        hint = f"use the raftctl version that started it: {file.began.get('version')}"
+        hint = f"use the version of raftctl that started it: {file.began.get('version')}"
         raise CtlError("journal_damaged", message, hint=hint)
 
 

@@ -69,7 +69,7 @@ def state_of(facts: Mapping[str, Any], kind: type[S]) -> S:
             return msgspec.convert(fields, kind, strict=False)
     except msgspec.ValidationError as error:
         message = f"the recorded state of the run is invalid: {error}"
-        raise CtlError("journal_damaged", message, hint="use the raftctl version that started the run") from error
+        raise CtlError("journal_damaged", message, hint="use the version of raftctl that started the run") from error
 
 
 def changes(before: Facts, after: Facts) -> Facts:
