@@ -35,8 +35,8 @@ ALONE_S: Final = 3.0
 """How long a copy that knows no other voter waits for a connection from one. Members reconnect at
 least every second."""
 OLDER_COPY_HINT: Final = (
-    "stop this node and restore the directory that it last ran on (a leader that fenced it does so until raftctl "
-    "transfer-leader); if that is lost, bring up a quorum of the other voters, move this data directory away, start it with an "
+    "stop this node and restore the directory that it last ran on; if the leader still fences it: raftctl transfer-leader; "
+    "if that directory is lost, bring up a quorum of the other voters, move this data directory away, start it with an "
     "empty one, then raftctl rejoin-node {node} --blank; without such a quorum: raftctl recover plan"
 )
 DISPLACED_HINT: Final = (

@@ -67,6 +67,7 @@ def _run(words, log, out, environment, without):
     from raft_engine.storage.directory.data_dir import DataDir
     from raftctl.cli import program as raftctl
 
+    os.setsid()  # as under a service manager
     threading.Thread(target=_end_with_campaign, daemon=True).start()
     os.chdir(log.parent)
     os.dup2(os.open(out, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), 1)

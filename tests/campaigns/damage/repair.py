@@ -15,7 +15,7 @@ ROUNDS_MAX = 6
 WAITS_MAX = 60
 """Of findings and refusals that pass by themselves, as after an election."""
 _PASSING = re.compile(r"one-leader|config-settled|no-lock|last contact|no leader|is not up|does not answer")
-_ALTERNATIVE = re.compile(r"[;\n] *(?:or|if|otherwise|without other nodes)\b")
+_ALTERNATIVE = re.compile(r"[;\n] *(?:or|if|otherwise|without)\b")
 _STEP = re.compile(
     r"(?P<inspect>raft-engine inspect)"
     r"|(?P<stopped>raft-engine serve --stopped)"
@@ -67,7 +67,8 @@ def _diagnose(cluster: Cluster) -> tuple[Node | None, str | None]:
 
 
 def _steps(advice: str) -> list[re.Match]:
-    return list(_STEP.finditer(_ALTERNATIVE.split(advice)[0]))
+    """Return the steps of the first alternative. The files as they were before the damage are lost."""
+    return list(_STEP.finditer(_ALTERNATIVE.split(advice.split("if that directory is lost")[-1])[0]))
 
 
 def _follow(cluster: Cluster, node: Node | None, advice: str) -> bool:
