@@ -192,7 +192,8 @@ def check_belongs(identity: Identity, directory: Path, cluster: str, node_id: No
             f"this directory belongs to node {identity.node_id} of cluster {identity.cluster!r}, "
             f"not to node {node_id} of cluster {cluster!r}",
             path=str(directory),
-            hint="correct the directory, node_id or cluster of this process",
+            hint="correct the directory, node_id or cluster of this process; if these are right, its identity was overwritten: "
+            f"move this directory away, start the node with an empty one, then raftctl rejoin-node {node_id} --blank",
         )
 
 

@@ -18,8 +18,8 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.log.checks import MARKS_MAGIC, MARKS_NAME, Marks, decode_marks, load_segment, segment_paths
 from raft_engine.storage.log.format import Scan, SegmentHeader, decode_segment_header, scan_segment
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
-from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX
-from raft_engine.storage.snapshot_format import read_chunks, read_meta
+from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX, read_own_meta
+from raft_engine.storage.snapshot_format import read_chunks
 from raft_engine.storage.two_slots import newest_slot, read_slots
 from raft_engine.types.entry import Entry, decode_record
 from raft_engine.types.ids import LogIndex
@@ -136,7 +136,7 @@ def _snapshot_files(path: Path, files: Files) -> list[Path]:
 def _snapshot_in(file: Path, files: Files) -> tuple[SnapshotMeta, Iterator[bytes]]:
     descriptor = files.open(file, write=False)
     try:
-        meta = read_meta(lambda at, count: files.pread(descriptor, count, at), files.size(descriptor), str(file))
+        meta = read_own_meta(lambda at, count: files.pread(descriptor, count, at), files.size(descriptor), file, files)
     finally:
         files.close(descriptor)
     return meta, _chunks(file, files)

@@ -25,10 +25,11 @@ from typing import Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 import msgspec
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
-from raft_engine.errors import SnapshotDeferred, StorageError
+from raft_engine.errors import Damaged, SnapshotDeferred, StorageError
 from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.files import Files, storage_failed
 from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
+from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
 from raft_engine.storage.snapshot_format import (
     ReadAt,
     check_snapshot,
@@ -493,6 +494,22 @@ def received_path(directory: Path, point: SnapshotMeta) -> Path:
     return directory / (point.snapshot_id + RECEIVED_SUFFIX)
 
 
+def read_own_meta(read_at: Callable[[int, int], bytes], size: int, path: Path, files: Files) -> SnapshotMeta:
+    """Return the metadata in a file of a directory of snapshots.
+
+    The name of a snapshot has random bits, so it shows whether the content is that of another file.
+
+    Raises:
+        Damaged: The header or the end is altered, or the directory has no snapshot of that name.
+        NewerFormat: A later version wrote it.
+    """
+    meta = read_meta(read_at, size, str(path))
+    name = meta.snapshot_id + SNAPSHOT_SUFFIX
+    if name != path.name and name not in files.names(path.parent):
+        raise Damaged(f"this file holds another snapshot, {meta.snapshot_id}", path=str(path), hint=REBUILD_NODE_HINT)
+    return meta
+
+
 def read_snapshot_metas(directory: Path, files: Files) -> list[SnapshotMeta]:
     """Return the metadata of the complete snapshots in a directory, after checking their headers
     and ends.
@@ -507,7 +524,7 @@ def read_snapshot_metas(directory: Path, files: Files) -> list[SnapshotMeta]:
         descriptor = files.open(path, write=False)
         try:
             read_at = partial(_read_at, files, descriptor, path)
-            metas.append(read_meta(read_at, files.size(descriptor), str(path)))
+            metas.append(read_own_meta(read_at, files.size(descriptor), path, files))
         finally:
             files.close(descriptor)
     return metas

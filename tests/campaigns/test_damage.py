@@ -11,17 +11,26 @@ import pytest
 
 from tests.campaigns.damage.cases import CASES, DAMAGES, FILES, MOMENTS, VOTERS, case_of
 
-SLICE = 24
+SLICE = range(10, 30)
 WRONG_ANSWER = r"node \d (reads|lists|answers)"
 
 
 def campaign(directory: Path, *options: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "tests.campaigns.damage", "--first", "0", "--directory", str(directory), *options]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.campaigns.damage",
+        "--first",
+        str(SLICE[0]),
+        "--directory",
+        str(directory),
+        *options,
+    ]
     return subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
 
 
 def test_the_slice_has_every_file_damage_moment_and_number_of_voters():
-    columns = zip(*map(case_of, range(SLICE)), strict=True)
+    columns = zip(*map(case_of, SLICE), strict=True)
     assert [set(column) for column in columns] == [set(FILES), set(DAMAGES), set(MOMENTS), set(VOTERS)]
 
 
@@ -31,7 +40,7 @@ def test_two_thousand_seeds_play_every_case():
 
 @pytest.mark.exhaustive
 def test_a_slice_of_the_campaign_passes(tmp_path):
-    done = campaign(tmp_path, "--rounds", str(SLICE), "--jobs", "2")
+    done = campaign(tmp_path, "--rounds", str(len(SLICE)), "--jobs", "2")
     assert done.returncode == 0, done.stdout + done.stderr
 
 

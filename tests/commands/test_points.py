@@ -9,6 +9,7 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from raft_engine.__main__ import main
@@ -24,6 +25,8 @@ from raft_engine.lifecycle.replay import replay
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.storage.directory.state_note import Note, write_note
 from raft_engine.storage.files import Files
+from raft_engine.storage.identity import load_identity, save_identity
+from raft_engine.storage.log_reading import newest_snapshot
 from raft_engine.testing.storage_cases.given import log_id
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.membership import NodeAddress
@@ -62,6 +65,10 @@ def started(path: Path) -> tuple[int, int, int]:
         restored = restore_node(node.log, node.snapshots, store)
         assert restored.snapshot.is_point
         return store.key_count, restored.applied.index, restored.last.index
+
+
+def leave_only_the_write_ahead_log(path: Path) -> None:
+    (path / "sm" / "state-1.db").rename(path / "sm" / "state-1.db-wal")
 
 
 def alter(path: Path) -> None:
@@ -126,7 +133,7 @@ def test_a_restore_builds_the_database_and_no_copy(copy_of, tmp_path):
     assert started(site.directory)[0] == 8
 
 
-@pytest.mark.parametrize("spoil", [alter, lambda path: shutil.rmtree(path / "sm")])
+@pytest.mark.parametrize("spoil", [alter, lambda path: shutil.rmtree(path / "sm"), leave_only_the_write_ahead_log])
 def test_without_its_database_a_node_must_be_rejoined(copy_of, inspected, tmp_path, spoil):
     path = copy_of("saved")
     spoil(path)
@@ -178,11 +185,34 @@ def test_a_state_that_differs_from_the_majority_is_neither_sound_nor_saved(copy_
 def test_the_database_of_another_cluster_proves_nothing(copy_of, inspected, tmp_path):
     path = copy_of("saved")
     shutil.rmtree(path / "sm")
+    incarnation = newest_snapshot(path)[0].membership.membership.configs[0][1]
+    save_identity(path, msgspec.structs.replace(load_identity(path, Files()), incarnation=incarnation), Files())
     with closing(DiskStore(path / "sm", cluster_id=lambda: "f" * 32)) as store:
         store.apply([make_entry(9, 1, 99, EntryKind.NORMAL, encode_put(b"foreign", b""))])
     assert read_report(json.dumps(inspected(path, 14)).encode(), "").committed.index <= 6
     with pytest.raises(Damaged, match="data of cluster ffffffff"):
         save_offline(path, tmp_path / "backup", skip_damaged=True)
+
+
+def test_the_identity_of_another_cluster_is_a_lost_vote(copy_of, inspected):
+    path = copy_of("saved")
+    identity = load_identity(path, Files())
+    with closing(DiskStore(path / "sm", cluster_id=lambda: identity.cluster_id)) as store:
+        store.restore(list(store.snapshot()), store.last_applied)
+        store.apply([make_entry(1, 1, 7, EntryKind.BLANK, b"")])
+    save_identity(path, msgspec.structs.replace(identity, cluster_id="f" * 32, incarnation="e" * 32), Files())
+    assert [(problem["part"], problem["kind"]) for problem in inspected(path, 14)["problems"]] == [("identity", "lost_vote")]
+
+
+def test_a_snapshot_with_the_content_of_another_is_refused(copy_of, inspected):
+    path = copy_of("saved")
+    (point,) = (path / "snapshots").iterdir()
+    copy = shutil.copy(point, point.with_name(f"copy-{point.name}"))
+    inspected(path, 0)
+    point.unlink()
+    assert [problem["path"] for problem in inspected(path, 14)["problems"] if "another" in problem["message"]] == [str(copy)]
+    with pytest.raises(Damaged, match="holds another snapshot"):
+        started(path)
 
 
 def test_a_damaged_database_is_not_called_a_loss_of_entries(copy_of, capsys):

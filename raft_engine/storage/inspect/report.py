@@ -60,9 +60,15 @@ from raft_engine.storage.log.spare_segment import NAME as SPARE_NAME
 from raft_engine.storage.log.spare_segment import OLD_SUFFIX
 from raft_engine.storage.log_reading import read_marks, salvaged
 from raft_engine.storage.recovery_hints import NEW_INCARNATION_HINT, REBUILD_NODE_HINT
-from raft_engine.storage.snapshot_files import RECEIVED_SUFFIX, SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX, received_path
-from raft_engine.storage.snapshot_format import check_snapshot, read_meta
-from raft_engine.types.ids import LogIndex
+from raft_engine.storage.snapshot_files import (
+    RECEIVED_SUFFIX,
+    SNAPSHOT_DIRECTORY,
+    SNAPSHOT_SUFFIX,
+    read_own_meta,
+    received_path,
+)
+from raft_engine.storage.snapshot_format import check_snapshot
+from raft_engine.types.ids import LogIndex, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import Membership
 from raft_engine.types.snapshot import SnapshotMeta
@@ -85,6 +91,8 @@ _OURS: Final = frozenset(
     }
 )
 
+_OF_A_STORE: Final = re.compile(r"state-\d+\.db-(wal|shm|journal)")
+"""What SQLite leaves beside the database of the key-value store."""
 _OF_A_LOG: Final = re.compile(
     rf"{MARKS_NAME}|{SPARE_NAME}|{GENERATION_NAME}|\d+({SEGMENT_SUFFIX}|{INDEX_SUFFIX}|{OLD_SUFFIX})".replace(".", r"\.")
 )
@@ -356,14 +364,18 @@ class _Inspection:
     def _is_trusted(self, report: Report, point: LogId | None) -> bool:
         """Return False, and add the problem, if even data that pass their checksums are not this cluster's."""
         directory, identity = self._path / STATE_MACHINE_DIRECTORY, self.found_identity
-        note, cluster_id = read_state_note(directory), report.get("cluster_id")
+        note, cluster_id = read_state_note(directory), report.get("cluster_id", "")
         if note.reason:
             self.notes.append(f"the running node has found damage in its state machine: {note.reason}")
         if note.is_copy:
             self.notes.append(
                 "the state machine was copied from a running node and not compared yet: it may hold old values"
             )
-        if cluster_id and identity is not None and identity.cluster_id not in {"", cluster_id}:
+        is_foreign = identity is not None and cluster_id and identity.cluster_id not in {"", cluster_id}
+        if is_foreign and self._is_unknown_member():
+            message = f"it is of another cluster than the data in this directory, which is of cluster {cluster_id[:8]}"
+            self._problem(Damaged(message, path=str(self._path / IDENTITY_NAME)), Part.IDENTITY)
+        elif is_foreign:
             del report["applied"]  # of another history
             error = Damaged(f"it holds the data of cluster {cluster_id[:8]}", path=str(directory))
             self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
@@ -372,10 +384,17 @@ class _Inspection:
             self._problem(Damaged(note.differs, path=str(directory / DAMAGE_FILE)), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
         return not note.differs
 
+    def _is_unknown_member(self) -> bool:
+        """Return whether the log and the snapshot name members, but never the node of the identity."""
+        identity = self.found_identity
+        known = [*(self._log.memberships if self._log else ()), *([self._newest.membership] if self._newest else ())]
+        me = identity and PeerId(identity.node_id, identity.incarnation)
+        return bool(known) and all(me not in stored.membership.members() for stored in known)
+
     def application_files(self) -> list[str]:
         """Return the names in the state machine's directory that the engine did not put there."""
         names = self._files.names(self._path / STATE_MACHINE_DIRECTORY)
-        return [name for name in names if name not in ENGINE_FILES and not _is_passing(name)]
+        return [name for name in names if not (name in ENGINE_FILES or _is_passing(name) or _OF_A_STORE.fullmatch(name))]
 
     def _point(self) -> LogId | None:
         """Return the entry that the state machine must have, if the newest snapshot is a point."""
@@ -456,7 +475,7 @@ class _Inspection:
                 self._progress(len(data), path.name)
                 return data
 
-            meta = read_meta(read_at, size, str(path))
+            meta = read_own_meta(read_at, size, path, self._files)
             if self._newest is None or meta.last_log_id > self._newest.last_log_id:
                 self._newest = meta
             whole = True

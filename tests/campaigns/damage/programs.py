@@ -6,6 +6,7 @@ log segments small and, on request, takes one layer of the protection against da
 
 from __future__ import annotations
 
+import logging
 import multiprocessing
 import os
 import sys
@@ -78,7 +79,9 @@ def _run(words, log, out, environment, without):
     DataDir.__init__.__kwdefaults__["segment_bytes"] = SEGMENT_BYTES
     if without is not None:
         mock.patch(*LAYERS[without]).start()
-    sys.exit(int({"raft-engine": engine, "raftctl": raftctl}[words[0]].run(words[1:])))
+    code = {"raft-engine": engine, "raftctl": raftctl}[words[0]].run(words[1:])
+    logging.shutdown()  # writes the last lines; a forked child does not do so by itself
+    sys.exit(int(code))
 
 
 def _end_with_campaign():

@@ -34,7 +34,7 @@ def repair(cluster: Cluster) -> None:
     followed = waits = 0
     while cluster.troubles() or followed:
         dead = [node for node in cluster.nodes if not node.is_alive]
-        node, fix = (dead[0], "raft-engine inspect") if dead else _diagnose(cluster)
+        node, fix = (dead[0], _for_refused_start(dead[0])) if dead else _diagnose(cluster)
         if fix is None and not cluster.troubles():
             return
         is_followed = fix is not None and _follow(cluster, node, fix)
@@ -54,6 +54,11 @@ def follow_inspect(node: Node, report: dict) -> bool:
     return _follow(node.cluster, node, "\n".join(report["next"]))
 
 
+def _for_refused_start(node: Node) -> str:
+    """Return the advice for a process that has ended. `inspect` cannot know which node a directory should have."""
+    return node.process.err.partition("if these are right")[2] or "raft-engine inspect"
+
+
 def _diagnose(cluster: Cluster) -> tuple[Node | None, str | None]:
     """Return the first fix of `doctor` that names a step, and its node. "": only to wait."""
     done = cluster.run("raftctl", "doctor", "-o", "json")
@@ -68,7 +73,7 @@ def _diagnose(cluster: Cluster) -> tuple[Node | None, str | None]:
 
 def _steps(advice: str) -> list[re.Match]:
     """Return the steps of the first alternative. The files as they were before the damage are lost."""
-    return list(_STEP.finditer(_ALTERNATIVE.split(advice.split("if that directory is lost")[-1])[0]))
+    return list(_STEP.finditer(_ALTERNATIVE.split(advice.rsplit("if that directory is lost", maxsplit=1)[-1])[0]))
 
 
 def _follow(cluster: Cluster, node: Node | None, advice: str) -> bool:
@@ -84,7 +89,7 @@ def _follow(cluster: Cluster, node: Node | None, advice: str) -> bool:
             node.stop()
             if (report := inspect(node))["problems"]:
                 return follow_inspect(node, report)
-            if not node.start():
+            if not node.start() and "if these are right" not in node.process.err:
                 raise NoRepairError(f"{node} does not start, but inspect finds nothing: {node.process.err[-600:]}")
         elif step["moved"]:
             node.stop()
