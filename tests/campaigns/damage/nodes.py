@@ -14,6 +14,8 @@ from tests.campaigns.damage.programs import DEADLINE_S, Program
 from tests.ports import free_ports
 
 NAME = "orders"
+NO_CHECKSUMS = "state_unchecked"
+"""The alarm of every node while layer 1 is taken out."""
 RAFT = {
     "election_timeout_min_ms": 1000,
     "election_timeout_max_ms": 2000,
@@ -214,4 +216,4 @@ class Cluster:
             found += [f"node {alarm['node'] or node.id}: {alarm['code']}" for alarm in status["alarms"]]
             if status["state"] == "shutdown" or status["birth"] != "started":
                 found.append(f"{node}: no engine")
-        return [one for one in found if not one.endswith("no_quorum")]
+        return [one for one in found if not one.endswith(("no_quorum", NO_CHECKSUMS))]

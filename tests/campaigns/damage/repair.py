@@ -8,7 +8,7 @@ import secrets
 import shlex
 from pathlib import Path
 
-from tests.campaigns.damage.nodes import NAME, Cluster, Node, until
+from tests.campaigns.damage.nodes import NAME, NO_CHECKSUMS, Cluster, Node, until
 
 ROUNDS_MAX = 6
 """Of asking `doctor` and following a fix."""
@@ -62,7 +62,8 @@ def _for_refused_start(node: Node) -> str:
 def _diagnose(cluster: Cluster) -> tuple[Node | None, str | None]:
     """Return the first fix of `doctor` that names a step, and its node. "": only to wait."""
     done = cluster.run("raftctl", "doctor", "-o", "json")
-    problems = [one for one in json.loads(done.out)["data"]["findings"] if one["severity"] != "info"]
+    findings = json.loads(done.out)["data"]["findings"]
+    problems = [one for one in findings if one["severity"] != "info" and NO_CHECKSUMS not in one["evidence"]]
     for one in problems:
         cluster.note(f"doctor: {one['rule']}, node {one['node']}: {one['evidence']}; fix: {one['fix']}")
     for one in sorted(problems, key=lambda one: one["node"] is None):
