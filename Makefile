@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix pins simulate simulate-slice simulate-rejoins simulate-operator failure-points etcd-failure-points self-healing crash-points fuzz storage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test release clean
+.PHONY: help demo test test-all test-rest test-plain test-lowest test-python quick acceptance verify fix pins simulate simulate-slice simulate-rejoins simulate-operator failure-points etcd-failure-points self-healing crash-points fuzz storage-campaign damage-campaign spec traces mutants bench scale soak compiled compiled-quick compiled-test release clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -152,6 +152,10 @@ etcd-failure-points: $(TOOLS) ## etcd's runbooks broken at each call and step, o
 
 storage-campaign: $(TOOLS) ## Three real processes killed, their disks failing and full, every acknowledged write checked, for MINUTES=5 minutes
 	@$(IN_SANDBOX) $(BIN)/python scripts/storage_campaign.py --minutes $(MINUTES) --directory $(SANDBOX)/nodes
+	@rm -rf $(SANDBOX)
+
+damage-campaign: $(TOOLS) ## Each kind of file damaged under real nodes, every answer and the printed repair checked: ROUNDS=200, FIRST=1, ONLY="old page", WITHOUT=1
+	@$(IN_SANDBOX) $(BIN)/python -m tests.campaigns.damage --rounds $(or $(ROUNDS),200) --first $(FIRST) --jobs $(JOBS) --directory $(SANDBOX) --only "$(ONLY)" $(if $(WITHOUT),--without $(WITHOUT))
 	@rm -rf $(SANDBOX)
 
 spec: $(TOOLS) ## The TLA+ models of the core and of the rejoin, with and without each of their guards; needs Java; DEEP=1: all rows; CHANGED=1: changed ones

@@ -10,6 +10,7 @@ import logging
 import multiprocessing
 import os
 import sys
+import tempfile
 import threading
 from pathlib import Path
 from unittest import mock
@@ -24,6 +25,7 @@ LAYERS = {
 }
 """What is replaced to take a layer out: checksums of pages, leaving service, acting on a comparison."""
 
+tempfile.tempdir = "/tmp"
 _FORKS = multiprocessing.get_context("forkserver")
 _FORKS.set_forkserver_preload(["tests.campaigns.damage.loaded"])
 
