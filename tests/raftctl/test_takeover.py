@@ -271,7 +271,7 @@ def test_the_cluster_knows_of_a_step_when_it_is_printed(cluster, raftctl, monkey
     known = []
 
     def note(_output: Output, text: str) -> None:
-        if text.startswith("["):
+        if isinstance(text, str) and text.startswith("["):
             known.append(len(decode_holder(cluster.keys[LOCK_KEY][0]).stage.progress.begun))
 
     monkeypatch.setattr(Output, "note", note)
