@@ -9,8 +9,6 @@ from tests.acceptance.contents import assert_equal_contents
 from tests.acceptance.test_upgrade import RELEASED, old_raftctl, source_of
 from tests.kv.database_files import execute
 
-EARLIER = RELEASED | {"0.3.0": "488896d"}
-
 
 def snapshots(node: Node) -> list[str]:
     return ["point" if path.name.endswith(".point.snap") else "full" for path in (node.data / "snapshots").glob("*.snap")]
@@ -102,7 +100,7 @@ def test_a_restored_single_voter_builds_a_full_snapshot(lived_in):
 
 @pytest.mark.parametrize(("version", "kind"), [("0.2.0", "full"), ("0.3.0", "point")])
 def test_nodes_of_two_versions_rebuild_each_other_under_load(make_cluster, tmp_path, version, kind):
-    released = source_of(EARLIER[version], tmp_path)
+    released = source_of(RELEASED[version], tmp_path)
     cluster = make_cluster()
     new, other, old = cluster
     old.source = released
@@ -129,7 +127,7 @@ def test_a_node_goes_back_once_it_keeps_full_snapshots(cluster: Cluster, tmp_pat
     purge(cluster)
     node = cluster.followers()[0]
     node.terminate()
-    node.source = released = source_of(EARLIER[version], tmp_path)
+    node.source = released = source_of(RELEASED[version], tmp_path)
     node.launch()
     wait_until(lambda: not node.alive, "it refuses the point or the database")
     assert ("snapshot format 2 is newer" if version == "0.2.0" else "it has format 2") in node.last_words()

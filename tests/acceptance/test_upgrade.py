@@ -16,7 +16,7 @@ from tests.acceptance.contents import assert_equal_contents
 from tests.acceptance.releases import source_of
 from tests.acceptance.tls_files import Files
 
-RELEASED = {"0.1.0": "7e81ad7", "0.2.0": "ef15685"}
+RELEASED = {"0.1.0": "7e81ad7", "0.2.0": "ef15685", "0.3.0": "488896d"}
 PROGRAM = """
 import asyncio, sys
 from raft_engine import BEFORE_LOG, EntryKind, open_raft

@@ -1,0 +1,77 @@
+"""A follower that needs the leader's state, and cannot take what it gets: runtime/shipments.py."""
+
+from __future__ import annotations
+
+import pytest
+
+from raft_engine.errors import Damaged
+from raft_engine.kv.file_transfer import HeldDatabase
+from raft_engine.runtime import shipments
+from raft_engine.storage import snapshot_files
+from raft_engine.storage.files import Files
+from tests.kv.database_files import execute
+from tests.polling import until
+from tests.runtime.node_cluster import Cluster
+
+
+@pytest.fixture
+async def behind(tmp_path, monkeypatch):
+    """A cluster, and the number of its stopped follower, whose entries the others have purged."""
+    monkeypatch.setattr(shipments, "PAUSE_MS", (50.0, 50.0))
+    cluster = Cluster(tmp_path, 3, 0)
+    for file in tmp_path.glob("*.toml"):
+        file.write_text(file.read_text() + "install_snapshot_timeout_ms = 200\n")
+    await cluster.start()
+    await cluster.put("a", b"1")
+    await cluster.stop(follower := cluster.follower())
+    await cluster.put("b", b"2")
+    for node in cluster.nodes.values():
+        await node.raft.trigger.snapshot()
+        await node.raft.trigger.purge_log(node.raft.metrics().snapshot.index)
+    yield cluster, follower
+    await cluster.stop()
+    await cluster.http.aclose()
+
+
+async def catches_up(cluster, follower):
+    await cluster.settle()
+    assert (cluster.nodes[follower].store.get(b"b")[0], cluster.alarms(follower).keys()) == (b"2", set())
+
+
+async def test_after_a_rejected_file_the_leader_sends_rows_and_checks_itself(behind, monkeypatch):
+    cluster, follower = behind
+    closed, close = [], HeldDatabase.close_rejected
+    monkeypatch.setattr(HeldDatabase, "close_rejected", lambda held: closed.append(close(held)))
+    for number in cluster.nodes:
+        execute(cluster.database(number), "CREATE TABLE other(x)")
+    await cluster.start(follower)
+    await catches_up(cluster, follower)
+    assert (cluster.nodes[follower].data_dir.snapshots.newest().is_point, len(closed)) == (False, 1)
+
+
+async def test_a_second_rejection_is_an_alarm_and_a_pause(behind, monkeypatch):
+    def refuse(*_, **__):
+        raise Damaged("it is bent", path="it")
+
+    cluster, follower = behind
+    paused, is_paused = [], shipments.Shipments._is_paused
+    monkeypatch.setattr(shipments, "PAUSE_MS", (3_600_000.0,) * 2)
+    monkeypatch.setattr(shipments.Shipments, "_is_paused", lambda *both: paused.append(is_paused(*both)) or paused[-1])
+    monkeypatch.setattr("raft_engine.kv.disk_store.check_database", refuse)
+    monkeypatch.setattr(snapshot_files, "check_snapshot", refuse)
+    await cluster.start(follower)
+    await until(lambda: sum(paused) > 2)
+    [alarm] = cluster.nodes[follower].raft.metrics().alarms
+    assert (alarm.code, alarm.detail.endswith("it is damaged: it is bent")) == ("snapshot_rejected", True)
+
+
+async def test_a_follower_without_space_says_so_and_waits(behind, monkeypatch):
+    cluster, follower = behind
+    with monkeypatch.context() as full:
+        full.setattr(Files, "free_bytes", lambda _, path: 1000 if f"n{follower}" in path.parts else 10**10)
+        await cluster.start(follower)
+        await until(
+            lambda: any("free disk space" in alarm.detail for alarm in cluster.nodes[follower].raft.metrics().alarms)
+        )
+    await catches_up(cluster, follower)
+    assert cluster.nodes[follower].data_dir.snapshots.newest().is_point
