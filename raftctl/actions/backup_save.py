@@ -29,7 +29,7 @@ from raftctl.advice import Command
 from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
 from raftctl.cluster.models import BackupPart, index_of
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
@@ -497,6 +497,14 @@ def _read_back(part: PartFile, sha256: str) -> None:
         raise CtlError(
             "damaged", f"{part.path} is not what was written to it", hint="check its disk, and repeat the command"
         )
+
+
+def name_left_out(session: Session, about: BackupDescription) -> None:
+    """List the damaged keys that a backup lacks, and make the exit code say so."""
+    if about.left_out is not None:
+        for line in about.left_out.lines:
+            session.output.warn(printable(line))
+        session.exit_code = ExitCode.MISMATCH
 
 
 def record(session: Session, summary: Summary, path: str) -> Recording:

@@ -13,7 +13,6 @@ import typer
 
 from raft_engine.common.backup_record import BackupRecord
 from raft_engine.common.paths import is_pipe
-from raft_engine.storage.backup_format import BackupDescription
 from raftctl.actions import backup_save
 from raftctl.actions.backup_file import BackupFile, Row, opened
 from raftctl.actions.backup_retention import Retention
@@ -155,21 +154,13 @@ def _compare(session: Session) -> None:
         )
 
 
-def _name_left_out(session: Session, about: BackupDescription) -> None:
-    """List the damaged keys that a backup lacks, and make the exit code say so."""
-    if about.left_out is not None:
-        for line in about.left_out.lines:
-            session.output.warn(printable(line))
-        session.exit_code = ExitCode.MISMATCH
-
-
 def _save_to_pipe(session: Session, kind: _Kind, saver: Saver) -> None:
     node, about, sha256 = saver.to_stdout()
     session.output.note(
         f"node {node}: {kind.position} {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}"
     )
     session.output.note(Advice("it is not recorded", "after an upload", Command("backup verify", "-", record=True)))
-    _name_left_out(session, about)
+    backup_save.name_left_out(session, about)
 
 
 def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, plan: SavePlan) -> None:
@@ -183,7 +174,7 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, p
         session.output.warn(f"the backup is saved, but not recorded in the cluster{kept}: {saved.recording.failure}")
         if target.is_directory or kind.needs_record:
             session.exit_code = ExitCode.DEGRADED
-    _name_left_out(session, saved.summary.about)
+    backup_save.name_left_out(session, saved.summary.about)
     view = [
         f"node {saved.node}: {saved.summary.text}",
         f"{printable(str(saved.path))}: verified, sha256 {saved.summary.sha256}",
@@ -220,7 +211,7 @@ def verify(
         if recording.failure:
             session.output.warn(f"the backup is intact, but not recorded in the cluster: {recording.failure}")
             session.exit_code = ExitCode.DEGRADED
-    _name_left_out(session, summary.about)
+    backup_save.name_left_out(session, summary.about)
     cluster = printable(summary.about.cluster)
     view = [f"cluster {cluster}: {summary.text}", f"{printable(name)}: verified, sha256 {summary.sha256}"]
     session.output.show("backup", {**summary.data, "recorded": recording.is_recorded}, view, names=[summary.sha256])
