@@ -333,6 +333,13 @@ def test_unequal_digests_are_14_and_the_node_is_named(cluster, raftctl):
     assert "3" in raftctl(LINE, code=14).err
 
 
+def test_the_digest_of_another_program_is_no_mismatch(cluster, raftctl):
+    for node, digest in ((1, "ab"), (3, "cd")):
+        reply = {"index": 101, "digest": digest * 32, "program": f"version {node}"}
+        cluster.answers("/v1/digest", httpx.Response(200, json=reply), method="GET", node=node)
+    assert "runs another program than node 1" in raftctl(LINE, code=9).err
+
+
 # -- the directory is lost -------------------------------------------------------------------------
 
 UNTIL = '"since":"2026-01-01T00:00:00Z","expires_at":"2999-01-01T00:00:00Z"'

@@ -106,6 +106,9 @@ def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) 
         CtlError: `digest_mismatch`.
     """
     ours, theirs = found[other], found[target]
+    if ours.digest != theirs.digest and not ours.is_comparable(theirs):
+        message = f"node {target} has caught up, but runs another program than node {other}, so nothing is proved"
+        raise CtlError("needs_attention", message, hint="resume the run once both run the same version of the application")
     if ours.digest != theirs.digest:
         message = (
             f"at entry {ours.index} node {target} has the digest {theirs.digest[:16]}…, "
