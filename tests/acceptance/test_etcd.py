@@ -283,13 +283,14 @@ def test_without_the_extra_one_sentence_names_the_command(cluster: EtcdCluster, 
 
 @pytest.mark.exhaustive
 @needs_etcdctl
-def test_doctor_frees_a_full_database_only_once_its_history_is_compacted(tmp_path: Path):
-    with EtcdCluster(tmp_path, 1, ("--quota-backend-bytes", str(4 << 20))) as cluster:
+def test_doctor_frees_a_full_database_that_needs_no_compaction(tmp_path: Path):
+    with EtcdCluster(tmp_path, 1) as cluster:
         cluster.form()
-        assert not cluster.fill(200, 120_000)
-        assert cluster.raftctl("doctor", "--fix", "--yes").returncode == 10
-        assert cluster.etcdctl("get", "key-0", "--rev", "2").returncode == 0
-        revision = cluster.data("status")["nodes"][0]["status"]["etcd"]["revision"]
-        cluster.done("compact", "--upto", str(revision), "--yes")
-        cluster.done("doctor", "--fix", "--yes")
+        assert cluster.fill(20, 120_000)
+        assert cluster.etcdctl("compact", "--physical", "21").returncode == 0
+        cluster.kill(1)
+        cluster.options = ("--quota-backend-bytes", str(2 << 20))
+        cluster.start()
+        wait_until(lambda: "space exceeded" in cluster.etcdctl("put", "key", "x").stderr, "the database is full")
+        assert "raftctl alarm clear" in cluster.done("doctor", "--fix", "--yes")
         assert cluster.fill(1)

@@ -48,7 +48,7 @@ def test_an_interrupted_rebuild_of_another_machine_is_finished_by_what_is_printe
         resume = re.search(r"raftctl runs resume \S+", stopped)[0]
         for command in ("status", "doctor", "rejoin-node cp2"):
             done = plane.raftctl(*command.split())
-            assert resume in done.stdout + done.stderr
+            assert (resume if command != "rejoin-node cp2" else f"(run {resume.split()[-1]})") in done.stdout + done.stderr
             assert "member remove" not in done.stdout
         assert (tmp_path / "cp2/data/member").exists()
         plane.follow(resume)
