@@ -185,7 +185,7 @@ CONVERTED = [
 ]
 
 
-@pytest.mark.parametrize(("annotation", "value", "expected"), [*((*row, row[1]) for row in KEPT), *CONVERTED], ids=str)
+@pytest.mark.parametrize(("annotation", "value", "expected"), [*((*row, row[1]) for row in KEPT), *CONVERTED])
 def test_a_value_has_its_annotated_type_everywhere(annotation, value, expected):
     before = repr(value)
     assert {repr(expected)} == echoed(annotation, value)
