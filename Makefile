@@ -48,7 +48,7 @@ BUILD := plain
 PYTHON_OF_BUILD = $(if $(filter compiled,$(BUILD)),$(PYTHON_COMPILED),$(BIN)/python)
 NEEDED_BY_BUILD := $(filter compiled,$(BUILD))
 # The packages with compiled modules, and simulated clusters, which run the core most.
-COMPILED_PACKAGES := $(addprefix tests/,core kv management runtime service storage transport simulation)
+COMPILED_PACKAGES := $(addprefix tests/,api core kv lifecycle management runtime server service storage transport simulation)
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' Makefile

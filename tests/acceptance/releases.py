@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import subprocess
+import sys
 import tarfile
 from io import BytesIO
 from pathlib import Path
 
 import pytest
 
-from tests.acceptance.cluster import ROOT
+from tests.acceptance.cluster import ROOT, Cluster
 
 
 def source_of(commit: str, tmp_path: Path) -> Path:
@@ -28,3 +29,13 @@ def source_of(commit: str, tmp_path: Path) -> Path:
     with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
         files.extractall(source, filter="data")
     return source
+
+
+RELEASED = {"0.1.0": "7e81ad7", "0.2.0": "ef15685", "0.3.0": "488896d"}
+
+
+def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:
+    command = [sys.executable, "-m", "raftctl", *arguments]
+    done = subprocess.run(command, cwd=source, env=cluster.environment(), capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout

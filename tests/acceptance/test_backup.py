@@ -15,7 +15,7 @@ from raftctl.actions.backup_file import BackupFile
 from tests.acceptance.cluster import QUICK, Cluster, Load, wait_until
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.lived_in import LivedIn
-from tests.acceptance.test_upgrade import old_raftctl, source_of
+from tests.acceptance.releases import old_raftctl, source_of
 
 FILLER_BYTES = 1_000_000
 FILLERS = 24

@@ -13,7 +13,7 @@ import pytest
 from tests.acceptance.cluster import wait_until
 from tests.acceptance.etcd_cluster import needs_etcdutl
 from tests.acceptance.etcd_control_plane import ControlPlane
-from tests.acceptance.test_kubernetes_api import Kubernetes
+from tests.acceptance.kubernetes_api import Kubernetes
 
 _OPTIONS = {"cacert": "cafile", "cert": "certfile", "key": "keyfile"}
 _MAPS = "/api/v1/namespaces/data/configmaps"

@@ -6,7 +6,7 @@ import pytest
 
 from tests.acceptance.cluster import ROOT, Cluster, Load, Node, missing, wait_until
 from tests.acceptance.contents import assert_equal_contents
-from tests.acceptance.test_upgrade import RELEASED, old_raftctl, source_of
+from tests.acceptance.releases import RELEASED, old_raftctl, source_of
 from tests.kv.database_files import execute
 
 

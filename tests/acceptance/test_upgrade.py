@@ -11,12 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.cluster import ROOT, Cluster, Load, missing
+from tests.acceptance.cluster import ROOT, Load, missing
 from tests.acceptance.contents import assert_equal_contents
-from tests.acceptance.releases import source_of
+from tests.acceptance.releases import RELEASED, old_raftctl, source_of
 from tests.acceptance.tls_files import Files
 
-RELEASED = {"0.1.0": "7e81ad7", "0.2.0": "ef15685", "0.3.0": "488896d"}
 PROGRAM = """
 import asyncio, sys
 from raft_engine import BEFORE_LOG, EntryKind, open_raft
@@ -56,13 +55,6 @@ asyncio.run(main(*sys.argv[1:]))
 def released(request, tmp_path) -> Path:
     """The source of a released version."""
     return source_of(RELEASED[request.param], tmp_path)
-
-
-def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:
-    command = [sys.executable, "-m", "raftctl", *arguments]
-    done = subprocess.run(command, cwd=source, env=cluster.environment(), capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 def wait_until_caught_up(cluster, node):

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from tests.acceptance.cluster import ROOT
-from tests.acceptance.test_upgrade import source_of
+from tests.acceptance.releases import source_of
 from tests.ports import free_ports
 
 pytestmark = pytest.mark.exhaustive

@@ -12,7 +12,7 @@ from raft_engine.kv.disk_store import DiskStore
 from raft_engine.testing.storage_cases.given import log_id, stored, write
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import LogIndex, NodeId, Term
-from tests.storage.test_data_dir import VOTED, started
+from tests.storage.data_dirs import VOTED, started
 
 LAST = log_id(1, 9)
 

@@ -14,7 +14,7 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Copied, load_identity
 from tests.certificates import Authority
 from tests.commands.directories import make_directory
-from tests.storage.test_data_dir import open_dir
+from tests.storage.data_dirs import open_dir
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from raft_engine.testing.storage_cases.given import write
 from raft_engine.types.ids import NodeId
 from raftctl.actions.backup_file import BackupFile, Row
 from tests.commands.directories import LAST, contents, damage, entry, first_segment
-from tests.storage.test_data_dir import started
+from tests.storage.data_dirs import started
 
 KEYS = {b"key3": b"new", b"key5": b"value 5", b"key6": b"value 6", b"\xff": b""}
 

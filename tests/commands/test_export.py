@@ -20,7 +20,7 @@ from raft_engine.commands import export
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.testing.storage_cases.given import log_id, stored
 from tests.commands.directories import ENTRIES, damage, first_segment
-from tests.storage.test_data_dir import open_dir, remove
+from tests.storage.data_dirs import open_dir, remove
 
 FULL = Path("/dev/full")
 

@@ -21,8 +21,8 @@ from raft_engine.testing.storage_cases.given import stored, write
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import NodeId
 from tests.commands.directories import ENTRIES, LAST, contents, damage, entry, first_segment
-from tests.storage.test_data_dir import BARRIER as LATER
-from tests.storage.test_data_dir import open_dir, remove
+from tests.storage.data_dirs import BARRIER as LATER
+from tests.storage.data_dirs import open_dir, remove
 
 
 def inspected(capsys, directory, *options: str, code: int = 0) -> dict:

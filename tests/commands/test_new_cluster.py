@@ -22,27 +22,24 @@ from raft_engine.common.recovery_plan import EntryId, Lost, RecoveryPlan, Start,
 from raft_engine.errors import TransportError
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
-from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.lifecycle import joining
 from raft_engine.runtime.startup_recovery import restore_node
-from raft_engine.storage.backup_format import BackupDescription, encode_backup
 from raft_engine.storage.directory import replacement
 from raft_engine.storage.directory.audit_file import FILE_NAME as AUDIT_NAME
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import load_identity
 from raft_engine.storage.log_reading import last_readable
-from raft_engine.storage.snapshot_format import encode_snapshot
 from raft_engine.testing.storage_suite import stored, write
 from raft_engine.transport.bootstrap import NoAnswerError
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.ids import Incarnation, LogIndex, NodeId, PeerId, Term
 from raft_engine.types.membership import Membership, NodeAddress, uniform
-from raft_engine.types.snapshot import SnapshotMeta
 from tests.certificates import Authority
-from tests.commands.directories import ENTRIES, contents, damage, first_segment
-from tests.commands.test_wipe import answer
+from tests.commands.backups import expected_store, write_backup
+from tests.commands.directories import contents, damage, first_segment
+from tests.commands.prompts import answer
 
 NAMED = ["--confirm", "demo"]
 NEW_ID = "e" * 32
@@ -60,13 +57,6 @@ def config(tmp_path) -> Path:
 @pytest.fixture(autouse=True)
 def _no_other_node_answers(monkeypatch):
     monkeypatch.setattr(joining, "bootstrap_call", AsyncMock(side_effect=NoAnswerError("refused")))
-
-
-def expected_store() -> MemoryStore:
-    """What all entries of the directory lead to."""
-    store = MemoryStore()
-    store.apply([make_entry(Term(0), NodeId(0), LogIndex(1), EntryKind.MEMBERSHIP, b""), *ENTRIES])
-    return store
 
 
 def found_store(directory: Path) -> tuple[MemoryStore, DataDir]:
@@ -98,26 +88,6 @@ def plan_for(directory: Path, **changes) -> RecoveryPlan:
 def write_plan(tmp_path: Path, plan: RecoveryPlan) -> list[str]:
     (tmp_path / "plan.json").write_bytes(encode_plan(plan))
     return ["new-cluster", "--config", str(tmp_path / "node.toml"), "--plan", str(tmp_path / "plan.json")]
-
-
-def write_backup(path: Path, **changes) -> Path:
-    store = expected_store()
-    last = ENTRIES[-1].log_id
-    description = BackupDescription(
-        cluster="demo",
-        cluster_id="a" * 32,
-        node_id=NodeId(2),
-        incarnation=Incarnation("b" * 32),
-        taken_at="2026-01-01T00:00:00Z",
-        last_log_id=last,
-        current=True,
-        membership=stored(1, 1, 1, 2, 3),
-        state_machine=STATE_MACHINE,
-        program="raft_engine",
-    )
-    snapshot = encode_snapshot(SnapshotMeta(last, stored(1, 1, 1, 2, 3), "T1-N1.9-00000000"), store.snapshot())
-    path.write_bytes(b"".join(encode_backup(msgspec.structs.replace(description, **changes), snapshot)))
-    return path
 
 
 def refused(tmp_path: Path, capsys, arguments: list[str], code: int) -> str:

@@ -12,7 +12,7 @@ import tempfile
 import pytest
 
 from raft_engine.commands.service_manager import notify, watchdog_s
-from tests.runtime.test_main import Files
+from tests.server.node_files import Files
 
 
 @pytest.fixture

@@ -19,24 +19,12 @@ from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId
 from tests.commands.directories import contents, damage, first_segment, make_directory
-from tests.storage.test_data_dir import VOTED, open_dir, remove
+from tests.commands.prompts import answer
+from tests.storage.data_dirs import VOTED, open_dir, remove
 
 BARRIER = "T5-N2.60"
 UNTIL = ["--recover-until", BARRIER]
 NAMED = ["--confirm", "demo"]
-
-
-def answer(monkeypatch, text: str) -> None:
-    """The operator at the terminal types this."""
-
-    class Terminal:
-        def isatty(self) -> bool:
-            return True
-
-        def readline(self) -> str:
-            return text + "\n"
-
-    monkeypatch.setattr(sys, "stdin", Terminal())
 
 
 def untouched(directory: Path, capsys, *arguments: str, code: int) -> str:

@@ -14,7 +14,7 @@ from raft_engine.__main__ import main
 from raft_engine.commands import exit_codes
 from raft_engine.commands.program import make_parser
 from tests.commands.directories import contents, make_directory
-from tests.raftctl.test_wrong_values import WRONG
+from tests.raftctl.wrong_values import WRONG
 
 CODES = {code for name, code in vars(exit_codes).items() if name.isupper() and isinstance(code, int)} - {exit_codes.FAILED}
 NODE = 'cluster = "demo"\nnode_id = 1\ndata_dir = "n1"\n[listen]\nmanagement = "127.0.0.1:1"\nraft = "127.0.0.1:2"\n'

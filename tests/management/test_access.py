@@ -12,13 +12,7 @@ from raft_engine.management.access import Role, Security, Token, allowed_hosts, 
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS
 from raft_engine.management.routes.openapi import DESCRIPTION
 from raft_engine.management.routes.table import ENDPOINTS
-
-TOKENS = {role: str(role)[0] * 32 for role in Role if role is not Role.OPEN}
-
-
-def secured(hosts: frozenset[str] = frozenset({"testserver"})) -> Security:
-    tokens = (Token(role, str(role), bytes.fromhex(hash_token(text)[7:])) for role, text in TOKENS.items())
-    return Security(hosts=hosts, tokens=tuple(tokens))
+from tests.management.secured import TOKENS, secured
 
 
 @pytest.mark.parametrize("row", [*ENDPOINTS, DESCRIPTION, *KV_ENDPOINTS], ids=lambda row: f"{row.method} {row.path}")

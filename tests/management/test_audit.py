@@ -16,7 +16,7 @@ from raft_engine.errors import InitializeError
 from raft_engine.management import audit
 from raft_engine.management.access import Role, Security, Token
 from raft_engine.management.routes.table import ENDPOINTS
-from tests.management.test_access import TOKENS, secured
+from tests.management.secured import TOKENS, secured
 
 WIPE = {"confirm_node": 1, "confirm_cluster": "demo", "recover_until": {"term": 7, "node_id": 1, "index": 13}}
 CHANGES = [row for row in ENDPOINTS if row.mutates and not row.is_call and row.path != "/v1/new-cluster"]

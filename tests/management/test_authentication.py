@@ -13,7 +13,7 @@ from raft_engine.management.authentication import FREE_GUESSES, Authentication
 from raft_engine.management.problems import ProblemError
 from raft_engine.transport.tls_settings import TlsSettings
 from tests.certificates import DAY, Authority
-from tests.management.test_access import TOKENS, secured
+from tests.management.secured import TOKENS, secured
 from tests.management.wire import read_reply
 
 GOOD = TOKENS[Role.READ]

@@ -19,7 +19,7 @@ from raft_engine.types.ids import Incarnation, NodeId, PeerId
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership, NodeAddress, StoredMembership
 from raft_engine.types.metrics import ServerState
 from tests.management.fakes import MEMBERSHIP, PEERS, FakeNode, address, log_id
-from tests.management.test_access import TOKENS, secured
+from tests.management.secured import TOKENS, secured
 
 
 def statuses(*running: int, **states):

@@ -19,9 +19,9 @@ from raft_engine.management.access import hash_token
 from raft_engine.management.http import parser
 from raft_engine.management.http.server import ManagementServer
 from tests.management.piped import DATE, INTERIM, Pipe
-from tests.management.test_log_writer import start_program, wait_until_ready
+from tests.management.program import start_program, wait_until_ready
 from tests.management.wire import read_reply, until
-from tests.runtime.test_main import Files
+from tests.server.node_files import Files
 
 HOST = b" HTTP/1.1\r\nHost: localhost\r\n"
 LAST = b"GET /livez" + HOST + b"Connection: close\r\n\r\n"

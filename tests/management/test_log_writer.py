@@ -7,8 +7,6 @@ import logging
 import os
 import signal
 import subprocess
-import sys
-import time
 
 import httpx
 import pytest
@@ -16,7 +14,8 @@ import pytest
 from raft_engine.commands.logs import JsonFormatter, TextFormatter
 from raft_engine.management import log_writer
 from raft_engine.management.log_writer import LogWriter
-from tests.runtime.test_main import Files
+from tests.management.program import start_program, wait_until_ready
+from tests.server.node_files import Files
 
 HOSTILE = "a\x1b[31m\nb\x9b\u202e\u2028"
 
@@ -67,24 +66,6 @@ def test_control_characters_are_escaped_in_both_formats():
     assert text.endswith(r"a\x1b[31m\x0ab\x9b\u202e\u2028")
     assert as_json.isprintable()
     assert json.loads(as_json)["message"] == HOSTILE
-
-
-def start_program(files: Files, stderr: int, prelude: str = "") -> subprocess.Popen:
-    program = f"import sys\n{prelude}\nfrom raft_engine.__main__ import main\nsys.exit(main())"
-    return subprocess.Popen([sys.executable, "-c", program, "serve", "--config", files.path(1)], stderr=stderr)
-
-
-def wait_until_ready(process: subprocess.Popen, url: str) -> None:
-    deadline = time.monotonic() + 120
-    with httpx.Client(timeout=60) as client:
-        while process.poll() is None and time.monotonic() < deadline:
-            try:
-                if client.get(f"{url}/readyz").status_code == 200:
-                    return
-            except httpx.ConnectError:
-                pass
-            time.sleep(0.05)
-    raise AssertionError(f"the node is not ready; exit code: {process.poll()}")
 
 
 @pytest.mark.exhaustive

@@ -20,11 +20,11 @@ from raft_engine.node_config import load_node_config
 from raft_engine.transport.credentials import NodeTls, load_tls
 from tests.browser import chromium
 from tests.certificates import Authority
-from tests.management.test_access import secured
-from tests.management.test_tls import settings_of
+from tests.management.secured import secured
+from tests.management.tls_settings import settings_of
 from tests.nginx import nginx
 from tests.ports import free_ports
-from tests.runtime.test_main import Files
+from tests.server.node_files import Files
 
 TRUSTED = (ip_network("10.0.0.0/24"), ip_network("127.0.0.1"))
 SECTION = (Path(__file__).parents[2] / "docs/clients.md").read_text().partition("## Behind nginx")[2]

@@ -18,6 +18,7 @@ from raft_engine.management.request_response import (
     read_query,
     unescape,
 )
+from tests.management.asgi import part, receiving
 
 
 def result_or_status(read):
@@ -111,19 +112,6 @@ def test_headers_without_meaning_may_come_as_often_as_they_like():
 def test_a_bad_idempotency_key_is_refused(key):
     with pytest.raises(ProblemError, match="Idempotency-Key"):
         idempotency_key(Fields(idempotency_key=key))
-
-
-def receiving(*messages):
-    remaining = list(messages)
-
-    async def receive():
-        return remaining.pop(0)
-
-    return receive
-
-
-def part(body: bytes, more: bool):
-    return {"type": "http.request", "body": body, "more_body": more}
 
 
 async def test_a_body_in_parts_is_joined():

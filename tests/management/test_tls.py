@@ -25,10 +25,11 @@ from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.http.server import ManagementServer
 from raft_engine.management.routes.prometheus import exposition
 from raft_engine.management.store_reads import Counts
-from raft_engine.transport.credentials import NodeTls, TlsSettings, load_tls
+from raft_engine.transport.credentials import NodeTls, load_tls
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from tests.certificates import DAY, Authority
 from tests.management.fakes import FakeNode
+from tests.management.tls_settings import settings_of
 from tests.management.wire import read_reply
 
 PUT = b"PUT /v1/kv/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n%b\r\nv"
@@ -44,12 +45,6 @@ def authority(tmp_path_factory):
     for name in ("writer", "reader", "stranger"):
         made.client(name)
     return made
-
-
-def settings_of(authority, **more) -> TlsSettings:
-    folder = authority.folder
-    files = {"cert": folder / "node-1.crt", "key": folder / "node-1.key", "ca": authority.file}
-    return TlsSettings(**{**files, "domain": "demo", **more})
 
 
 class Endpoint:

@@ -8,7 +8,7 @@ import pytest
 
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import Fields, read_body
-from tests.management.test_request_response import part, receiving
+from tests.management.asgi import part, receiving
 from tests.management.wire import status_of
 
 JAVA = (

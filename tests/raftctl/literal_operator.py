@@ -14,9 +14,9 @@ import httpx
 
 from raft_engine.common.certificates import read_certificates, utc
 from raftctl.commands import doctor
+from tests.raftctl.backups import KEYS, backup_of
 from tests.raftctl.fake_cluster import REFUSED, Json, log_id
 from tests.raftctl.rejoin_cluster import RejoinCluster
-from tests.raftctl.test_backup import KEYS, backup_of
 
 NOTHING = {"configs": [], "learners": [], "nodes": {}, "log_id": None, "committed": False}
 FAR = "10.0.0.1"

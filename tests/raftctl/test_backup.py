@@ -17,13 +17,7 @@ from hypothesis import strategies as st
 
 from raft_engine.common.backup_record import BackupRecord, RecordedLogId, decode_record, encode_record
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
-from raft_engine.kv.commands import encode_put
-from raft_engine.kv.memory_store import MemoryStore
-from raft_engine.storage.backup_format import encode_backup, file_name
-from raft_engine.storage.snapshot_format import encode_snapshot
-from raft_engine.types.entry import EntryKind, make_entry
-from raft_engine.types.ids import LogIndex, NodeId, Term
-from raft_engine.types.snapshot import SnapshotMeta
+from raft_engine.storage.backup_format import file_name
 from raftctl.actions import backup_target
 from raftctl.actions.backup_retention import Retention, Stored
 from raftctl.actions.backup_target import FREED_BYTES, PartFile, Target
@@ -33,22 +27,9 @@ from raftctl.cluster.models import KeyValueCounts, LogId, Membership, NodeStatus
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor
 from raftctl.errors import CtlError
+from tests.raftctl.backups import KEYS, backup_of
 from tests.raftctl.fake_cluster import problem
-from tests.storage.golden.make_backup import DESCRIPTION, MEMBERSHIP
-
-KEYS = {b"a": b"1", b"cfg/x": b"\x00\xff", b"cfg/\xff": b"odd key", b"z": b"v" * 5000}
-
-
-def backup_of(keys: dict[bytes, bytes], snapshot_id: str = "id", **about: object) -> bytes:
-    store = MemoryStore()
-    entries = [
-        make_entry(Term(1), NodeId(1), LogIndex(index), EntryKind.NORMAL, encode_put(key, value))
-        for index, (key, value) in enumerate(keys.items(), 1)
-    ]
-    store.apply(entries)
-    last = entries[-1].log_id
-    snapshot = encode_snapshot(SnapshotMeta(last, MEMBERSHIP, snapshot_id), store.snapshot())
-    return b"".join(encode_backup(msgspec.structs.replace(DESCRIPTION, last_log_id=last, **about), snapshot))
+from tests.storage.golden.make_backup import DESCRIPTION
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ import pytest
 
 from raft_engine.common.start_position import cluster_id_of
 from raftctl.session import Session
+from tests.raftctl.backups import KEYS, backup_of, member
+from tests.raftctl.endpoints import endpoints
 from tests.raftctl.fake_cluster import problem, url
-from tests.raftctl.test_backup import KEYS, backup_of
-from tests.raftctl.test_other_clusters import endpoints
 
 CLUSTER_ID = "c" * 32
 PATH = "/v1/new-cluster"
@@ -20,10 +20,6 @@ def file(tmp_path):
     path = tmp_path / "x.raftbackup"
     path.write_bytes(backup_of(KEYS | {b"big": b"v" * 900_000}))
     return path
-
-
-def member(node: int) -> str:
-    return f"--member {node}=127.0.0.1:{9200 + node},{url(node)}"
 
 
 def reply(received: int, cluster_id: str | None = None) -> httpx.Response:

@@ -10,10 +10,10 @@ import sys
 import pytest
 
 from raftctl.command_table import COMMANDS
+from tests.raftctl.broken_stream import Broken
 from tests.raftctl.declared import LEAVES, is_node, option_name, parameters
 from tests.raftctl.fake_cluster import REFUSED, log_id
-from tests.raftctl.test_output_lost import Broken
-from tests.raftctl.test_wrong_values import line_of
+from tests.raftctl.wrong_values import line_of
 
 pytestmark = pytest.mark.usefixtures("clock")
 NAMES_A_NODE = [

@@ -4,7 +4,6 @@ error names place and remedy.
 
 from __future__ import annotations
 
-import codecs
 import io
 import subprocess
 import sys
@@ -12,23 +11,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.raftctl.saved_files import as_saved
+
 CONTEXT = """current-context = "orders"
 [contexts.orders]   # Köln
 endpoints = ["http://127.0.0.1:9101"]
 """
 RUNBOOK = 'name = "night"\nabout = "für alle"\n[[steps]]\ndo = "heartbeat"\n'
-
-
-def as_saved(text):
-    """Return the bytes of a text in the ways that editors, Windows and PowerShell save it."""
-    return {
-        "mark": codecs.BOM_UTF8 + text.encode(),
-        "utf-16": codecs.BOM_UTF16_LE + text.encode("utf-16-le"),
-        "utf-16-be": codecs.BOM_UTF16_BE + text.encode("utf-16-be"),
-        "utf-16-without-mark": text.encode("utf-16-le"),
-        "crlf": text.replace("\n", "\r\n").encode(),
-        "no-last-line-end": text.rstrip("\n").encode(),
-    }
 
 
 WAYS = sorted(as_saved(""))

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import threading
 
 import httpx
 import pytest
 
 from raftctl.config.known_clusters import KnownCluster, remember
+from tests.raftctl.endpoints import endpoints
 from tests.raftctl.fake_cluster import log_id, url
 
 CHANGES = [
@@ -35,11 +35,6 @@ def stray(cluster, *nodes, name="billing", cluster_id="d" * 32):
         alone = {"configs": [[node]], "nodes": {str(node): cluster.address(node)}, "log_id": None}
         cluster.nodes[node] |= {"cluster": name, "cluster_id": cluster_id, "state": "leader", "leader": node}
         cluster.nodes[node] |= {"membership": alone, "term": 9, "replication": {}}
-
-
-def endpoints(raftctl, *nodes, more=""):
-    listed = json.dumps([url(node) for node in nodes])
-    raftctl.config.write_text(f'current-context = "demo"\n[contexts.demo]\nendpoints = {listed}\n{more}', "utf-8")
 
 
 @pytest.mark.parametrize("line", CHANGES)

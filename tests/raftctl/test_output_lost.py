@@ -5,8 +5,6 @@ exit code is true.
 from __future__ import annotations
 
 import errno
-import io
-import os
 import subprocess
 import sys
 
@@ -14,28 +12,12 @@ import httpx
 import pytest
 
 from raftctl.runbook.journal import read_runs
+from tests.raftctl.broken_stream import Broken
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
 
 CLUSTER = RejoinCluster
 LINE = "rejoin-node 3 --yes --confirm demo"
 TROUBLES = [errno.EPIPE, errno.ENOSPC, errno.EIO]
-
-
-class Broken(io.StringIO):
-    """Takes so many lines, and then no more."""
-
-    def __init__(self, trouble: int, lines: int = 0) -> None:
-        super().__init__()
-        self.trouble = trouble
-        self.lines = lines
-        self.refused = 0
-
-    def write(self, text: str) -> int:
-        if self.lines <= 0:
-            self.refused += 1
-            raise OSError(self.trouble, os.strerror(self.trouble))
-        self.lines -= text.count("\n")
-        return super().write(text)
 
 
 class Terminal(Broken):

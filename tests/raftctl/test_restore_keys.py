@@ -15,8 +15,8 @@ from raftctl.actions.backup_file import Row
 from raftctl.actions.key_changes import _batches
 from raftctl.actions.restore_plan import differences
 from raftctl.session import Session
+from tests.raftctl.backups import KEYS, backup_of
 from tests.raftctl.fake_cluster import log_id, problem
-from tests.raftctl.test_backup import KEYS, backup_of
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from raftctl.runbook import journal
 from raftctl.runbook.journal import Journal, import_journal, read_runs
 from tests.raftctl.fake_cluster import problem
 from tests.raftctl.rejoin_cluster import WELL, RejoinCluster
-from tests.raftctl.test_files_and_values import as_saved
+from tests.raftctl.saved_files import as_saved
 
 CLUSTER = RejoinCluster
 LINE = "rejoin-node 3 --yes --confirm demo"

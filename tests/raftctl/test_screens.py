@@ -13,10 +13,9 @@ from raft_engine.common import progress
 from raftctl.cluster.wording import in_words
 from raftctl.errors import ExitCode
 from raftctl.output.folding import Verbatim, folded
+from tests.raftctl.backups import KEYS, backup_of, member
 from tests.raftctl.fake_cluster import REFUSED, log_id
 from tests.raftctl.maintenance_cluster import NEW, OperationsCluster
-from tests.raftctl.test_backup import KEYS, backup_of
-from tests.raftctl.test_backup_restore import member
 from tests.screens import NOTATION, assert_fits
 
 CLUSTER = OperationsCluster

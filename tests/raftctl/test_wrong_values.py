@@ -14,64 +14,16 @@ from raft_engine.common.recovery_plan import encode_plan
 from raftctl.config.environment import VARIABLES
 from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry
 from raftctl.errors import ExitCode
-from tests.common.test_recovery_plan import PLAN
+from tests.common.recovery_plans import PLAN
+from tests.raftctl.backups import KEYS, backup_of
 from tests.raftctl.declared import COMMON, LEAVES, is_flag, is_number, option_name, parameters
-from tests.raftctl.test_backup import KEYS, backup_of
-from tests.raftctl.test_recover import entry, report
+from tests.raftctl.reports import entry, report
+from tests.raftctl.wrong_values import SECRET, WRONG, line_of
 
-SECRET = "s3cret-Wq7"
-WRONG = [
-    *("", " ", "-", "=", ",", "0", "-1", "1.000", "1,5", "1e999", "nan", "inf", "9" * 40, "\u2212" + "5"),
-    *(
-        "true",
-        "null",
-        "[]",
-        "{}",
-        "{0}",
-        "%s",
-        "5 parsecs",
-        "yaml",
-        "a=b",
-        "a\tb",
-        "a\nb",
-        "\x1b[2J",
-        "\u201cdemo\u201d",
-        "\u00a0",
-    ),
-    *(
-        "\udcff",
-        "\ufeff",
-        "\u2603",
-        "\u202e",
-        "x" * 5000,
-        "~nobody-of-this-name/x",
-        "$NO_SUCH_PLACE/x",
-        "/dev/null/x",
-        "/",
-        "..",
-    ),
-    *(
-        "http://",
-        "http://[::1",
-        "http://h:99999",
-        "http://h\u00f6st:1",
-        f"http://me:{SECRET}@127.0.0.1:1",
-        "ftp://h",
-        "127.0.0.1:",
-    ),
-]
-"""Values that are wrong for most settings. A setting for which one is right takes it."""
 TOML = [
     *("3", "-1", "0.5", "nan", "1e400", "true", "[]", "{}", "[[]]", "[3]", '["", ""]', "{a = 1}", "1979-05-27", "07:32:00"),
     *(json.dumps(value) for value in WRONG if value.isprintable()),
 ]
-NEEDED = {
-    "member": "4=127.0.0.1:9204,http://127.0.0.1:9104",
-    "new": "4=127.0.0.1:9204,http://127.0.0.1:9104",
-    "setting": "enable_elect=on",
-    "shell": "bash",
-}
-"""What a command cannot be without, where it is neither a number nor any word."""
 READS, WRITES = "kv get key --timeout 0", "kv put key value --timeout 0"
 """For an endpoint that is one after all, a read: only the nodes of the cluster take writes here."""
 ENDLESS = {"watch", "top", "dev up"}
@@ -95,12 +47,6 @@ def tried(cluster, raftctl, clock, monkeypatch):
         return ended.code
 
     return run
-
-
-def line_of(path):
-    """Return a command with what it cannot be without, and the name of each such parameter."""
-    needed = [one for one in parameters(path) if one.required]
-    return {one.name: [*option_name(one), "1" if is_number(one) else NEEDED.get(one.name, "word")] for one in needed}
 
 
 @pytest.mark.sampled(4)

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from raftctl.cli.app import whole_tree
-from tests.repo.test_tree import tracked
+from tests.repo.tree import tracked
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / name for name in ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")]

@@ -28,7 +28,7 @@ from raft_engine.transport.handshake import (
     Welcome,
 )
 from raftctl.config.known_clusters import KnownCluster
-from tests.repo.test_tree import ROOT
+from tests.repo.tree import ROOT
 
 PAGE = (ROOT / "docs" / "formats.md").read_text("utf-8")
 NUMBERS = re.findall(r"^\| (\d+) \| `(raft[\w.]+)\.(\w+)` \|", PAGE, re.MULTILINE)

@@ -3,24 +3,14 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.repo.tree import ROOT, tracked
+
 LOCAL_PATH = re.compile(r"(?<![\w.])/(?:work|home|root|Users)/\w")
 LATER = re.compile(r"\b(?:TO" r"DO|FIX" r"ME|XX" r"X|NotImplemented" r"Error)\b")
-
-
-def tracked(*patterns: str) -> list[Path]:
-    """Return the files that belong to the project: what git tracks, or, outside a clone, what lies
-    there.
-    """
-    listed = subprocess.run(["git", "ls-files", *patterns], cwd=ROOT, capture_output=True, text=True, check=False)
-    if listed.returncode == 0:
-        return [ROOT / name for name in listed.stdout.splitlines() if (ROOT / name).is_file()]
-    return [path for pattern in patterns for path in ROOT.rglob(pattern) if ".venv" not in path.parts]
 
 
 def lines_with(pattern: re.Pattern[str], files: list[Path]) -> list[str]:
@@ -52,3 +42,9 @@ def test_every_module_says_in_its_first_sentence_what_it_is_about(package: str):
         if path.read_text("utf-8").strip() and not path.read_text("utf-8").startswith('"""')
     ]
     assert silent == []
+
+
+def test_nothing_is_imported_from_a_module_of_tests():
+    """Helpers live in modules of their own, so that a test can be changed or deleted alone."""
+    files = [path for path in tracked("*.py") if path.name != "test_disk_store.py"]  # its child process imports that module
+    assert lines_with(re.compile(r"^\s*(from|import) tests\.\S*\btest_"), files) == []

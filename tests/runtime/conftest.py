@@ -14,9 +14,6 @@ from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.membership import StoredMembership
 from tests.runtime.cluster import CONFIG, Cluster, Words, peer
 from tests.runtime.scripted import Scene, ScriptedEngine
-from tests.runtime.trio import trio
-
-__all__ = ["trio"]
 
 
 @pytest.fixture

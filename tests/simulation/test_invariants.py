@@ -6,35 +6,13 @@ import pytest
 
 from raft_engine.core.commands import AppendEntries, ResetLog, TruncateLog
 from raft_engine.testing.sim.network import both_ways
-from raft_engine.testing.simulator import CALM, Simulation
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import Incarnation, IoId, LogIndex, NodeId, PeerId, Term
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import encode_membership, uniform
 from raft_engine.types.vote import Vote
-
-
-@pytest.fixture
-def simulation():
-    """Three healthy nodes that have committed something."""
-    made = Simulation(1, faults=CALM)
-    made.run(2, heal=False)
-    return made
-
-
-@pytest.fixture
-def leader(simulation):
-    return simulation.leader()
-
-
-@pytest.fixture
-def follower(simulation, leader):
-    return next(node for node in simulation.nodes.values() if node is not leader)
-
-
-def go_on(simulation, ms=2000):
-    simulation._advance(simulation.now + ms)
+from tests.simulation.running import go_on
 
 
 def restarted(simulation, node):

@@ -7,7 +7,6 @@ format adds another one.
 
 from __future__ import annotations
 
-import hashlib
 import shutil
 from pathlib import Path
 
@@ -33,6 +32,7 @@ from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import LogIndex, Term
 from raft_engine.types.membership import StoredMembership
+from tests.storage.digests import digest_of
 from tests.storage.golden import make_service, make_v2, make_v3, make_v4
 from tests.storage.golden.make_v1 import (
     CLUSTER,
@@ -84,14 +84,6 @@ def check_log(log: SegmentLog) -> None:
 
 def contents(store) -> dict[bytes, bytes]:
     return {key: store.get(key)[0] for key in KEYS}
-
-
-def digest_of(directory: Path) -> str:
-    digest = hashlib.sha256()
-    for path in sorted(directory.rglob("*")):
-        if path.is_file():
-            digest.update(f"{path.relative_to(directory)}\0".encode() + path.read_bytes())
-    return digest.hexdigest()
 
 
 def test_the_golden_directory_is_the_one_that_was_made():

@@ -16,8 +16,8 @@ from raft_engine.storage.inspect.lock_holder import ATTEMPTS_MAX, fingerprint, h
 from raft_engine.storage.inspect.report import bytes_to_verify, describe, is_data_directory
 from raft_engine.storage.log.damage_note import NOTE_NAME, note_damage
 from raft_engine.testing.storage_cases.given import blanks, log_id, membership_entry, stored, write
+from tests.storage.data_dirs import BARRIER, open_dir, remove, used
 from tests.storage.logs import overwrite
-from tests.storage.test_data_dir import BARRIER, open_dir, remove, used
 
 
 def contents(path: Path) -> dict[str, tuple[bytes, int, int, int]]:

@@ -8,7 +8,7 @@ import pytest
 
 from raft_engine.storage.directory.misplaced_data import data_elsewhere
 from raft_engine.types.ids import NodeId
-from tests.storage.test_data_dir import open_dir, used
+from tests.storage.data_dirs import open_dir, used
 
 NO_FSTAB = Path("/nonexistent")
 

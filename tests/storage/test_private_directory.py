@@ -10,7 +10,7 @@ import pytest
 from raft_engine.errors import WrongDirectory
 from raft_engine.storage.directory.private_directory import check_private, prepare_directory
 from raft_engine.storage.files import Files
-from tests.storage.test_data_dir import open_dir
+from tests.storage.data_dirs import open_dir
 
 FILES = Files()
 

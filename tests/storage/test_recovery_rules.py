@@ -26,9 +26,9 @@ from raft_engine.storage.two_slots import SLOT_BYTES
 from raft_engine.testing.sim.disk import SimDisk, SimFiles
 from raft_engine.testing.storage_cases.given import blanks, entry, log_id, read, write
 from raft_engine.types.ids import NodeId
+from tests.storage.data_dirs import VOTED, open_dir, used
 from tests.storage.disks import FailingFiles
 from tests.storage.logs import overwrite
-from tests.storage.test_data_dir import VOTED, open_dir, used
 
 SEGMENT = "log/00000000000000000001.seg"
 

@@ -20,9 +20,9 @@ from raft_engine.storage.inspect.report import describe
 from raft_engine.testing.storage_cases.given import blanks, log_id, write
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.log_id import BEFORE_LOG, LogId
+from tests.storage.data_dirs import BARRIER, VOTED, assert_as_before, open_dir, remove, used
+from tests.storage.digests import digest_of
 from tests.storage.golden.make_wiped import CLUSTER, ENDS, LAST, NODE, SECOND, SEGMENT_BYTES, VOTE
-from tests.storage.test_data_dir import BARRIER, VOTED, assert_as_before, open_dir, remove, used
-from tests.storage.test_golden import digest_of
 
 LATER = log_id(6, 90)
 REJOIN = Recovery(BARRIER, "rejoin")

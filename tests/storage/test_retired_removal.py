@@ -12,7 +12,7 @@ from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
 from raft_engine.storage.identity import Identity, load_identity, new_incarnation
 from raft_engine.testing.storage_cases.given import log_id
 from raft_engine.types.log_id import BEFORE_LOG
-from tests.storage.test_data_dir import BARRIER, open_dir, used
+from tests.storage.data_dirs import BARRIER, open_dir, used
 
 
 def wiped(path) -> str:

@@ -11,7 +11,7 @@ from raft_engine.testing.sim.copies import WorstMoment
 from raft_engine.testing.sim.memory_rollback import put_leader_back
 from raft_engine.testing.sim.node import DATA
 from raft_engine.testing.simulator import CALM, Simulation
-from tests.simulation.test_invariants import follower, go_on, leader
+from tests.simulation.running import follower, go_on, leader
 
 __all__ = ["follower", "leader"]  # fixtures
 RARE = 1e-9

@@ -11,7 +11,7 @@ import pytest
 from raft_engine.kv.commands import encode_put
 from tests.kv.database_files import flip
 from tests.polling import until
-from tests.runtime.node_cluster import Cluster
+from tests.server.node_cluster import Cluster
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 from raft_engine.__main__ import main
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Copied, load_identity
-from tests.runtime.trio import Trio
+from tests.lifecycle.trio import Trio
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from raft_engine.lifecycle import uploaded_backup
 from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.server.node import Node
 from raft_engine.types.bootstrap import BootstrapState
-from tests.commands.test_new_cluster import expected_store, write_backup
-from tests.runtime.test_main import Files, running
+from tests.commands.backups import expected_store, write_backup
+from tests.server.node_files import Files, running
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from raft_engine.storage.directory.last_contact import Contact, load_contact, sa
 from raft_engine.storage.files import Files
 from raft_engine.testing.storage_suite import log_id
 from raft_engine.types.ids import NodeId, Term
-from tests.runtime.trio import Trio
+from tests.lifecycle.trio import Trio
 
 FILES = Files()
 

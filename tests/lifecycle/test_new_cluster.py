@@ -22,8 +22,8 @@ from raft_engine.testing.storage_suite import log_id
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.replaced import ReplacedCluster
+from tests.lifecycle.trio import Trio
 from tests.runtime.cluster import Words
-from tests.runtime.trio import Trio
 
 NEW_ID = "e" * 32
 

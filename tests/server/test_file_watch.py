@@ -11,7 +11,7 @@ from raft_engine.errors import ConfigError
 from raft_engine.management.access import hash_token, load_tokens
 from raft_engine.server import file_watch
 from raft_engine.server.file_watch import FileWatch
-from tests.runtime.test_main import Files, running
+from tests.server.node_files import Files, running
 
 
 def mount(secret, version: str, *names: str) -> None:

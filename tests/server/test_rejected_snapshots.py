@@ -11,7 +11,7 @@ from raft_engine.storage import snapshot_files
 from raft_engine.storage.files import Files
 from tests.kv.database_files import execute
 from tests.polling import until
-from tests.runtime.node_cluster import Cluster
+from tests.server.node_cluster import Cluster
 
 
 @pytest.fixture

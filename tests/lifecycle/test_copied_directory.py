@@ -8,7 +8,7 @@ import asyncio
 
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Copied, load_identity
-from tests.runtime.trio import Trio
+from tests.lifecycle.trio import Trio
 
 
 async def logged(caplog, text: str) -> None:

@@ -1,0 +1,6 @@
+"""Fixtures for all tests of this directory."""
+
+from tests.lifecycle.trio import trio
+from tests.runtime.conftest import alone, cluster, leader, make
+
+__all__ = ["alone", "cluster", "leader", "make", "trio"]
