@@ -34,7 +34,7 @@ def commands(cluster, raftctl, killer, monkeypatch):
     raftctl.config.write_text(f"{raftctl.config.read_text()}[contexts.demo.nodes.3]\n{entry}")
     instead = {"check": lambda: ""}
 
-    def run(_driver, verb, _template, more=None):
+    def run(_driver, verb, more=None):
         try:
             return killer.around(verb, instead.get(verb, lambda: cluster.command(verb, 3, more or {})))
         except CommandError as error:
