@@ -76,8 +76,10 @@ def base_vfs() -> str:
 
 def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
     """Return a connection to the existing file at `path`. A string is taken as a URI."""
-    flags = apsw.SQLITE_OPEN_READWRITE | (apsw.SQLITE_OPEN_URI if isinstance(path, str) else 0)
-    connection = apsw.Connection(str(path), flags, vfs or base_vfs(), _STATEMENTS_CACHED)
+    uri = path if isinstance(path, str) else path.absolute().as_uri()  # APSW takes no name that is not UTF-8
+    connection = apsw.Connection(
+        uri, apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI, vfs or base_vfs(), _STATEMENTS_CACHED
+    )
     try:
         # A checkpoint gives each page a valid checksum, so only `Database` makes one, after its check.
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)

@@ -42,7 +42,8 @@ class WriteAheadLog:
     Attributes:
         held: The part of the log that is not completely in the file. It is empty otherwise.
         held_since: When that part began, on the monotonic clock.
-        vfs: The name of a VFS that verifies each held frame that it reads. It is slower.
+        vfs: The name of a VFS that verifies each held frame that it reads. It is slower. The name is
+            empty if the path is not UTF-8, because APSW cannot pass such a path to a VFS in Python.
 
     Raises:
         OSError: The file cannot be opened or read; so do the methods.
@@ -57,8 +58,9 @@ class WriteAheadLog:
         self._page_crcs = array("L")
         self._lock = threading.Lock()
         self.descriptor = files.open(self.path, create=True)  # SQLite has no locks on this file
-        self.vfs = f"raft-engine-{id(self)}"
-        self._vfs = _VerifyingVfs(self)
+        name = f"raft-engine-{id(self)}"
+        self._vfs = _VerifyingVfs(name, self)
+        self.vfs = name if _is_utf_8(database.resolve()) else ""
 
     def hold(self, frames: int) -> None:
         """Record the CRCs of the first `frames` frames, as far as they are not known yet."""
@@ -118,9 +120,13 @@ class WriteAheadLog:
             return self._files.pread(self.descriptor, count, offset) if self.descriptor >= 0 else b""
 
 
+def _is_utf_8(path: Path) -> bool:
+    return os.fsencode(path).decode("utf-8", "replace") == str(path)
+
+
 class _VerifyingVfs(apsw.VFS):
-    def __init__(self, log: WriteAheadLog) -> None:
-        super().__init__(log.vfs, base_vfs())
+    def __init__(self, name: str, log: WriteAheadLog) -> None:
+        super().__init__(name, base_vfs())
         self._log = log
 
     def xOpen(self, name: str | apsw.URIFilename | None, flags: list[int]) -> apsw.VFSFile:  # noqa: N802 (APSW's name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
 from contextlib import closing, suppress
@@ -250,3 +251,12 @@ def test_an_idle_store_notices_that_its_file_is_gone(tmp_path, monkeypatch):
         store.watch_failure((failures := Queue()).put)
         (tmp_path / "sm" / "state-1.db").rename(tmp_path / "moved")
         assert "was deleted or replaced" in str(failures.get(timeout=60))
+
+
+def test_a_directory_whose_name_is_not_utf_8_is_read_while_frames_are_held(tmp_path):
+    with closing(DiskStore(tmp_path / os.fsdecode(b"n\xf6?#%41"), write_after_s=0.001)) as store:
+        with closing(holding(store)):
+            fill(Log(store))
+            assert store.scan_keys(b"", b"", len(KEYS))[0] == KEYS
+        assert digest(store)
+        assert store.known_damage.reason == ""
