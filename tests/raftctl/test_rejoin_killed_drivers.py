@@ -40,7 +40,7 @@ def commands(cluster: RejoinCluster, killer: Killer, monkeypatch: pytest.MonkeyP
     """The site's commands act on the mocked cluster; return which ran."""
     ran: list[str] = []
 
-    def run(driver: CommandDriver, verb: str, _template: str | None, more: Mapping[str, object] | None = None) -> str:
+    def run(driver: CommandDriver, verb: str, more: Mapping[str, object] | None = None) -> str:
         def act() -> str:
             ran.append(verb)
             return cluster.command(verb, 3, more or {})
