@@ -50,9 +50,9 @@ def test_an_unknown_name_is_answered_with_the_members():
     assert "cp1 (1), cp2 (2)" in unknown.value.hint
 
 
-def test_a_node_of_our_own_engine_has_no_name(cluster, raftctl):
+def test_a_node_of_our_own_engine_has_no_name_but_its_host(cluster, raftctl):
     assert "no node has the id or host cp1" in raftctl("drain --yes cp1", code=2).err
-    assert [] == cluster.requests
+    assert {method for method, *_ in cluster.requests} == {"GET"}
 
 
 def test_a_new_member_is_started_with_its_own_peer_urls():
