@@ -54,7 +54,7 @@ from __future__ import annotations
 import abc
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 import msgspec
 
@@ -72,12 +72,10 @@ from raftctl.output.render import Part
 from raftctl.output.tables import Tone
 from raftctl.runbook.journal import Journal
 from raftctl.runbook.lock import ClusterLock
-from raftctl.runbook.state import Facts as Facts  # noqa: PLC0414 (the runbooks of etcd import it from here)
-from raftctl.runbook.state import State, changes, facts_of, shared, state_of
+from raftctl.runbook.state import Facts, State, changes, facts_of, shared, state_of
 from raftctl.session import Session
 from raftctl.text import node_list
 
-T = TypeVar("T")
 Rules = Callable[["Run", Observation], Sequence[Finding]]
 """Returns the rules that a step needs now. It only reads, and may be called at any time of the run."""
 AWAITS_OPERATOR: Final = "needs_operator"
@@ -101,7 +99,6 @@ class Plan(action.Plan, frozen=True, kw_only=True):
     name: str = ""
     tier: Tier = Tier.SEVERE
     notes: Sequence[Hint] = ()
-    facts: Facts = msgspec.field(default={})
     state: State | None = None
 
     @property
@@ -135,7 +132,7 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     title: str
-    do: Callable[[Run], str | Facts]
+    do: Callable[[Run], str]
     precheck: Callable[[Run], None] = _nothing
     rules: Rules | None = None
     verify: Callable[[Run], None] = _nothing
@@ -277,16 +274,6 @@ class Run:
         runbook.state = state_of(progress.facts, runbook.state_type)
         self._saved = facts_of(runbook.state)
 
-    @property
-    def facts(self) -> Facts:
-        return self.progress.facts
-
-    def fact(self, name: str, kind: type[T]) -> T | None:
-        """Return a fact, converted to its type; None if it is not known yet."""
-        value = self.facts.get(name)
-        with signals.deferred():
-            return None if value is None else msgspec.convert(value, kind, strict=False)
-
     def has_begun(self, step: str) -> bool:
         return step in self.progress.begun
 
@@ -322,13 +309,6 @@ class Run:
             progress=shared(progress),
         )
         self._lock.show(stage, can_wait=runbook.has_stopped_writes(self))
-
-    def record(self, **facts: object) -> None:
-        """Add facts in the middle of a step. They are on disk when this returns, and in the cluster
-        if it accepts writes.
-        """
-        self.write("facts", step=self._step, facts=self._unsaved() | facts)
-        self._lock.keep()
 
     def save(self) -> None:
         """Record the state in the middle of a step. It is on disk when this returns, and in the
@@ -469,11 +449,9 @@ class Run:
         self.output.note(self.output.tone(title, Tone.STRONG))  # only now, so that `status` is never behind
         self.output.event("step", {"run": self.run_id, "step": step.name, "title": title, "undo": False})
         self.session.changes.has_changed |= step.driver not in {"", "http"}  # no request shows what it does
-        result = step.do(self)
+        summary = step.do(self)
         step.verify(self)
-        facts = {} if isinstance(result, str) else result
-        summary = result if isinstance(result, str) else str(facts.pop("summary", ""))
-        self.write("step_done", step=step.name, facts=self._unsaved() | facts, summary=summary)
+        self.write("step_done", step=step.name, facts=self._unsaved(), summary=summary)
         self.is_resumed = False
         if summary:
             self.output.note(f"      {summary}")

@@ -159,7 +159,8 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
     try:
         finishes = earlier.lock.holder if earlier else None
         lock = _lock_type(runbook)(session.client, journal.run_id, runbook.name, finishes, dead)
-        facts = plan.facts | (facts_of(plan.state) if plan.state is not None else {})
+        facts = facts_of(plan.state) if plan.state is not None else {}
+        facts |= earlier.progress.facts if earlier is not None else {}
         facts |= {"took_over": took_over} if took_over else {}
         facts |= {"repairs": True} if _is_repair(session, runbook, observed) else {}
         run = Run(session, runbook, journal, lock, RunProgress(dict(facts)), session.flags.override)

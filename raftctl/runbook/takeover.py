@@ -140,7 +140,6 @@ def _finishing(
         notes=[printable(f"{holder.operator} began it on {holder.host} at {holder.since}, as run {holder.run}")],
         tier=fresh.tier if fresh is not None else Tier.SEVERE,
         node=runbook.node,
-        facts=progress.facts,
     )
 
 

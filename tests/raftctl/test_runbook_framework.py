@@ -18,9 +18,9 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook import journal, lock, registry, runner, takeover
 from raftctl.runbook.builtin.rolling_restart import RestartState
-from raftctl.runbook.framework import Facts, Plan, Run, Runbook, Step, point_of_no_return
+from raftctl.runbook.framework import Plan, Run, Runbook, Step, point_of_no_return
 from raftctl.runbook.journal import find_run, read_runs
-from raftctl.runbook.state import facts_of, state_of
+from raftctl.runbook.state import Facts, State, facts_of, state_of
 from raftctl.session import Session
 from tests.raftctl.killing import the_run
 
@@ -29,10 +29,16 @@ class Params(msgspec.Struct, frozen=True):
     number: int
 
 
+class ToyState(State):
+    seed: int = 0
+    done: dict[str, int] = {}  # noqa: RUF012 (msgspec copies it)
+
+
 class Toy(Runbook):
     """Three steps, of which a test may change each part. `calls`: what happened, in order."""
 
     name = "toy"
+    state_type = ToyState
     holds = True
     calls: ClassVar[list[str]] = []
     acts: ClassVar[dict[str, Callable[[Run], Any]]] = {}
@@ -47,7 +53,7 @@ class Toy(Runbook):
             finding("no-lock", lock_holder is None, str(lock_holder or "free"), "free", overridable=True),
         ]
         return Plan(
-            cluster=observed.cluster, what="playing", findings=rules, steps=["play"], tier=Tier.MILD, facts={"seed": 7}
+            cluster=observed.cluster, what="playing", findings=rules, steps=["play"], tier=Tier.MILD, state=ToyState(seed=7)
         )
 
     def steps(self, run: Run) -> Sequence[Step]:
@@ -57,9 +63,11 @@ class Toy(Runbook):
         def part(verb: str) -> Callable[[Run], Any]:
             def act(run: Run) -> Any:
                 self.calls.append(f"{verb} {name}")
-                return self.acts.get(f"{verb} {name}", lambda _run: {name: self.params.number} if verb == "do" else None)(
-                    run
-                )
+                if f"{verb} {name}" in self.acts:
+                    return self.acts[f"{verb} {name}"](run) or ""
+                if verb == "do":
+                    self.state.done[name] = self.params.number
+                return ""
 
             return act
 
@@ -77,9 +85,6 @@ class Toy(Runbook):
 
     def secure(self, run: Run) -> None:
         self.calls.append("secure")
-
-    def receipt(self, run: Run) -> Facts:
-        return dict(run.facts)
 
 
 @pytest.fixture
@@ -135,12 +140,12 @@ def test_what_is_begun_is_written_before_and_what_is_done_after_it(toy):
     assert ["run_begun ", "step_begun a", "step_done a", "step_begun b"] == seen
 
 
-def test_facts_reach_later_steps_and_the_receipt(toy):
+def test_the_state_reaches_later_steps_and_the_receipt(toy):
     seen: Facts = {}
-    toy.acts["do c"] = lambda run: seen.update(run.facts) or {"c": 1}
+    toy.acts["do c"] = lambda run: seen.update(run.progress.facts)
     start()
-    assert {"seed": 7, "a": 5, "b": 5} == seen
-    assert {"seed": 7, "a": 5, "b": 5, "c": 1} == the_run().records[-1]["receipt"]
+    for facts in (seen, the_run().records[-1]["receipt"]):
+        assert (facts["seed"], facts["done"]) == (7, {"a": 5, "b": 5})
 
 
 def test_a_refusal_names_rule_number_and_threshold_and_leaves_nothing(toy, cluster, monkeypatch):

@@ -175,7 +175,7 @@ class RollingRestart(Runbook):
             return  # its restart had already started
         wait_until_healthy(run, self.params.timeout_s)
 
-    def _restart(self, run: Run, *, node: int) -> str | Facts:
+    def _restart(self, run: Run, *, node: int) -> str:
         before = self.state.engine_runs.get(node)
         now = status_if_up(run.client, node)
         if before is None:
