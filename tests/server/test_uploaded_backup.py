@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raft_engine.errors import Damaged, NotAllowed, WouldLose
+from raft_engine.errors import Damaged, NotAllowed, StorageFailed, WouldLose
 from raft_engine.lifecycle import uploaded_backup
 from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.server.node import Node
@@ -65,7 +65,7 @@ async def test_an_upload_begins_anew_after_a_full_disk(node, tmp_path, monkeypat
     data = write_backup(tmp_path / "b").read_bytes()
     with monkeypatch.context() as patch:
         patch.setattr(uploaded_backup, "begin_with_backup", Mock(side_effect=OSError(errno.ENOSPC, "full")))
-        with pytest.raises(OSError, match="full"):
+        with pytest.raises(StorageFailed, match="ENOSPC"):
             await send(node, data)
     assert await node.take_backup(Part(data[-32:], len(data), 0, b"")) == (0, "")
     assert (await send(node, data)).cluster_id

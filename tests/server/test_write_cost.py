@@ -19,6 +19,7 @@ from collections import Counter
 from pathlib import Path
 from types import CodeType
 
+from raft_engine.kv import disk_store
 from raft_engine.node_config import parse_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
@@ -40,7 +41,10 @@ PUTS = b"".join(
 GETS = b"".join(b"GET /v1/kv/key%d HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n" % n for n in range(BURST))
 
 
-async def test_a_write_and_a_read_take_no_more_calls_than_they_used_to(tmp_path):
+async def test_a_write_and_a_read_take_no_more_calls_than_they_used_to(tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        disk_store, "SLOW_READ_S", float("inf")
+    )  # on a busy machine, a read would take the path for slow disks
     ending = asyncio.Event()
     nodes = await _start(tmp_path, ending)
     running = [asyncio.create_task(node.run()) for node in nodes]
