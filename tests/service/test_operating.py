@@ -30,7 +30,8 @@ async def alone(started):
 
 @pytest.fixture
 async def http():
-    async with httpx.AsyncClient(timeout=20) as client:
+    # Stopping an engine collects the garbage of the whole process, which is slow beside all collected tests.
+    async with httpx.AsyncClient(timeout=300) as client:
         yield client
 
 
