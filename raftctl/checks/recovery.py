@@ -119,6 +119,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     log: _Log | None = None
     snapshots: tuple[_Snapshot, ...] | None = None
     state_machine: _Machine | None = None
+    served_class: str | None = None
     contact: Contact | None = None
     problems: tuple[_Problem, ...] = ()
     skips_damaged: bool = False

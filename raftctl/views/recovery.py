@@ -38,7 +38,8 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
     if written is None:
         return [*lines, "Nothing was written. Add --to plan.json to write the plan."]
     others = [report.node_id for report in choice.survivors if report is not choice.chosen]
-    command = EngineCommand("new-cluster", config="node.toml", plan=written, confirm=choice.cluster)
+    served = next(filter(None, (report.served_class for report in (choice.chosen, *choice.survivors))), None)
+    command = EngineCommand("new-cluster", config="node.toml", plan=written, confirm=choice.cluster, state_machine=served)
     return [
         *lines,
         f"The plan is in {written}. Next:",

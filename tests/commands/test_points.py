@@ -236,6 +236,16 @@ def test_the_files_of_an_application_are_not_called_sound(copy_of, inspected, ca
     assert [problem["part"] for problem in inspected(path, 14)["problems"]] == ["state_machine"]
 
 
+@pytest.mark.parametrize(
+    ("content", "name"), [(b"shop.state:Shop\n", "shop.state:Shop"), (b"\xff", None), (b"\0", None), (None, None)]
+)
+def test_the_report_names_a_served_class(copy_of, inspected, content, name):
+    path = copy_of("saved")
+    if content is not None:
+        (path / "sm" / "served-class").write_bytes(content)
+    assert inspected(path, 0)["served_class"] == name
+
+
 def test_a_full_disk_is_named_when_the_database_is_copied(copy_of, tmp_path, monkeypatch, capsys):
     def full(_source, target):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(target))

@@ -212,13 +212,19 @@ def test_the_plan_is_written_and_says_what_to_type(raftctl, reported):
     got = raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
     assert "1 of 3 voters is left, 2 are needed" in got.out
     assert "entries 31 to 40 may never have been acknowledged" in got.out
-    assert f"new-cluster --config node.toml --plan {reported}/plan.json --confirm orders" in got.out
+    assert f"new-cluster --config node.toml --plan {reported}/plan.json --confirm orders\n" in got.out
     assert f"recover finish {reported}/plan.json --add 2=127.0.0.1:9202,URL --add 3=127.0.0.1:9203,URL" in got.out
     plan = decode_plan((reported / "plan.json").read_bytes())
     assert (plan.chosen, plan.survivors[0].last) == (1, EntryId(5, 1, 40))
     assert [(lost.node_id, lost.reason) for lost in plan.lost] == [(2, "burnt"), (3, "burnt")]
     again = raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json", code=2)
     assert "exists already" in again.err
+
+
+def test_the_command_for_a_served_class_names_it(raftctl, reported):
+    (reported / "n1.json").write_text(json.dumps(report(1, entry(5, 40), served_class="shop:Shop")))
+    got = raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt --to {reported}/plan.json")
+    assert f"--plan {reported}/plan.json --confirm orders --state-machine shop:Shop\n" in got.out
 
 
 @pytest.mark.parametrize("reply", [httpx.Response(401), httpx.ReadTimeout("paused")])

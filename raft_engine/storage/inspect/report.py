@@ -22,7 +22,7 @@ from zlib import crc32
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.consistency_check import check_agreement, continues, older_than_point
 from raft_engine.storage.directory.audit_file import is_audit_file
-from raft_engine.storage.directory.data_dir import DAMAGE_FILE, ENGINE_FILES, STATE_MACHINE_DIRECTORY
+from raft_engine.storage.directory.data_dir import CLASS_FILE, DAMAGE_FILE, ENGINE_FILES, STATE_MACHINE_DIRECTORY
 from raft_engine.storage.directory.last_contact import FILE_NAME as CONTACT_NAME
 from raft_engine.storage.directory.last_contact import load_contact
 from raft_engine.storage.directory.replacement import (
@@ -144,6 +144,7 @@ def describe(
     report["unverified"] = (
         [] if is_store else [f"{STATE_MACHINE_DIRECTORY}/{name}" for name in inspection.application_files()]
     )
+    report["served_class"] = inspection.served_class()
     report["retired"] = inspection.retired()
     report["contact"] = inspection.contact()
     identity = inspection.found_identity
@@ -395,6 +396,14 @@ class _Inspection:
         """Return the names in the state machine's directory that the engine did not put there."""
         names = self._files.names(self._path / STATE_MACHINE_DIRECTORY)
         return [name for name in names if not (name in ENGINE_FILES or _is_passing(name) or _OF_A_STORE.fullmatch(name))]
+
+    def served_class(self) -> str | None:
+        """Return the value of `serve --state-machine` at the last start, if there was one and it is readable."""
+        try:
+            name = self._files.read_whole(self._path / STATE_MACHINE_DIRECTORY / CLASS_FILE).decode().strip()
+        except (OSError, StorageError, UnicodeError):
+            return None
+        return name if re.fullmatch(r"[\w.:]+", name) else None
 
     def _point(self) -> LogId | None:
         """Return the entry that the state machine must have, if the newest snapshot is a point."""
