@@ -63,6 +63,10 @@ class Holder:
         self._has_lease = True
         """Whether the members know leases on places in the queue."""
 
+    def now(self) -> float:
+        """Return the time on which `held_until` is counted. A class in memory has a clock of its own."""
+        return getattr(self._shared.raft_client, "lease_time", time.monotonic)()
+
     @property
     def is_inherited(self) -> bool:
         """Whether this is a copy in a forked child, which has no claim to the lock."""
@@ -70,7 +74,7 @@ class Holder:
 
     @property
     def is_held(self) -> bool:
-        return not (self.is_over or self.is_inherited) and time.monotonic() < self.held_until
+        return not (self.is_over or self.is_inherited) and self.now() < self.held_until
 
     async def acquire(self, deadline: float) -> bool:
         """Return whether the lock was taken before `deadline`. If not, leave its queue."""
@@ -95,7 +99,7 @@ class Holder:
         expired: int | None = 0
         has_asked, late_grants = False, 0
         while expired is not None:
-            asked_at = time.monotonic()
+            asked_at, lease_from = time.monotonic(), self.now()
             try:
                 token = await self._ask(expired)
             except RaftError as error:
@@ -109,7 +113,7 @@ class Holder:
                 place.renewed_at = asked_at
                 expired = await self._until_turn(place, deadline)
                 continue
-            self.token, self.held_until = token, asked_at + self._ttl_ms / 1000
+            self.token, self.held_until = token, lease_from + self._ttl_ms / 1000
             if self.is_held:
                 return True
             late_grants += 1
@@ -159,10 +163,10 @@ class Holder:
         """Renew the lock until it is released or lost."""
         ttl_s = self._ttl_ms / 1000
         asked_at = self.held_until - ttl_s
-        while not await released.wait(asked_at + ttl_s / RENEWALS - time.monotonic()):
+        while not await released.wait(asked_at + ttl_s / RENEWALS - self.now()):
             if not self.is_held:
                 break
-            asked_at = time.monotonic()
+            asked_at = self.now()
             try:
                 state: LockState = await self._style.result(self._shared.lock_take(self._name, self.owner, self._ttl_ms, 0))
             except RaftError:
@@ -182,7 +186,7 @@ class Holder:
         self.is_over = True
         with contextlib.suppress(RaftError):  # the lock, or the place in the queue, expires then
             was_held = await self._style.result(self._shared.lock_release(self._name, self.owner))
-            return was_held or time.monotonic() >= self.held_until
+            return was_held or self.now() >= self.held_until
         return True
 
 
@@ -199,7 +203,7 @@ class _Interruption:
         renewing.add_done_callback(lambda _: self._check())
 
     def _set_timer(self) -> asyncio.TimerHandle:
-        return self._task.get_loop().call_later(self._holder.held_until - time.monotonic(), self._check)
+        return self._task.get_loop().call_later(self._holder.held_until - self._holder.now(), self._check)
 
     def _check(self) -> None:
         self._timer.cancel()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.recipes.admission import entry_for
@@ -26,6 +26,7 @@ from raft_engine.types.reply import Reply
 WATCH_S: Final = 0.005
 """How often a waiting caller asks again."""
 
+Machine = TypeVar("Machine", bound=Replicated)
 Snapshot = tuple[int, list[bytes]]
 """The number of entries that it covers, and its chunks."""
 
@@ -38,14 +39,40 @@ class Clock:
 
     Attributes:
         now_ms: What the next command sees as `self.now_ms`. It may be assigned a later time.
+
+    Raises:
+        TypeError: `now_ms` is not an `int`.
     """
 
     def __init__(self, now_ms: int = 1_893_456_000_000) -> None:
+        if not isinstance(now_ms, int):
+            raise TypeError(f"now_ms is {now_ms!r}; pass milliseconds since 1970, such as int(moment.timestamp() * 1000)")
         self.now_ms = now_ms
 
     def advance(self, seconds: float) -> None:
-        """Move the clock forward by `seconds`, which also lets locks, claims and delays expire."""
+        """Move the clock forward by `seconds`, which also lets locks, claims and delays expire.
+
+        Raises:
+            TypeError: `seconds` is not a number.
+            ValueError: `seconds` is negative.
+        """
+        if not isinstance(seconds, int | float):
+            raise TypeError(f"seconds is {seconds!r}; pass a number, such as duration.total_seconds()")
+        if seconds < 0:
+            raise ValueError(f"seconds is {seconds:g}; the time of a cluster never goes back")
         self.now_ms += round(seconds * 1000)
+
+
+def made_by(make: Callable[[], Machine]) -> Machine:
+    """Return a new object of a replicated class.
+
+    Raises:
+        TypeError: `make` is neither such a class nor a function that returns such an object.
+    """
+    machine = make() if callable(make) else None
+    if not isinstance(machine, Replicated):
+        raise TypeError(f"pass a class derived from Replicated, or a function that returns a new object of it, not {make!r}")
+    return machine
 
 
 class MemoryCluster:
@@ -59,7 +86,7 @@ class MemoryCluster:
         self._announce()
 
     def _made(self, make: Callable[[], Replicated]) -> Replicated:
-        machine = make()
+        machine = made_by(make)
         machine.raft_prepare()
         machine.raft_state.leases.now = lambda: self.clock.now_ms / 1000
         return machine
@@ -121,6 +148,10 @@ class MemoryClient:
         self._cluster = cluster
         self._node = node
         self._machine = machine
+
+    def lease_time(self) -> float:
+        """Return the time in seconds by which the holder of a lock counts."""
+        return self._cluster.clock.now_ms / 1000
 
     def _run(self, work: Callable[[Replicated], Any]) -> Any:
         async def run() -> Any:

@@ -7,7 +7,7 @@ import gc
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raft_engine.errors import Damaged, Rejected
 from raft_engine.recipes.calls import Command, Failure, NotYetSupported, UnknownCall
@@ -15,7 +15,7 @@ from raft_engine.recipes.codec import Request
 from raft_engine.recipes.exact import CannotKeep, Purpose, Writer
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.testing.drawn_arguments import CannotDraw, draw
-from raft_engine.testing.memory_cluster import Clock, MemoryClient, MemoryCluster, Snapshot
+from raft_engine.testing.memory_cluster import Clock, Machine, MemoryClient, MemoryCluster, Snapshot, made_by
 from raft_engine.types.reply import Reply
 
 __all__ = ["Clock", "check_replicated", "check_upgrade", "in_memory"]
@@ -23,7 +23,6 @@ __all__ = ["Clock", "check_replicated", "check_upgrade", "in_memory"]
 RESTART_CHANCE: Final = 0.2
 SHOWN_CALLS: Final = 8
 
-Machine = TypeVar("Machine", bound=Replicated)
 Make = Callable[[], Replicated]
 
 
@@ -40,7 +39,7 @@ def in_memory(make: Callable[[], Machine], clock: Clock | None = None) -> Machin
     Raises:
         TypeError: The class is refused.
     """
-    machine = make()
+    machine = made_by(make)
     machine.raft_connect(MemoryClient(MemoryCluster({1: lambda: machine}, clock), 1, machine))
     return machine
 
@@ -110,6 +109,7 @@ def check_upgrade(
             The message says what differs, and names the last steps.
         TypeError: A class is refused, or a parameter needs `examples`.
     """
+    made_by(new)  # a restart would report this mistake as a fault of the class
     for run in range(runs):
         test = _Run({1: old, 2: old, 3: old}, examples, f"{seed}/{run}")
         clients = [old()]

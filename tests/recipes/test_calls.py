@@ -33,7 +33,7 @@ from raft_engine.api.backup import kind_of
 from raft_engine.recipes import exact
 from raft_engine.recipes.codec import ExactCall, Request
 from raft_engine.testing.memory_cluster import MemoryCluster
-from raft_engine.testing.replicated import Clock, check_replicated, in_memory
+from raft_engine.testing.replicated import Clock, check_replicated, check_upgrade, in_memory
 from tests.recipes.nodes import Node
 
 BUILT = []
@@ -435,3 +435,19 @@ async def test_a_class_in_memory_follows_its_clock_in_either_style():
     account = in_memory(AsyncAccount, clock)
     clock.advance(1.5)
     assert 6500 == await account.now() == in_memory(Account, clock).now()
+
+
+@pytest.mark.parametrize(
+    ("mistake", "kind", "words"),
+    [
+        (lambda: in_memory(Account()), TypeError, "pass a class derived from Replicated"),
+        (lambda: check_replicated(dict), TypeError, "pass a class derived from Replicated"),
+        (lambda: check_upgrade(Account, Account()), TypeError, "pass a class derived from Replicated"),
+        (lambda: Clock(datetime(2030, 1, 1, tzinfo=UTC)), TypeError, "milliseconds since 1970"),
+        (lambda: Clock().advance(timedelta(hours=1)), TypeError, "total_seconds"),
+        (lambda: Clock().advance(-1), ValueError, "never goes back"),
+    ],
+)
+def test_a_mistake_in_a_unit_test_is_named(mistake, kind, words):
+    with pytest.raises(kind, match=words):
+        mistake()

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 
 import pytest
 
 from raft_engine import AsyncShared, LockLost, Shared
 from raft_engine.api.call_style import AWAITED
-from raft_engine.recipes import LockInfo, locks
+from raft_engine.recipes import LockInfo
 from raft_engine.recipes.locks import Holder
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import Clock, in_memory
@@ -117,21 +116,37 @@ def test_a_claim_that_was_renewed_after_it_seemed_expired_stays():
     assert jobs.ack(claim.token)
 
 
-async def test_a_renewal_counts_from_its_request_and_not_from_the_reply(monkeypatch):
-    shared, now, released = in_memory(AsyncShared), [time.monotonic()], AWAITED.signal()
-    monkeypatch.setattr(locks, "time", type("Time", (), {"monotonic": lambda: now[0]}))
-    holder, renew = Holder(shared, "job", 60_000), shared.lock_take
-    assert await holder.acquire(now[0])
+async def test_a_grant_and_a_renewal_count_from_the_request_and_not_from_the_reply(monkeypatch):
+    clock, released = Clock(0), AWAITED.signal()
+    shared = in_memory(AsyncShared, clock)
 
-    async def slowly(*arguments):
-        now[0] += 10
-        released.set()
-        return await renew(*arguments)
+    def slow(call, seconds):
+        async def slowly(*arguments):
+            result = await call(*arguments)
+            clock.advance(seconds)
+            return result
 
-    monkeypatch.setitem(vars(shared), "lock_take", slowly)
-    now[0] = asked_at = now[0] + 15
+        return slowly
+
+    holder, renew = Holder(shared, "job", 60_000), slow(shared.lock_take, 10)
+    monkeypatch.setitem(vars(shared), "_lock_wait", slow(shared._lock_wait, 20))
+    assert await holder.acquire(0)
+    assert 60 == holder.held_until
+    monkeypatch.setitem(vars(shared), "lock_take", lambda *arguments: released.set() or renew(*arguments))
     await holder.keep(released)
-    assert asked_at + 60 == holder.held_until
+    assert 20 + 60 == holder.held_until
+
+
+def test_a_holder_in_memory_loses_its_lock_by_the_clock():
+    clock = Clock()
+    lock = in_memory(Shared, clock).lock("job", ttl_s=600)
+    assert lock.acquire()
+    clock.advance(599)
+    assert lock.is_held
+    clock.advance(1)
+    assert (False, None) == (lock.is_held, lock.inspect().holder)
+    with pytest.raises(LockLost, match="not renewed within 600 s"):
+        lock.release()
 
 
 def test_a_lock_is_acquired_inspected_and_released():
