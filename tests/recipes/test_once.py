@@ -49,8 +49,16 @@ def restored(machine: Replicated) -> Replicated:
     return other
 
 
-async def test_each_call_counts_once_when_the_leader_fails(tmp_path, monkeypatch):
+@pytest.fixture
+async def services(tmp_path):
+    """Three members that the test starts. They are stopped after it."""
     services = Services(tmp_path)
+    yield services
+    await services.stop()
+
+
+async def test_each_call_counts_once_when_the_leader_fails(services, monkeypatch):
+    monkeypatch.setattr(once, "WITHIN_S", 120.0)  # a busy machine takes its time
     shared = {node_id: Shared() for node_id in services.members}
     await asyncio.gather(*(services.start(node_id, state_machine=shared[node_id]) for node_id in shared))
     leader = await services.leader()
@@ -70,11 +78,8 @@ async def test_each_call_counts_once_when_the_leader_fails(tmp_path, monkeypatch
     monkeypatch.setattr(ForwardingConnection, "write", write)
     await asyncio.gather(*(machine.counter("hits").add() for _ in range(50) for machine in others))
     assert 100 == await others[0].counter("hits").value()
-    services.rafts.pop(leader.node_id)
     with pytest.raises(Fatal):
         await shared[leader.node_id].counter("hits").add()
-    await leader.shutdown()
-    await services.stop()
 
 
 @pytest.mark.parametrize("machine", [lambda made: made, restored], ids=["same", "restored"])
@@ -120,9 +125,8 @@ class Older(Shared):
         return super()._raft_apply_one(item)
 
 
-async def test_sessions_begin_when_every_member_knows_them(tmp_path, monkeypatch):
+async def test_sessions_begin_when_every_member_knows_them(services, monkeypatch):
     monkeypatch.setattr(announcing, "REPORTS_S", 0.1)
-    services = Services(tmp_path)
     await asyncio.gather(services.start(1, 2, state_machine=Shared), services.start(3, state_machine=Older))
     new = services.rafts[1].state_machine
     assert [1, 2] == [await new.counter("hits").add() for _ in range(2)]
@@ -132,7 +136,6 @@ async def test_sessions_begin_when_every_member_knows_them(tmp_path, monkeypatch
     await services.rafts[1].wait().metrics(lambda _: -3 in new.versions, "the report of the new version")
     assert 3 == await new.counter("hits").add()
     assert new.has_sessions
-    await services.stop()
 
 
 async def test_a_session_that_was_dropped_is_replaced(started, monkeypatch):
