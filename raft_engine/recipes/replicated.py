@@ -361,7 +361,11 @@ class Replicated(ServedMachine):
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
         self.raft_state.prepare()
-        return [self._raft_apply_one(entry) if entry.kind == EntryKind.NORMAL else None for entry in entries]
+        try:
+            return [self._raft_apply_one(entry) if entry.kind == EntryKind.NORMAL else None for entry in entries]
+        except UnknownCall as error:
+            error.args = (f"{error}; start this node with that version",)
+            raise
 
     def _raft_apply_one(self, entry: Entry) -> object:
         numbered, sessions = split(entry), self.raft_state.sessions

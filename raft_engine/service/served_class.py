@@ -27,7 +27,7 @@ def load_class(name: str) -> MachineSource:
 
     Raises: ConfigError.
     """
-    if name != "Shared" and not all(name.partition(":")):
+    if name != "Shared" and ("/" in name or not all(name.partition(":"))):
         raise ConfigError(f"--state-machine {name!r} is neither MODULE:CLASS, such as shop.state:Shop, nor Shared")
     if name != "Shared" and not sys.flags.safe_path:
         sys.path.insert(0, os.getcwd())  # noqa: PTH109 (a string is needed)

@@ -39,6 +39,7 @@ def voter_sets(configs: Iterable[Iterable[object]]) -> str:
 def in_words(detail: str) -> str:
     """Return a message of a node of any version without `T4-N2.238`, `Membership{1,2}` and `[2]`."""
     text = re.sub(LOG_ID_PATTERN, r"entry \g<index>", detail)
+    text = re.sub(r"\bentries entry (\d+) to entry ", r"entries \1 to ", text).replace("entry entry ", "entry ")
     text = re.sub(r"Membership((?:(?:->)?\{[\d,]*\})+)(?: learners\{([\d,]+)\})?", _membership, text)
     text = re.sub(r"\b(by|outside) \[([\d, ]*)\]", lambda match: f"{match[1]} {node_list(_ids(match[2]))}", text)
     text = re.sub(r", refused by (?=\d+: )", "; ", text)

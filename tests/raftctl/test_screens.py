@@ -111,6 +111,8 @@ def test_no_screen_has_private_notation(cluster, raftctl, line, state):
             "the change to Membership{1,2}->{2} learners{4} (T1-N1.4)",
             "the change to voters 1 and 2, changing to 2 (learners: 4) (entry 4)",
         ),
+        ("on applying entries T2-N1.33 to T5-N1.61, one of them", "on applying entries 33 to 61, one of them"),
+        ("on applying entry T2-N1.33: it failed", "on applying entry 33: it failed"),
         ("answered by [2, 3]", "answered by nodes 2 and 3"),
         ("snapshots/T5-N2.20-000004d2.snap", "snapshots/T5-N2.20-000004d2.snap"),
         ("wipe --recover-until T5-N2.20", "wipe --recover-until T5-N2.20"),

@@ -220,7 +220,7 @@ def test_an_earlier_version_refuses_data_that_it_cannot_hold(edit, record, call,
     call(cluster.client(new.Served), new)
     with pytest.raises(Damaged, match=message):
         cluster.restarted(old.Served, cluster.snapshot(1))
-    with pytest.raises(UnknownCall):
+    with pytest.raises(UnknownCall, match="start this node with that version"):
         cluster.restarted(old.Served, None)
 
 

@@ -27,6 +27,7 @@ def test_shared_needs_no_module():
     ("name", "words"),
     [
         ("shop.Shop", "neither MODULE:CLASS"),
+        ("app/shop.py:Shop", "neither MODULE:CLASS"),
         ("no_such_module:Shop", "PYTHONPATH"),
         ("json:Shop", "has no attribute 'Shop'"),
         ("json:JSONDecoder", "not a class derived from Replicated"),
