@@ -15,7 +15,7 @@ import httpx
 from raft_engine.common.certificates import read_certificates, utc
 from raftctl.commands import doctor
 from tests.raftctl.backups import KEYS, backup_of
-from tests.raftctl.fake_cluster import REFUSED, Json, log_id
+from tests.raftctl.fake_cluster import REFUSED, FakeCluster, Json, log_id
 from tests.raftctl.rejoin_cluster import RejoinCluster
 
 NOTHING = {"configs": [], "learners": [], "nodes": {}, "log_id": None, "committed": False}
@@ -71,6 +71,8 @@ class World(RejoinCluster):
             status.update(birth="started", incarnation=self.incarnations[number][0], cluster_id="c" * 32)
         self.lead(1, 3)
         return self.done(node, "init", "the cluster has a leader")
+
+    _retired = FakeCluster._retired  # a case sets the list as the endpoint reports it
 
     def _retire(self, node: int, _body: object) -> httpx.Response:
         self.starts_empty(node)
@@ -134,7 +136,7 @@ class Operator:
             new = max(self.world.nodes) + 1
             self.world.starts_empty(new)
             fix = fix.replace("HOST", self.world.address(new)["management"])
-        for line in re.findall(r"raftctl ([^;]+)", fix):
+        for line in re.findall(r"raftctl ([^;]+)", fix.partition("; or, to undo it: ")[0]):
             words = shlex.split(line.partition(", or")[0].partition(", unless")[0])
             sure = [] if words[0] in READS else ["--yes", "--confirm", "demo"]
             self.raftctl("", *self.world.options, *words, *ENDLESS.get(words[0], []), *sure)
