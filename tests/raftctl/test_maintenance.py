@@ -173,6 +173,11 @@ def test_settings_that_a_node_did_not_take_up_hold_the_others_up(cluster, raftct
 # -- replace-node ----------------------------------------------------------------------------------
 
 
+def test_the_context_follows_a_replacement_without_a_further_step(cluster, raftctl):
+    assert "context refresh" not in raftctl(REPLACE).out
+    assert (":9104" in raftctl.config.read_text(), ":9103" in raftctl.config.read_text()) == (True, False)
+
+
 def test_a_dead_voter_is_replaced(cluster, raftctl):
     cluster.down[3] = httpx.ConnectError("refused")
     raftctl(REPLACE)

@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.advice import Advice, Command, Labelled
+from raftctl.advice import Command
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
     config_settled,
@@ -253,5 +253,4 @@ class ReplaceNode(Runbook):
             f"  proof:     {proof['algorithm']} {proof['digest']}",
             f"             at entry {proof['index']} on node {data['new']} and on leader {proof['leader']}",
             f"  left over: process and data directory of node {data['node']}; the cluster no longer uses them",
-            Labelled("  next:      ", Advice("to name the current members in the context", Command("context refresh"))),
         ]
