@@ -4,6 +4,7 @@ leader.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -79,7 +80,8 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> Advice:
     context's certificates and token.
     """
     others = dict.fromkeys(other.management for other in facts.now.nodes if other.status is not None)
-    new = Placeholder(f"{'https' if node.management.startswith('https:') else 'http'}://ITS-ADDRESS")
+    port = found[0] if (found := re.search(r":\d+$", node.management)) else ""  # a URL without one means 80 or 443
+    new = Placeholder(f"{'https' if node.management.startswith('https:') else 'http'}://ITS-ADDRESS{port}")
     search = (
         Advice("if it has another address now", Command("doctor").on_cluster({"c": facts.context, "e": [new, *others]}))
         if others

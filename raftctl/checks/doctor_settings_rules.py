@@ -25,8 +25,11 @@ _SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "security.trusted_proxies")
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     known = _known(facts)
     everyone = {client for one in known.values() for client in one.clients}
+    others = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
     lacking: dict[tuple[str, ...], list[int]] = {}
     for node, own in known.items():
+        if others and own.clients and facts.has_tokens_file.get(node):
+            continue  # it has the admin's file, so a client that it lacks was revoked
         names = tuple(sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}))
         if names and own.clients:
             lacking.setdefault(names, []).append(node)
@@ -34,7 +37,6 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
             evidence = "admits every client, but other nodes have tokens"
             fix = Advice(_copy(facts, [node]), "set security.tokens")
             yield Diagnosis(severity=Severity.WARN, node=node, evidence=evidence, fix=fix)
-    others = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
     for names, nodes in lacking.items():
         evidence = f"{node_list(nodes, 'lacks', 'lack')} {listed(names)}, which other nodes admit"
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=_copy(facts, others or known))

@@ -9,6 +9,7 @@ import httpx
 import msgspec
 import pytest
 
+from raft_engine.common.token_lines import TokenLine
 from raftctl.checks.diagnosis import Clock, DoctorInput
 from raftctl.checks.doctor import examine
 from raftctl.checks.doctor_node_rules import _to_reach
@@ -500,7 +501,7 @@ def test_nodes_are_not_reported_as_silent_to_a_caller_without_a_token(cluster, r
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_a_node_that_may_have_moved_is_looked_for_with_its_own_scheme(scheme):
     node, other = (Mock(management=f"{scheme}://n{number}:9101") for number in (1, 2))
-    assert f"raftctl -e {scheme}://ITS-ADDRESS -e {other.management} doctor" in _to_reach(
+    assert f"raftctl -e {scheme}://ITS-ADDRESS:9101 -e {other.management} doctor" in _to_reach(
         Mock(now=Mock(nodes=[other]), context=None), node
     )
 
@@ -525,6 +526,15 @@ def test_a_node_that_lacks_a_token_is_named(cluster, raftctl):
     cluster.settings = {1: {"clients": [ADMIN, SHOP]}, 2: {"clients": [ADMIN]}, 3: {"clients": [SHOP, ADMIN]}}
     [one] = found(raftctl).values()
     assert one["evidence"] == "node 2 lacks shop (write), which other nodes admit"
+
+
+def test_a_revocation_that_missed_a_node_names_that_node(cluster, raftctl, monkeypatch):
+    monkeypatch.setattr(command, "_own_tokens", lambda _session: [TokenLine("admin", "ann", bytes(32))])
+    monkeypatch.setattr(command, "_has_tokens_file", lambda *_: {1: True, 2: True, 3: False})
+    cluster.settings = {1: {"clients": [ADMIN]}, 2: {"clients": [ADMIN]}, 3: {"clients": [ADMIN, SHOP]}}
+    evidence = found(raftctl)["tokens"]["evidence"]
+    assert evidence.startswith("node 3 has other tokens than ")
+    assert evidence.endswith(", and still admits shop")
 
 
 def test_nodes_without_an_admin_are_a_warning(cluster, raftctl):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import shlex
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -76,7 +77,7 @@ def test_the_advice_leads_from_a_moved_endpoint_to_a_corrected_membership(cluste
     cluster.nodes[1]["advertised"]["management"] = url(ELSEWHERE)
     forward(cluster, 1)
     search = findings(raftctl)["answers"]["fix"].rpartition(": raftctl ")[2]
-    options = search.replace("http://ITS-ADDRESS", url(ELSEWHERE)).removesuffix(" doctor")
+    options = search.replace(f"http://ITS-ADDRESS:{urlsplit(url(1)).port}", url(ELSEWHERE)).removesuffix(" doctor")
     cluster.headers.clear()
     (stale,) = findings(raftctl, options).values()
     assert cluster.headers[0].get("authorization") == "Bearer secret"
@@ -102,7 +103,7 @@ def test_a_balancer_is_named_once_in_the_search_for_a_node(cluster, raftctl):
     cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
     forward(cluster, 1, 2)
     search = findings(raftctl, f"-e {url(ELSEWHERE)}")["answers"]["fix"].rpartition(": raftctl ")[2]
-    assert search == f"-e http://ITS-ADDRESS -e {url(ELSEWHERE)} doctor"
+    assert search == f"-e http://ITS-ADDRESS:{urlsplit(url(3)).port} -e {url(ELSEWHERE)} doctor"
 
 
 def test_typed_endpoints_are_not_taken_for_those_of_the_context(cluster, raftctl):
