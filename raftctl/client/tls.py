@@ -110,7 +110,8 @@ def _renewal(why: Explanation, theirs: Certificate | None, host: str, files: Tls
         return Advice("renew it", renewing(f"node-{found[1]}", folder), "or correct the clock")
     if found is not None and why.reason == "wrong_name":
         move = in_folder(Command("cert node", f"{found[1]}={host}", renew=True), folder)
-        return Advice(Advice("use a name that it has"), f"if node {found[1]} has moved to {host}", move)
+        copy = Advice(f"if you have done that, copy node-{found[1]}.crt and node-{found[1]}.key to the node")
+        return Advice(Advice("use a name that it has"), f"if node {found[1]} has moved to {host}", move, copy)
     return NO_ADVICE
 
 

@@ -224,6 +224,8 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
         name, (owner, credential) = one.stem.removeprefix("client-"), new.about.hosts
         if one.stem in revoked:
             session.output.note(f"The revoked certificate of {name} stays refused.")
+        elif one.role and one.stem in present and not before[one.stem]:
+            session.output.note(f"The earlier certificate of {name} does not get the role, so {name} needs the new one.")
         if one.role and owner in before.get(one.stem, ()):
             session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
         elif {owner, credential} & {*before.get(one.stem, ())}:
@@ -231,9 +233,9 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
         elif one.role:
             tell_of_others(session, folder, name, TokenLine(one.role, name, host=credential).id)
         elif one.has_new_id or one.stem in revoked or one.stem not in present:
-            session.output.note(
-                f"To give it a role, add this line to the tokens file of the nodes: ROLE {name} cert:{credential}"
-            )
+            again = folder.command(Command("cert client", name, renew=True, role=Placeholder("ROLE")))
+            tell(session, f"To give {name} a role, make the certificate again:", again)
+            session.output.note(f"Or add this line to the tokens file of the nodes: ROLE {name} cert:{credential}")
     if set(folder.tokens()) != tokens:
         tell_of_tokens(session, folder)
     _tell_of_nodes(session, folder, [new for one, new in zip(wanted, made, strict=True) if one.is_node])

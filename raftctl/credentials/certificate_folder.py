@@ -251,6 +251,15 @@ class CertificateFolder:
 
     def _instead_of(self, wanted: Wanted) -> Advice:
         """Return what to do about a certificate that exists already."""
+        if wanted.is_node and wanted.hosts:
+            node = f"{wanted.stem.removeprefix('node-')}={','.join(wanted.hosts)}"
+            move = self.command(Command("cert node", node, renew=True))
+            return Advice(
+                f"if its machine is at {wanted.hosts[0]} now",
+                move,
+                "to renew it with its present hosts",
+                self.renewing(wanted.stem),
+            )
         if wanted.is_node or not wanted.role:
             return Advice("to renew it", self.renewing(wanted.stem))
         again = self.command(Command("cert client", wanted.stem.removeprefix("client-")))

@@ -113,6 +113,13 @@ def test_a_renewed_node_keeps_its_addresses_and_gets_another_key(raftctl, folder
     assert "10.0.0.1" not in names_of(folder / "node-1.crt")
 
 
+def test_the_hint_for_a_node_that_exists_keeps_the_typed_hosts(raftctl, folder):
+    raftctl("cert node 1=10.0.0.1")
+    [again, _unchanged] = raftctl("cert node 1=10.0.0.9,n1.example.com -o json", code=5).error["hint_commands"]
+    raftctl("", *again[1:])
+    assert {"10.0.0.9", "n1.example.com"} <= set(names_of(folder / "node-1.crt"))
+
+
 def test_both_authorities_are_trusted_until_the_earlier_one_signed_nothing_any_more(raftctl, folder):
     raftctl("cert node 1=10.0.0.1 2=10.0.0.2")
     before = (folder / "ca.crt").read_bytes()

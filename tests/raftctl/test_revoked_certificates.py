@@ -117,3 +117,11 @@ def test_a_revoked_certificate_is_not_renewed_and_does_not_keep_an_authority(raf
     assert "was revoked" in raftctl("cert renew bob", code=5).err
     for line in ("cert ca --renew", "cert renew", "cert ca --drop-earlier"):
         raftctl(line)
+
+
+def test_a_forgotten_role_is_given_by_the_printed_command(raftctl):
+    assert "raftctl cert client bob --renew --role ROLE" in raftctl("cert client bob").err
+    first = bob()
+    assert "bob needs the new one" in raftctl("cert client bob --renew --role read").err
+    assert (role_of(first), role_of(bob())) == (None, "read")
+    assert "needs the new one" not in raftctl("cert client bob --renew --role read").err

@@ -120,7 +120,8 @@ def test_a_node_whose_certificate_begins_later(raftctl, authority, node):
 
 
 def test_a_node_with_other_names(raftctl, authority, node):
-    message, _hint = distrusted(raftctl, authority, node, authority.issue("node-1", "node-1.demo", "10.0.0.1"))
+    message, hint = distrusted(raftctl, authority, node, authority.issue("node-1", "node-1.demo", "10.0.0.1"))
+    assert "copy node-1.crt and node-1.key to the node" in hint
     assert "does not name 127.0.0.1, only node-1.demo, 10.0.0.1" in message
 
 
