@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 import ssl
 import tempfile
@@ -24,6 +25,7 @@ from raftctl.config.locking import exclusive
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import as_config_error, read_text
 from raftctl.config.settings import Flags, Settings
+from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.secret_files import PUBLIC, SECRET, NewFile, write
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
@@ -69,12 +71,25 @@ def export(
         raise usage("--to -: the file holds a secret, which is not printed", "name a file")
     if not flags.dry_run:
         write([NewFile(path, access.encoded())], replaces=_is_access_file(path), hint="name another file with --to")
+    if settings.cacert is not None:
+        _warn_if_not_admitted(session, CertificateFolder(settings.cacert.parent), source, files.chain, access.token)
     view: list[Part] = [f"would write {printable(str(path))}"]
     if not flags.dry_run:
         said = f"Wrote {printable(str(path))}. It holds a secret, so send it privately. Its owner runs:"
         view = [session.output.prose(said), Labelled("  ", Command("context import", path.name))]
     data = {"name": name, "file": str(path), "endpoints": list(access.endpoints)}
     session.output.show("plan" if flags.dry_run else "context", data, view, names=[path])
+
+
+def _warn_if_not_admitted(
+    session: Session, folder: CertificateFolder, source: Path, chain: Sequence[Certificate], token: str
+) -> None:
+    """Warn of a credential that the tokens file beside the authority lacks. The nodes may have another file."""
+    hosts, digest = chain[0].hosts if chain else (), hashlib.sha256(token.encode()).digest()
+    with suppress(CtlError):
+        lines = folder.tokens()
+        if lines and not any(line.digest == digest if token else line.host in hosts for line in lines):
+            session.output.warn(f"{folder.tokens_file} does not admit {source}: it was revoked, or has no role")
 
 
 def _pem(certificates: Sequence[Certificate]) -> str:

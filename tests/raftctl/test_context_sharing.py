@@ -12,6 +12,7 @@ from raftctl.config.settings import Flags, Settings
 from raftctl.errors import CtlError
 
 FILE = Path("bob-orders.toml")
+GOLDEN = Path(__file__).parent / "golden" / "access-1"
 
 
 @pytest.fixture(autouse=True)
@@ -108,3 +109,29 @@ def test_any_damage_is_an_error_without_the_key():
             read_access(FILE)
         except CtlError as error:
             assert secret not in error.message  # noqa: PT017 (some damage is no error)
+
+
+@pytest.mark.parametrize("credential", ["--cert certs/client-bob.crt", "--token-file bob.token"])
+def test_the_export_of_a_revoked_credential_warns(raftctl, credential):
+    raftctl("token create write bob")
+    assert "does not admit" not in raftctl(f"context export {credential}").err
+    raftctl("token revoke bob")
+    assert "does not admit" in raftctl(f"context export {credential}").err
+
+
+def test_a_stored_file_of_format_1_is_imported(colleague):
+    imported = colleague(f"context import {GOLDEN / 'token.toml'}")
+    assert (imported.token, imported.endpoints) == ("not-a-secret", ("https://192.0.2.1:9101", "https://192.0.2.2:9101"))
+    assert imported.files == [(GOLDEN / "ca.crt").read_bytes(), None, None]
+
+
+def test_a_stored_file_of_format_1_yields_its_certificate_and_key():
+    access = read_access(GOLDEN / "certificate.toml")
+    assert (access.name, access.engine, access.token) == ("orders", "etcd", "")
+    assert [access.cacert, access.cert] == [(GOLDEN / name).read_text() for name in ("ca.crt", "client-bob.crt")]
+    assert access.key == "This text stands for the key,\nwhich was discarded.\n"
+
+
+@pytest.mark.parametrize("name", ["token.toml", "certificate.toml"])
+def test_format_1_is_written_as_it_is_stored(name):
+    assert read_access(GOLDEN / name).encoded() == (GOLDEN / name).read_bytes()
