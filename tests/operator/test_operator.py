@@ -44,7 +44,7 @@ def test_seed_gives_the_same_run_twice():
 def test_failure_prints_seed_and_shortest_sequence():
     ended = simulate("--seed", 1, "--fault", "dry_run_acts", "--rough", "--focus", "snapshot", "--shorten")
     assert ended.returncode == 1
-    assert re.search(r"again: python -m tests.operator --seed 1 --only \d+ ", ended.stdout)
+    assert re.search(r"again: python -m tests.operator --seed 1 --only (p\d+,)?\d+ ", ended.stdout)
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
