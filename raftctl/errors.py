@@ -216,9 +216,9 @@ class CtlError(Exception):
         """What to do next. It cannot be replaced; see `add_hint`."""
         return self._hint
 
-    def add_hint(self, *parts: Hint) -> None:
-        """Add steps after the present ones. A caller knows less about the cause, so it never replaces them."""
-        self._hint = Advice(self._hint, *parts)
+    def add_hint(self, *parts: Hint, first: bool = False) -> None:
+        """Add steps, after the present ones unless they are likelier to help. A caller never replaces the present steps."""
+        self._hint = Advice(Advice(*parts), self._hint) if first else Advice(self._hint, *parts)
 
     @property
     def exit_code(self) -> ExitCode:

@@ -363,7 +363,9 @@ class Session:
         elif self.seen is not None and error.exit_code is ExitCode.REFUSED:
             judged = workable(self.seen, error.hint)
         elif self.seen is None and error.exit_code in _WITHOUT_ACCESS and (name := context_with(self.settings)):
-            error.add_hint(f"--endpoint leaves out the credentials of context {name}; to use them, add -c {name}")
+            error.add_hint(
+                f"--endpoint leaves out the credentials of context {name}; to use them, add -c {name}", first=True
+            )
         self.output.error(error, judged)
 
     def close(self) -> None:

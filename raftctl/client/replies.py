@@ -172,6 +172,8 @@ def failure(reply: Reply, where: str) -> CtlError:
         )
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None
     detail, _, remedy = (problem.detail or problem.title).partition("; hint: ")  # as a storage error ends
+    if problem.code == "tls_required" and where.startswith("http://"):  # with the port, which a bare host did not show
+        remedy = f"use https://{where.removeprefix('http://')}"
     return CtlError(
         problem.code,
         printable(detail),

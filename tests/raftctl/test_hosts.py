@@ -121,3 +121,10 @@ def test_denied_access_is_said_once(cluster, raftctl):
     result = raftctl("status", code=12)
     assert (result.out, result.err.count("it was revoked")) == ("", 1)
     assert "access denied" in raftctl("health", code=12).out
+
+
+def test_a_host_that_requires_tls_gets_its_context_first_and_then_its_whole_url(cluster, raftctl):
+    raftctl.config.write_text(raftctl.config.read_text() + 'token-file = "token"\n')
+    cluster.answers("/v1/status", *[problem(400, "tls_required")] * 5, method="GET")
+    shown = raftctl(f"heartbeat -e {url(1)}", code=3).err
+    assert shown.index("add -c demo") < shown.index(f"use {url(1).replace('http', 'https')}")
