@@ -38,7 +38,7 @@ def test_a_node_is_added_promoted_demoted_and_removed_under_load(grown: Cluster)
         grown.raftctl("member", "demote", "2", "--yes")
         assert roles(grown)[2] == "learner"
         grown.raftctl("member", "remove", "2", "--yes")
-        assert roles(grown)[2] == "-"
+        assert 2 not in roles(grown), "the context no longer has its endpoint"
         load.more(30)
     leader = grown.leader(among=(1, 3, 4))
     assert missing(load, leader) == []
