@@ -135,6 +135,12 @@ def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale
     return HeldLock(holder, value.revision, holder.left_s((clock or ClusterClock(client)).now()))
 
 
+def release_finished(client: ClusterClient, held: HeldLock) -> None:
+    """Release the lock of a run that has recorded its success, and died before it could release the lock itself."""
+    with suppress(CtlError):  # the next run takes it
+        client.kv_delete(LOCK_KEY, revision=held.revision, request_id=secrets.token_hex(16))
+
+
 def is_over(run_id: str) -> bool:
     """Whether the run ended on this machine, but could not release the lock without a quorum."""
     try:

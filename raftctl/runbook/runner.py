@@ -37,14 +37,14 @@ from raftctl.output.prompt import Tier
 from raftctl.runbook.explain import explain_runbook
 from raftctl.runbook.framework import Plan, Run, Runbook
 from raftctl.runbook.journal import FORMAT, RESUMABLE, Journal, RunFile, find_run, naming_unfinished, unfinished_runs
-from raftctl.runbook.lock import ClusterClock, ClusterLock, NoLock
+from raftctl.runbook.lock import ClusterClock, ClusterLock, NoLock, release_finished
 from raftctl.runbook.outcome import fields_of_result, reporting
 from raftctl.runbook.past_runs import PastRun, open_runs, remember, successor_of, visible_past_runs
 from raftctl.runbook.plans import announce_plan, rest_of, sentences, show_plan, steps_left
 from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, write_receipt
 from raftctl.runbook.registry import runbook_of
 from raftctl.runbook.state import facts_of
-from raftctl.runbook.takeover import Planned, Takeover, current_run, plan_run
+from raftctl.runbook.takeover import Planned, Takeover, current_run, plan_run, visible_lock
 from raftctl.session import Session
 from raftctl.text import listed, printable
 
@@ -109,6 +109,9 @@ def _is_done_already(
         _close(run_id, _FINISHED_ELSEWHERE if successor.outcome == "done" else _TAKEN_OVER, successor.what_became_of(run_id))
     if not done or not runbook.still_holds(observed):
         return False
+    held = None if session.flags.dry_run else visible_lock(session, observed)
+    if held is not None and held.holder.run == done[0][0].run:
+        release_finished(session.client, held)
     _show_unchanged(session, runbook, observed.cluster, done[0][0].run, done[0][1])
     return True
 
