@@ -42,7 +42,7 @@ def loaded(library, monkeypatch):
 
 
 def database(items):
-    connection = connect(PATH, 1024)
+    connection = connect(":memory:", 1024)
     connection.execute(TABLES[0])
     connection.executemany(insert(1), [(key, *item, item_crc(key, *item)) for key, item in items.items()])
     return closing(connection)
@@ -89,7 +89,7 @@ def test_keys_out_of_order_are_damage():
 
 
 def test_an_error_of_sqlite_is_passed_on():
-    with closing(connect(PATH, 1024)) as connection, pytest.raises(Damaged):
+    with closing(connect(":memory:", 1024)) as connection, pytest.raises(Damaged):
         list(read_blocks(connection, PATH))
 
 
