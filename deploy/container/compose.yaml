@@ -1,5 +1,5 @@
 # Three nodes on one machine, to try the container: docker compose -f deploy/container/compose.yaml up
-# The nodes are reachable from this machine only. docs/services.md has the steps for several machines.
+# The nodes are reachable from this machine only. docs/cluster.md has the steps for several machines.
 name: raft
 x-node: &node
   image: raft-engine

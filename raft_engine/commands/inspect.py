@@ -2,7 +2,7 @@
 it.
 
 The report goes to stdout, as text or as one JSON document; progress and errors go to stderr.
-Described in docs/data-directory.md.
+Described in docs/troubleshooting.md.
 """
 
 # ruff: noqa: T201 (a program prints)

@@ -1,4 +1,4 @@
-"""docs/operating.md, rejoin.md, runbooks.md and security.md, followed literally on the lived-in cluster.
+"""The pages on triggers, members, rejoins, runbooks and security, followed literally on the lived-in cluster.
 
 Each procedure runs directly, and through nginx while the members' own addresses are closed. A writer
 runs meanwhile, and every write that it saw acknowledged is looked for afterwards.
@@ -28,10 +28,8 @@ RESTART = "rolling-restart: after new settings or a new version"
 REPLACE = "replace-node: for a machine that is gone"
 OWN, RESUMING = "A runbook of your own", "Resuming and undoing a run"
 FOLLOWED = {
-    "operating.md": [
-        *("A cluster on three machines", "Correct a mistyped host", "elect", "purge-log", "Members", "Move a machine"),
-        *(DRAIN, RESTART, REPLACE),
-    ],
+    "triggers.md": ["elect", "purge-log"],
+    "members.md": ["Members", "Move a machine", DRAIN, RESTART, REPLACE],
     "rejoin.md": ["rejoin-node"],
     "runbooks.md": [OWN, RESUMING],
     "security.md": [
@@ -58,7 +56,7 @@ class Site:
             self.serving.enter_context(self.balancer.running())
 
     def name(self, node_id: int) -> str:
-        """Return a new node as operating.md says to name it."""
+        """Return a new node as members.md says to name it."""
         return self.cluster.address(node_id) if self.balancer else self.cluster.machines[node_id].url
 
     def lead(self, node_id: int) -> None:
@@ -126,19 +124,19 @@ def test_every_section_with_commands_is_followed(page):
 
 def test_triggers_and_drain(site: Site, cluster: LivedIn):
     site.lead(3)
-    with reading(cluster, "operating.md", "elect") as page:
+    with reading(cluster, "triggers.md", "elect") as page:
         forced = re.search(r"raftctl elect [^\n;]*--force", page.next(code=5).stderr)[0]
         assert cluster.leader().node_id == 3
         term = cluster[3].status()["term"]
         assert page.type(forced, code=None).code in {0, 7}  # under writes, a node with a longer log may win
         assert cluster.leader().status()["term"] > term
     site.lead(3)
-    with reading(cluster, "operating.md", "purge-log") as page:
+    with reading(cluster, "triggers.md", "purge-log") as page:
         before = [node.status()["purged"] for node in cluster]
         page.type("raftctl snapshot --all")
         page.next({"1000000": 10**15})  # a restored cluster has high indexes
         assert changed(before, [node.status()["purged"] for node in cluster]) == [3]
-    with reading(cluster, "operating.md", DRAIN) as page:
+    with reading(cluster, "members.md", DRAIN) as page:
         page.next()
         assert [node.status()["runtime_config"]["enable_elect"] for node in cluster] == [True, True, False]
         assert cluster.leader().node_id != 3
@@ -147,7 +145,7 @@ def test_triggers_and_drain(site: Site, cluster: LivedIn):
 
 
 def test_rolling_restart(cluster: LivedIn):
-    with reading(cluster, "operating.md", RESTART) as page:
+    with reading(cluster, "members.md", RESTART) as page:
         for restarted in ([], [1, 2, 3], [2, 3]):
             before = starts(cluster)
             page.next()
@@ -156,7 +154,7 @@ def test_rolling_restart(cluster: LivedIn):
 
 def test_members_and_replace_node(site: Site, cluster: LivedIn):
     cluster.start_empty(4, 5)
-    with reading(cluster, "operating.md", "Members") as page:
+    with reading(cluster, "members.md", "Members") as page:
         page.next({"10.0.0.4": site.name(4), "10.0.0.5": site.name(5)})
         assert site.voters() == [1, 2, 3, 4, 5]
         site.lead(5)
@@ -168,7 +166,7 @@ def test_members_and_replace_node(site: Site, cluster: LivedIn):
     assert site.voters() == [1, 2, 4]
     cluster.start_empty(3)
     cluster.retire(4)
-    with reading(cluster, "operating.md", REPLACE) as page:
+    with reading(cluster, "members.md", REPLACE) as page:
         page.words |= {"replace-node 3": "replace-node 4", "https://10.0.0.4:9101": site.name(3)}
         page.next()
         page.next()

@@ -130,8 +130,8 @@ def test_a_secure_cluster_is_formed_and_grown(page):
 
 def test_an_ordinary_week(page):
     here = page._cluster.directory
-    _new, *steps = commands(sections("operating.md")["A cluster on three machines"])
-    page.left = [*commands(sections("operating.md")["Correct a mistyped host"]), *steps]
+    _new, *steps = commands(sections("cluster.md")["A cluster on three machines"])
+    page.left = [*commands(sections("cluster.md")["Correct a mistyped host"]), *steps]
     page.next()
     assert page.next().stdout.endswith("raftctl init\n")
     page.copy_and_start(1, 2, 3)
@@ -197,7 +197,7 @@ def test_an_ordinary_week(page):
     page.processes[2].terminate()
     page.processes[2].wait()
     moved = page.folder(3).parent.rename(here / f"machines/{page.network}9") / "orders-3"
-    page.turn_to("operating.md", "Move a machine")
+    page.turn_to("members.md", "Move a machine")
     page.next()
     page.next()
     page.start(page.left.pop(0), moved)

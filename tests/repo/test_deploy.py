@@ -47,7 +47,7 @@ def test_the_alerts_are_raised_in_recorded_situations():
     assert told.returncode == 0, told.stdout + told.stderr
 
 
-@pytest.mark.parametrize("page", ["services.md", "runbooks.md"])
+@pytest.mark.parametrize("page", ["cluster.md", "runbooks.md"])
 def test_the_documented_driver_wipes_as_the_user_of_the_unit(page):
     [user] = re.findall(r"^User=(.*)", (SYSTEMD / "raft-engine.service").read_text(), re.MULTILINE)
     commands = re.findall(r"^(?:wipe|restore) = .*", (ROOT / "docs" / page).read_text(), re.MULTILINE)
@@ -56,7 +56,7 @@ def test_the_documented_driver_wipes_as_the_user_of_the_unit(page):
 
 def test_the_documented_data_directory_is_that_of_the_unit():
     [name] = re.findall(r"^StateDirectory=(.*)", (SYSTEMD / "raft-engine.service").read_text(), re.MULTILINE)
-    assert f"ln -s /var/lib/{name} /etc/raft/data" in (ROOT / "docs" / "services.md").read_text()
+    assert f"ln -s /var/lib/{name} /etc/raft/data" in (ROOT / "docs" / "cluster.md").read_text()
 
 
 def test_alerts_and_dashboard_use_metrics_that_exist():
