@@ -2,7 +2,7 @@
 
 A line is `role name sha256:HEX` for a token, or `role name cert:DNS-NAME` for a client with a
 certificate; `#` begins a comment, also after a line.
-Source: docs/formats.md.
+Source: docs/internals/formats.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The bytes of calls and results (docs/formats.md).
+"""The bytes of calls and results (docs/internals/formats.md).
 
 From version 4 on, arguments and results have the exact encoding of snapshots. The plain form of
 earlier versions is still read, and is written for members and clients that know no other.

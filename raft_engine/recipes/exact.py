@@ -2,7 +2,7 @@
 of dicts, and objects that are in two places are all kept. Equal values give equal bytes. Snapshots,
 arguments and results all use this encoding, and decoding calls no constructor of the application.
 
-The encoding is a stream of tokens in small frames (docs/formats.md). No step takes long, as an
+The encoding is a stream of tokens in small frames (docs/internals/formats.md). No step takes long, as an
 encoder in C keeps the interpreter to itself and would delay heartbeats even from another thread.
 Neither direction is recursive, so values may be nested at any depth. This is not `pickle`, which
 runs code that the data names, and whose bytes differ for equal values.

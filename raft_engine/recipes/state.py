@@ -1,4 +1,4 @@
-"""The state of a `Replicated` object, and its snapshots (docs/formats.md).
+"""The state of a `Replicated` object, and its snapshots (docs/internals/formats.md).
 
 Besides the attributes, the state has the members' versions and programs, the sessions, and the ages
 of leases. A restore keeps attributes that this version of the class lacks, and fails if any other

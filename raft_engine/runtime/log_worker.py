@@ -4,7 +4,7 @@ While the disk syncs, the next batch is collected (group commit). A sync is repo
 writes what only a later start reads, and a next batch that waits takes the place of that. After a
 failure nothing is written or reported any more, because the content of the disk is unknown then.
 Source: dissertation 10.2.1; SimpleQueue was chosen over executors by measurement
-(docs/decisions/performance-trials.md).
+(docs/decisions/0026-what-limits-a-write.md).
 """
 
 from __future__ import annotations

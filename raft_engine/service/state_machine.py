@@ -2,7 +2,7 @@
 machine when the state must be replaced.
 
 A snapshot consists of the application's chunks. If the cluster has keys of raftctl, one chunk comes
-before them: `MARK`, then these keys. docs/formats.md has the details.
+before them: `MARK`, then these keys. docs/internals/formats.md has the details.
 """
 
 from __future__ import annotations

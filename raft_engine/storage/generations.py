@@ -7,7 +7,7 @@ the node would lack entries that it has acknowledged.
 
 The generation of one other log is stored beside the vote: the log retired by the wipe that the node
 is recovering from, which may be restored. A log that was never wiped has no generation.
-Described in docs/rejoin.md and docs/formats.md.
+Described in docs/rejoin.md and docs/internals/formats.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The decoders are the engine's own, so that both programs agree about what is damaged. They are
 loaded by `raftctl backup` only.
-Source: docs/formats.md (a backup).
+Source: docs/internals/formats.md (a backup).
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ first and the last line of an export, so that a cut export can be noticed. To an
 white space, so programs and earlier versions of raftctl see only the keys.
 
 A file is read to its end before any of it is used. SQLite sorts it in a temporary file, so it may be a pipe, and larger than memory.
-Described in docs/formats.md.
+Described in docs/internals/formats.md.
 """
 
 from __future__ import annotations

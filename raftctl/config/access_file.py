@@ -1,7 +1,7 @@
 """The access file: a context with the authority and one client's credential inside, to hand to a colleague.
 
 It has no paths and no commands of drivers, so importing it can neither read a file nor run anything.
-Source: docs/formats.md.
+Source: docs/internals/formats.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Every decoder of bytes from a disk, a peer or a client, with valid samples and functions that
 correct their checksums.
-Source: the formats, docs/formats.md.
+Source: the formats, docs/internals/formats.md.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ def test_every_scenario_begins_with_what_it_shows():
     assert [] == [path for path in FILES if not path.read_text().startswith("# ")]
 
 
-PAGE = (HERE.parents[1] / "docs" / "scenarios.md").read_text()
+PAGE = (HERE.parents[1] / "docs" / "internals" / "scenarios.md").read_text()
 
 
 def test_the_page_has_every_word_with_its_usage_and_its_meaning():

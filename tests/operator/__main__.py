@@ -4,7 +4,7 @@
     python -m tests.operator --commands 100000 --first 5000 --jobs 2
     python -m tests.operator --seed 17 --only 3,9,9.0        replay these steps of one seed
 
-Each seed runs in a forked process. See docs/operator-simulator.md.
+Each seed runs in a forked process. See docs/internals/testing.md.
 """
 
 # ruff: noqa: T201 (this is a command, and printing is what it does)

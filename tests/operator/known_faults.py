@@ -3,7 +3,7 @@ must find.
 
     python -m tests.operator.known_faults [NAME…]      hunt them, and print their rows of the table
 
-A change must fit exactly once. docs/operator-simulator.md has the table.
+A change must fit exactly once. docs/internals/testing.md has the table.
 """
 
 # ruff: noqa: T201 (this is a command, and printing is what it does)

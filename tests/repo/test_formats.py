@@ -1,4 +1,4 @@
-"""Does docs/formats.md say what the code does? Its numbers, its layouts, its lists and the files of
+"""Does docs/internals/formats.md say what the code does? Its numbers, its layouts, its lists and the files of
 a data directory.
 """
 
@@ -30,7 +30,7 @@ from raft_engine.transport.handshake import (
 from raftctl.config.known_clusters import KnownCluster
 from tests.repo.tree import ROOT
 
-PAGE = (ROOT / "docs" / "formats.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "internals" / "formats.md").read_text("utf-8")
 NUMBERS = re.findall(r"^\| (\d+) \| `(raft[\w.]+)\.(\w+)` \|", PAGE, re.MULTILINE)
 LAYOUTS = re.findall(r"<!-- layout (raft_engine[\w.]+)\.(\w+) -->\n\n(.*?)\n\n", PAGE + "\n", re.DOTALL)
 

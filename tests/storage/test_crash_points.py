@@ -156,7 +156,7 @@ def test_a_store_of_ones_own_keeps_the_contract_as_well(tmp_path):
 
 
 def test_the_lines_of_the_documentation_run(monkeypatch, capsys):
-    text = (Path(__file__).parents[2] / "docs" / "embedding.md").read_text("utf-8")
+    text = (Path(__file__).parents[2] / "docs" / "extending.md").read_text("utf-8")
     [example] = [block.partition("```")[0] for block in text.split("```python\n")[1:] if "explore" in block]
     monkeypatch.setattr("raft_engine.testing.log_scripts.LOG_SCRIPTS", LOG_SCRIPTS[:2])
     exec(example, {"MyLog": OneFileLog})

@@ -121,7 +121,7 @@ def test_the_suite_runs_without_pytest_and_counts_its_cases(machines):
 
 
 def test_the_five_lines_of_the_documentation_run(tmp_path):
-    text = (Path(__file__).parents[2] / "docs/embedding.md").read_text("utf-8")
+    text = (Path(__file__).parents[2] / "docs/extending.md").read_text("utf-8")
     [example] = [block for block in text.split("```python\n")[1:] if "run_suite" in block]
     exec(example.partition("```")[0], {})
 

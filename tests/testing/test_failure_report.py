@@ -91,9 +91,10 @@ def test_a_simulation_of_ones_own_is_explained_by_the_faults_that_matter():
 
 @pytest.mark.exhaustive
 def test_the_documented_simulation_of_ones_own_runs():
-    (block,) = re.findall(
-        r"^```python\n(.*?)^```", (ROOT / "docs" / "simulation.md").read_text("utf-8"), re.MULTILINE | re.DOTALL
-    )
+    page = (ROOT / "docs" / "extending.md").read_text("utf-8")
+    (block,) = [
+        block for block in re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL) if "explain(" in block
+    ]
     names = {}
     exec(block, names)
     assert names["report"] is None

@@ -3,7 +3,7 @@
 
 It is no part of a node's data: a wipe or a new cluster leaves it in its place. Lines are not
 synced, so the last ones may be missing after a power failure.
-Described in docs/formats.md.
+Described in docs/internals/formats.md.
 """
 
 from __future__ import annotations

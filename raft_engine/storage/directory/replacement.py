@@ -6,7 +6,7 @@
 
 This is used to start a new cluster, and to restore the old data. Files are only moved, never
 overwritten or removed.
-Described in docs/disaster.md and docs/formats.md.
+Described in docs/disaster.md and docs/internals/formats.md.
 """
 
 from __future__ import annotations

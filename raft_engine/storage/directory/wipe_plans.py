@@ -1,7 +1,7 @@
 """The plans of a wipe and of its undo. They are stored before the operation, to complete it after a
 crash, and beside retired data, to restore it.
 
-`wipe` executes them; docs/formats.md describes the files.
+`wipe` executes them; docs/internals/formats.md describes the files.
 """
 
 from __future__ import annotations

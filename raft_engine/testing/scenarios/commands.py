@@ -3,7 +3,7 @@ A function gets the cluster and the rest of the line. The cluster records the ev
 that only shows something adds its own lines.
 
 The docstring of a command is `usage: meaning`, for `--words` and error messages.
-docs/scenarios.md explains the commands to users.
+docs/internals/scenarios.md explains the commands to users.
 Source: etcd `rafttest/interaction_env_handler*.go`.
 """
 
@@ -646,7 +646,7 @@ WORDS: dict[str, Callable[[Cluster, Words], None]] = {
 
 
 def usages() -> list[tuple[str, str]]:
-    """Return the usage and meaning of each command, in the order of docs/scenarios.md."""
+    """Return the usage and meaning of each command, in the order of docs/internals/scenarios.md."""
     return [_usage(word) for word in WORDS.values()]
 
 

@@ -1,4 +1,4 @@
-"""The damage campaign: `python -m tests.campaigns.damage --rounds 2000`. Described in docs/damage-campaign.md."""
+"""The damage campaign: `python -m tests.campaigns.damage --rounds 2000`. Described in docs/internals/testing.md."""
 
 # ruff: noqa: T201 (a program prints)
 
