@@ -1,7 +1,8 @@
 """Types the commands of a page of the docs at the lived-in cluster, as a reader would.
 
 Only addresses, paths and the ids that a page shows as examples are replaced. The commands run in a
-shell, on a terminal, and their questions are answered.
+shell, on a terminal, and their questions are answered. Where the page shows the output of a command,
+tests/samples.py compares it.
 """
 
 from __future__ import annotations
@@ -15,31 +16,24 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from tests.acceptance.cluster import DEADLINE_S, ROOT, Ran
+from tests.acceptance.cluster import DEADLINE_S, Ran
 from tests.acceptance.lived_in import LivedIn
+from tests.samples import Comparison, commands, comparing, sections
+
+__all__ = ["Reader", "commands", "reading", "sections"]
 
 ADDRESS = re.compile(r"\b(?:10\.0\.0\.|n)(\d):(7101|9101)\b")
-
-
-def sections(page: str) -> dict[str, str]:
-    """Return the text below each heading of a page."""
-    parts = re.split(r"^#{1,3} (.+)\n(?=\n)", (ROOT / "docs" / page).read_text("utf-8"), flags=re.MULTILINE)
-    return dict(zip(parts[1::2], parts[2::2], strict=True))
-
-
-def commands(text: str) -> list[str]:
-    """Return the commands of the code blocks, in their order."""
-    return re.findall(r"^ *\$ (.+?)(?: +# .*)?$", re.sub(r" *\\\n +", " ", text), re.MULTILINE)
 
 
 class Reader:
     """Follows one section. `words`: what stands for the examples of the page."""
 
-    def __init__(self, cluster: LivedIn, text: str) -> None:
+    def __init__(self, cluster: LivedIn, text: str, comparison: Comparison | None = None) -> None:
         self.words: dict[str, object] = {}
+        self.comparison = comparison
         self.left = commands(text)
         self._cluster = cluster
         self._text = text
@@ -60,15 +54,30 @@ class Reader:
         return self.type(next(span.replace("\n", " ") for span in spans if re.search(pattern, span)), words, code)
 
     def type(self, command: str, words: dict[str, object] | None = None, code: int | None = 0) -> Ran:
-        for example, real in {**self.words, **(words or {})}.items():
-            command = command.replace(example, str(real))
-        command = ADDRESS.sub(self._address, command)
+        """Type a command. If the section shows its output, compare that too."""
+        line, words = command, {**self.words, **(words or {})}
+        for example, real in words.items():
+            line = line.replace(example, str(real))
+        line = ADDRESS.sub(self._address, line)
         end = time.monotonic() + DEADLINE_S
-        ran = at_a_terminal(self._cluster, command)
+        ran, screen = at_a_terminal(self._cluster, line)
         while code == 0 and ran.is_refused_for_a_moment and time.monotonic() < end:
-            ran = at_a_terminal(self._cluster, command)
+            ran, screen = at_a_terminal(self._cluster, line)
         assert code in {None, ran.code}, f"not {code}:\n{ran.transcript()}"
+        if self.comparison is not None:
+            stdout, stderr, screen = (self._as_on_the_page(text, words) for text in (ran.stdout, ran.stderr, screen))
+            self.comparison.compare(command, stdout, stderr, screen=screen)
         return ran
+
+    def _as_on_the_page(self, output: str, words: dict[str, object]) -> str:
+        """Put the page's addresses and paths in place of the real ones."""
+        for node in getattr(self._cluster, "machines", {}).values():
+            for real, example in ((node.raft_port, 7101), (node.management_port, 9101)):
+                output = re.sub(rf"127\.0\.0\.1:{real}\b", f"10.0.0.{node.node_id}:{example}", output)
+        for example, real in words.items():
+            if isinstance(real, Path) or re.fullmatch(r"[\d.]+\.", str(real)):
+                output = output.replace(str(real), example)
+        return output.replace(f"{self._cluster.directory}/", "")
 
     def _address(self, found: re.Match[str]) -> str:
         node = self._cluster.machines[int(found[1])]
@@ -76,20 +85,27 @@ class Reader:
 
 
 @contextmanager
-def reading(cluster: LivedIn, page: str, heading: str) -> Iterator[Reader]:
-    """Follow a section; each command of its code blocks must have been typed at the end."""
-    reader = Reader(cluster, sections(page)[heading])
-    yield reader
-    assert reader.left == []
+def reading(cluster: LivedIn, page: str, heading: str, *, samples: bool = True) -> Iterator[Reader]:
+    """Follow a section. At the end, each of its commands must have been typed, and each sample compared.
+
+    `samples=False` is for a test whose situation differs from the one that the page shows.
+    """
+    with comparing(page, heading) if samples else nullcontext() as comparison:
+        reader = Reader(cluster, sections(page)[heading], comparison)
+        yield reader
+        assert reader.left == []
 
 
-def at_a_terminal(cluster: LivedIn, command: str) -> Ran:
-    """Run a line in a shell whose input and errors are a terminal, and agree to what it asks."""
+def at_a_terminal(cluster: LivedIn, command: str) -> tuple[Ran, str]:
+    """Run a line in a shell whose input and errors are a terminal, and agree to what it asks.
+
+    Also return the text of both streams, in about the order in which it appeared.
+    """
     programs = "".join(
         f'{name}() {{ "{sys.executable}" -m {name.replace("-", "_")} "$@"; }}; ' for name in ("raftctl", "raft-engine")
     )
     near, far = pty.openpty()
-    with tempfile.TemporaryFile("w+", errors="replace") as stdout, os.fdopen(near, "r+b", buffering=0) as terminal:
+    with tempfile.TemporaryFile() as stdout, os.fdopen(near, "r+b", buffering=0) as terminal:
         process = subprocess.Popen(
             ["bash", "-o", "pipefail", "-c", programs + command],
             cwd=cluster.directory,
@@ -101,15 +117,18 @@ def at_a_terminal(cluster: LivedIn, command: str) -> Ran:
             stderr=far,
         )
         os.close(far)
-        shown = b""
+        printed = shown = screen = b""
         with suppress(OSError):  # EIO: the last process has closed the terminal
             while select.select([terminal], [], [], 4 * DEADLINE_S)[0] and (more := terminal.read(1 << 16)):
-                shown += more
+                new = os.pread(stdout.fileno(), 1 << 24, len(printed))
+                printed, shown, screen = printed + new, shown + more, screen + new + more
                 if shown.endswith((b"[y/N] ", b"to continue: ")):
                     terminal.write(b"y\n" if shown.endswith(b"] ") else f"{cluster.name}\n".encode())
             process.kill()
         code = process.wait()
-        stdout.seek(0)
-        ran = Ran(["(at a terminal)", command], code, stdout.read(), shown.decode(errors="replace").replace("\r\n", "\n"))
+        stdout.seek(len(printed))
+        rest = stdout.read()
+    out, err, both = (one.decode(errors="replace").replace("\r\n", "\n") for one in (printed + rest, shown, screen + rest))
+    ran = Ran(["(at a terminal)", command], code, out, err)
     cluster.ran.append(ran)
-    return ran
+    return ran, both

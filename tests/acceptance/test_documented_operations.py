@@ -124,19 +124,19 @@ def test_every_section_with_commands_is_followed(page):
 
 def test_triggers_and_drain(site: Site, cluster: LivedIn):
     site.lead(3)
-    with reading(cluster, "triggers.md", "elect") as page:
+    with reading(cluster, "triggers.md", "elect", samples=False) as page:
         forced = re.search(r"raftctl elect [^\n;]*--force", page.next(code=5).stderr)[0]
         assert cluster.leader().node_id == 3
         term = cluster[3].status()["term"]
         assert page.type(forced, code=None).code in {0, 7}  # under writes, a node with a longer log may win
         assert cluster.leader().status()["term"] > term
     site.lead(3)
-    with reading(cluster, "triggers.md", "purge-log") as page:
+    with reading(cluster, "triggers.md", "purge-log", samples=False) as page:
         before = [node.status()["purged"] for node in cluster]
         page.type("raftctl snapshot --all")
         page.next({"1000000": 10**15})  # a restored cluster has high indexes
         assert changed(before, [node.status()["purged"] for node in cluster]) == [3]
-    with reading(cluster, "members.md", DRAIN) as page:
+    with reading(cluster, "members.md", DRAIN, samples=False) as page:
         page.next()
         assert [node.status()["runtime_config"]["enable_elect"] for node in cluster] == [True, True, False]
         assert cluster.leader().node_id != 3
@@ -145,7 +145,7 @@ def test_triggers_and_drain(site: Site, cluster: LivedIn):
 
 
 def test_rolling_restart(cluster: LivedIn):
-    with reading(cluster, "members.md", RESTART) as page:
+    with reading(cluster, "members.md", RESTART, samples=False) as page:
         for restarted in ([], [1, 2, 3], [2, 3]):
             before = starts(cluster)
             page.next()
@@ -154,7 +154,7 @@ def test_rolling_restart(cluster: LivedIn):
 
 def test_members_and_replace_node(site: Site, cluster: LivedIn):
     cluster.start_empty(4, 5)
-    with reading(cluster, "members.md", "Members") as page:
+    with reading(cluster, "members.md", "Members", samples=False) as page:
         page.next({"10.0.0.4": site.name(4), "10.0.0.5": site.name(5)})
         assert site.voters() == [1, 2, 3, 4, 5]
         site.lead(5)
@@ -166,7 +166,7 @@ def test_members_and_replace_node(site: Site, cluster: LivedIn):
     assert site.voters() == [1, 2, 4]
     cluster.start_empty(3)
     cluster.retire(4)
-    with reading(cluster, "members.md", REPLACE) as page:
+    with reading(cluster, "members.md", REPLACE, samples=False) as page:
         page.words |= {"replace-node 3": "replace-node 4", "https://10.0.0.4:9101": site.name(3)}
         page.next()
         page.next()
@@ -178,7 +178,7 @@ def test_members_and_replace_node(site: Site, cluster: LivedIn):
 
 def test_rejoin(site: Site, cluster: LivedIn):
     before = retired(cluster)
-    with reading(cluster, "rejoin.md", "rejoin-node") as page:
+    with reading(cluster, "rejoin.md", "rejoin-node", samples=False) as page:
         page.words["--confirm dev"] = f"--confirm {cluster.name}"
         while page.left:
             page.next()
@@ -215,7 +215,7 @@ def test_runbooks(cluster: LivedIn):
     shutil.copytree(ROOT / "examples/runbooks", cluster.directory / "examples/runbooks", dirs_exist_ok=True)
     installed, fails = cluster.directory / "installed", cluster.directory / "apt-fails"
     installed.unlink(missing_ok=True)
-    with reading(cluster, "runbooks.md", OWN) as page:
+    with reading(cluster, "runbooks.md", OWN, samples=False) as page:
         while page.left:
             page.next()
     book = re.search(r"```toml\n(.*?)```", sections("runbooks.md")[OWN], re.DOTALL)[1]
@@ -224,7 +224,7 @@ def test_runbooks(cluster: LivedIn):
     fails.touch()  # the step fails, and so does its undo
     page.type("raftctl runbook run patch.toml --set package=curl", code=9)
     fails.unlink()
-    with reading(cluster, "runbooks.md", RESUMING) as page:
+    with reading(cluster, "runbooks.md", RESUMING, samples=False) as page:
         page.words["20261124T141030Z-rejoin-node-3-1d2d"] = cluster.last_run()["run"]
         page.next()
         page.next()
@@ -247,7 +247,7 @@ def test_tokens(cluster: LivedIn):
         for node in cluster:
             wait_until(lambda node=node: node.client.get("/v1/status", headers=headers).status_code == code, f"{code}")
 
-    with reading(cluster, "security.md", "Tokens and roles") as page:
+    with reading(cluster, "security.md", "Tokens and roles", samples=False) as page:
         copy = page.left[-1]
         page.next()
         page.type(copy)
@@ -274,7 +274,7 @@ def test_certificates_and_their_authority(site: Site):
         cluster.raftctl("kv", "put", "secure", "yes")
 
     begun, before = starts(cluster), seen()
-    with reading(cluster, "security.md", "Renew a certificate") as page:
+    with reading(cluster, "security.md", "Renew a certificate", samples=False) as page:
         page.next()
         page.next({"orders-1/node-1": "certs/node-1"})
     until_all(before)

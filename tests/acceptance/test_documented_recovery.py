@@ -81,7 +81,7 @@ def test_backups(lived_in: LivedIn):
     aws.parent.mkdir()
     aws.write_text(AWS)
     aws.chmod(0o755)
-    with Load(lived_in, "saved/") as load, reading(lived_in, "backup.md", "Backups") as page:
+    with Load(lived_in, "saved/") as load, reading(lived_in, "backup.md", "Backups", samples=False) as page:
         page.words["/backup/orders"] = folder
         load.more(50)
         before = set(load.acknowledged)
@@ -104,7 +104,7 @@ def test_restore_keys(lived_in: LivedIn):
         node.client.delete(f"/v1/kv/config/{name}").raise_for_status()
     for name in "def":
         lived_in.put(f"config/{name}", b"newer")
-    with Load(lived_in, "beside/") as load, reading(lived_in, "disaster.md", "Restore keys") as page:
+    with Load(lived_in, "beside/") as load, reading(lived_in, "disaster.md", "Restore keys", samples=False) as page:
         assert "config/a" in page.next().stdout
         page.next()
         assert (node.read("config/a"), node.read("config/d")) == (KEYS["config/a"], b"newer")
@@ -123,7 +123,7 @@ def test_two_of_three_are_lost_and_a_disk_with_later_writes_turns_up(lived_in: L
         load.more(50)
         ahead = lived_in.leader().node_id
         disks = dict(zip((2, 3), lived_in.lose(2, 3), strict=True))
-    with reading(lived_in, "disaster.md", MAJORITY) as page:
+    with reading(lived_in, "disaster.md", MAJORITY, samples=False) as page:
         plan = plan_and_continue(lived_in, page)
         lived_in.start_empty(2, 3)
         page.next()
@@ -133,7 +133,7 @@ def test_two_of_three_are_lost_and_a_disk_with_later_writes_turns_up(lived_in: L
     assert len(lacking) >= 40
 
     lived_in.put(lacking[0], b"written by the new cluster")
-    with reading(lived_in, "disaster.md", LOST_DISK) as page:
+    with reading(lived_in, "disaster.md", LOST_DISK, samples=False) as page:
         page.words |= {"/mnt/old/n2": disks[ahead], "18204": plan["surely_committed"]}
         page.next()
         assert lacking[0] in page.next().stdout
@@ -164,13 +164,13 @@ def test_the_disk_of_a_deposed_leader_changes_nothing(lived_in: LivedIn):
         lived_in.put(key, b"acknowledged")
     lived_in.settled()
     lived_in.lose(3)
-    with reading(lived_in, "disaster.md", MAJORITY) as page:
+    with reading(lived_in, "disaster.md", MAJORITY, samples=False) as page:
         plan_and_continue(lived_in, page)
         lived_in.start_empty(2, 3)
         page.next()
 
     before = read_all(lived_in[1], "")
-    with reading(lived_in, "disaster.md", LOST_DISK) as page:
+    with reading(lived_in, "disaster.md", LOST_DISK, samples=False) as page:
         page.words |= {"/mnt/old/n2": disk, "18204": acknowledged, "n2.raftbackup": "deposed.raftbackup"}
         page.next()
         while page.left:
@@ -206,7 +206,7 @@ def test_three_nodes_with_three_damaged_keys_on_one_page_lose_nothing(lived_in: 
         (lived_in.directory / file).unlink(missing_ok=True)
     for node in lived_in:
         node.kill()
-    with reading(lived_in, "disaster.md", DAMAGED) as page:
+    with reading(lived_in, "disaster.md", DAMAGED, samples=False) as page:
         for command in (page.left.pop(0), page.left.pop(0)):
             for one in VOTERS:
                 page.type(command, on(lived_in, one) | {"n1.raftbackup": f"n{one}.raftbackup"}, code=14)
@@ -229,7 +229,7 @@ def test_three_of_five_are_lost(lived_in: LivedIn):
     with Load(lived_in, "five/") as load:
         load.more(50)
         lived_in.lose(2, 3, 6)
-    with reading(lived_in, "disaster.md", MAJORITY) as page:
+    with reading(lived_in, "disaster.md", MAJORITY, samples=False) as page:
         plan = plan_and_continue(lived_in, page, (1, 5), 'n5.json --lost 6="flooded"')
         lived_in.start_empty(2, 3, 6)
         page.next({"plan.json": f"plan.json --add {lived_in.address(6)}"})
@@ -272,7 +272,7 @@ def test_two_survivors_were_recovered_separately(lived_in: LivedIn):
         lived_in.put(f"only/{survivor}", b"acknowledged")
         lived_in[other if survivor == 1 else survivor].kill()
 
-    with reading(lived_in, "disaster.md", "Two clusters") as two:
+    with reading(lived_in, "disaster.md", "Two clusters", samples=False) as two:
         two.next({"/var/lib/raft/n2": lived_in[2].data})
         assert "only/2" in two.next().stdout
         two.next({"order/71": "only/2"})
@@ -291,7 +291,7 @@ def test_everything_is_gone(lived_in: LivedIn):
         save(lived_in, "orders.raftbackup")
         lived_in.lose(*VOTERS)
     lived_in.start_empty(*VOTERS)
-    with reading(lived_in, "disaster.md", EVERYTHING) as page:
+    with reading(lived_in, "disaster.md", EVERYTHING, samples=False) as page:
         page.next()
     again = page.type(f"raftctl backup restore orders.raftbackup --member {lived_in.address(1)} -o json").data
     assert (again["restored_earlier"], again["voters"]) == (True, [1, 2, 3])
