@@ -13,11 +13,18 @@ from tests import samples
 from tests.samples import DOCS, comparing, not_printed, rewritten, sections
 
 ROOT = DOCS.parent
-GENERATED = {"http-api.md"}
-"""The generator of such a page writes its samples from a run."""
 NOT_YET = {
-    *("../README.md", "backup.md", "clients.md", "cluster.md", "disaster.md", "members.md", "observing.md"),
-    *("rejoin.md", "triggers.md", "troubleshooting.md"),
+    "../README.md",
+    "backup.md",
+    "clients.md",
+    "cluster.md",
+    "disaster.md",
+    "http-api.md",
+    "members.md",
+    "observing.md",
+    "rejoin.md",
+    "triggers.md",
+    "troubleshooting.md",
 }
 
 
@@ -38,10 +45,7 @@ def test_every_sample_of_output_is_compared_by_a_test():
     compared = {place for source in calling for place in compared_in(source)}
     pages = {os.path.relpath(path, DOCS) for path in [*ROOT.glob("*.md"), *DOCS.rglob("*.md")] if not path.is_symlink()}
     shown = {
-        (page, heading)
-        for page in pages - GENERATED - NOT_YET
-        for heading, text in sections(page).items()
-        if samples.samples(text)
+        (page, heading) for page in pages - NOT_YET for heading, text in sections(page).items() if samples.samples(text)
     }
     assert sorted(shown - compared) == [], "follow these sections with pages.reading, or with samples.comparing"
 
