@@ -69,7 +69,7 @@ async def test_what_is_known_is_shown_and_a_node_that_is_gone_for_good_is_named(
     trio.directory(3).rename(trio.path / "damaged")
     shutil.copytree(trio.path / "nightly", trio.directory(3))
     shutil.rmtree(trio.path / "nightly")
-    code, output = await accept("n3")
+    code, output = await accept("3")
     assert 0 == code
     assert "this copy of node 3: 1 start, log up to " in output
     assert "node 2 runs, with a log up to " in output

@@ -1,40 +1,26 @@
-"""Whole nodes with the key-value store on disk, in the process of a test."""
+"""Writes to the nodes of `node_files.py`, and damages their stores."""
 
 from __future__ import annotations
 
 import httpx
 
 from raft_engine.kv.digests import MARK_DATA
-from raft_engine.node_config import load_node_config
-from raft_engine.server.key_value_host import KeyValueHost
-from raft_engine.server.node import Node
 from tests.kv.database_files import execute
 from tests.polling import until
-from tests.ports import free_ports
+from tests.server.node_files import Files
 
 ALTER = "UPDATE items SET value = ? WHERE key = ?"
 
 
 class Cluster:
-    def __init__(self, path, size, scrub_interval_s):
-        ports = [f"127.0.0.1:{port}" for port in free_ports(2 * size)]
+    def __init__(self, path, size, scrub_interval_s, **raft):
+        self.files = Files(path, size, bootstrap=True, storage={"scrub_interval_s": scrub_interval_s}, raft=raft)
         self.path, self.nodes = path, {}
-        self.addresses = {number: (ports[2 * number - 2], ports[2 * number - 1]) for number in range(1, size + 1)}
         self.http = httpx.AsyncClient(verify=False, trust_env=False, timeout=30)
-        members = ", ".join(
-            f'{number} = {{ raft = "{raft}", management = "http://{url}" }}'
-            for number, (raft, url) in self.addresses.items()
-        )
-        for number, (raft, management) in self.addresses.items():
-            (path / f"{number}.toml").write_text(
-                f'cluster = "demo"\nnode_id = {number}\ndata_dir = "n{number}"\n[bootstrap]\nmembers = {{ {members} }}\n'
-                f'[listen]\nraft = "{raft}"\nmanagement = "{management}"\n[storage]\nscrub_interval_s = {scrub_interval_s}\n'
-                "[raft]\nelection_timeout_min_ms = 500\nelection_timeout_max_ms = 900\nreconnect_backoff_max_ms = 50\n"
-            )
 
     async def start(self, *numbers):
-        for number in numbers or self.addresses:
-            self.nodes[number] = await Node.open(load_node_config(self.path / f"{number}.toml"), KeyValueHost())
+        for number in numbers or self.files.addresses:
+            self.nodes[number] = await self.files.open(number)
 
     async def stop(self, *numbers):
         for number in numbers or [*self.nodes]:
@@ -50,7 +36,7 @@ class Cluster:
         return {alarm.code: alarm for alarm in self.nodes[number].alarms}
 
     async def ask(self, method, number, path, **options):
-        return await self.http.request(method, f"http://{self.addresses[number][1]}{path}", **options)
+        return await self.http.request(method, self.files.addresses[number].management + path, **options)
 
     async def put(self, key, value, **headers):
         await until(self.leader)
@@ -66,7 +52,7 @@ class Cluster:
         )
 
     def database(self, number):
-        return self.path / f"n{number}" / "sm" / "state-1.db"
+        return self.files.directory(number) / "sm" / "state-1.db"
 
     def alter(self, number, key, value=b"wrong"):
         self.nodes[number].store.flush()

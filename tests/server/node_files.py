@@ -10,23 +10,16 @@ from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.server.settings_file import SettingsFile
-from raft_engine.types.ids import NodeId
-from raft_engine.types.membership import NodeAddress
-from tests.ports import free_ports
-
-FAST = "[raft]\nelection_timeout_min_ms = 400\nelection_timeout_max_ms = 800\nheartbeat_interval_ms = 40\n"
+from tests.loopback import TIMING, free_members
 
 
 class Files:
-    """Node files of one cluster on free ports."""
+    """The node files of one cluster on free ports. `storage` and `raft` are settings of those tables."""
 
-    def __init__(self, tmp_path: Path, size: int = 1, *, bootstrap: bool = False) -> None:
-        ports = free_ports(2 * size)
-        self.addresses = {
-            NodeId(i): NodeAddress(f"127.0.0.1:{ports[2 * i - 2]}", f"http://127.0.0.1:{ports[2 * i - 1]}")
-            for i in range(1, size + 1)
-        }
+    def __init__(self, tmp_path: Path, size: int = 1, *, bootstrap: bool = False, storage=None, raft=None) -> None:
+        self.addresses = free_members(size)
         self._tmp_path = tmp_path
+        self._tables = _table("storage", storage) + _table("raft", TIMING | (raft or {}))
         for node_id in self.addresses:
             self.path(node_id).write_text(self._text(node_id, bootstrap))
 
@@ -37,8 +30,8 @@ class Files:
         return self._tmp_path / "data" / f"n{node_id}"
 
     def _text(self, node_id: int, bootstrap: bool) -> str:
-        own = self.addresses[NodeId(node_id)]
-        text = f'cluster = "demo"\nnode_id = {node_id}\ndata_dir = "data/n{node_id}"\n{FAST}[listen]\n'
+        own = self.addresses[node_id]
+        text = f'cluster = "demo"\nnode_id = {node_id}\ndata_dir = "data/n{node_id}"\n{self._tables}[listen]\n'
         text += f'raft = "{own.raft}"\nmanagement = "{own.management.removeprefix("http://")}"\n'
         if bootstrap:
             members = ", ".join(
@@ -47,6 +40,14 @@ class Files:
             )
             text += f"[bootstrap]\nmembers = {{ {members} }}\n"
         return text
+
+    async def open(self, node_id: int, ending: asyncio.Event | None = None) -> Node:
+        path = self.path(node_id)
+        return await Node.open(load_node_config(path), KeyValueHost(), ending, settings_file=SettingsFile(path))
+
+
+def _table(name: str, settings: dict | None) -> str:
+    return f"[{name}]\n" + "".join(f"{key} = {value}\n" for key, value in settings.items()) if settings else ""
 
 
 @asynccontextmanager
@@ -58,8 +59,7 @@ async def running(files: Files, *node_ids: int):
     try:
         for node_id in node_ids:
             ending = asyncio.Event()
-            file = SettingsFile(files.path(node_id))
-            node = await Node.open(load_node_config(files.path(node_id)), KeyValueHost(), ending, settings_file=file)
+            node = await files.open(node_id, ending)
             nodes.append(node)
             endings.append(ending)
             ends.append(asyncio.ensure_future(node.run()))

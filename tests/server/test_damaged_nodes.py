@@ -58,7 +58,7 @@ async def test_a_leader_that_meets_damage_leaves_service_until_a_scrub_is_clean(
     await cluster.compare()
     await until(lambda: not cluster.alarms(bad))
     assert (await cluster.ask("GET", bad, "/v1/kv/a")).content == b"new"
-    assert not (cluster.path / f"n{bad}/sm/damaged").exists()
+    assert not (cluster.files.directory(bad) / "sm/damaged").exists()
 
 
 async def test_a_node_that_cannot_decide_a_condition_goes_on_voting(started):
@@ -143,7 +143,7 @@ async def test_the_copy_of_a_running_node_is_compared_or_rebuilt_before_it_serve
         cluster.make_differ(moved)
     await cluster.put("c", b"3")
     cluster.nodes[moved].store.flush()
-    directory = cluster.path / f"n{moved}"
+    directory = cluster.files.directory(moved)
     shutil.copytree(directory, cluster.path / "copy")
     await cluster.stop(moved)
     directory.rename(cluster.path / "original")

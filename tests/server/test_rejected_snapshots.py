@@ -18,9 +18,7 @@ from tests.server.node_cluster import Cluster
 async def behind(tmp_path, monkeypatch):
     """A cluster, and the number of its stopped follower, whose entries the others have purged."""
     monkeypatch.setattr(shipments, "PAUSE_MS", (50.0, 50.0))
-    cluster = Cluster(tmp_path, 3, 0)
-    for file in tmp_path.glob("*.toml"):
-        file.write_text(file.read_text() + "install_snapshot_timeout_ms = 200\n")
+    cluster = Cluster(tmp_path, 3, 0, install_snapshot_timeout_ms=200)
     await cluster.start()
     await cluster.put("a", b"1")
     await cluster.stop(follower := cluster.follower())

@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from raft_engine import BEFORE_LOG, Config, EntryKind, Member, open_raft
+from raft_engine import BEFORE_LOG, Config, EntryKind, open_raft
+from tests.loopback import TIMING, free_members
 from tests.management.wire import until
-from tests.ports import free_ports
 
-CONFIG = Config(
-    election_timeout_min_ms=400, election_timeout_max_ms=800, heartbeat_interval_ms=50, reconnect_backoff_max_ms=50
-)
+CONFIG = Config(**TIMING)
 NO_TICKS = Config(election_timeout_min_ms=400_000, election_timeout_max_ms=800_000, heartbeat_interval_ms=300_000)
 
 
@@ -51,11 +49,7 @@ class Services:
     def __init__(self, path: Path, count: int = 3, machine=Counter) -> None:
         self.path = path
         self.machine = machine
-        ports = free_ports(2 * count)
-        self.members = {
-            number: Member(f"127.0.0.1:{ports[2 * number - 2]}", f"http://127.0.0.1:{ports[2 * number - 1]}")
-            for number in range(1, count + 1)
-        }
+        self.members = free_members(count)
         self.rafts = {}
 
     async def start(self, *node_ids: int, **options) -> None:
@@ -73,16 +67,16 @@ class Services:
         await self.rafts[1].trigger.elect(wait_s=30)
         return self.rafts[1]
 
+    def directory(self, node_id: int) -> Path:
+        return self.path / str(node_id)
+
+    def settings(self, node_id: int) -> dict:
+        management = self.members[node_id].management.removeprefix("http://")
+        return {"state_machine": self.machine, "cluster": "shop", "management": management}
+
     def open(self, node_id: int, **options):
-        settings = {
-            "node_id": node_id,
-            "members": self.members,
-            "state_machine": self.machine,
-            "cluster": "shop",
-            "config": CONFIG,
-            "management": self.members[node_id].management.removeprefix("http://"),
-        }
-        return open_raft(self.path / str(node_id), **(settings | options))
+        settings = {"node_id": node_id, "members": self.members, "config": CONFIG} | self.settings(node_id)
+        return open_raft(self.directory(node_id), **(settings | options))
 
     async def stop(self, *node_ids: int) -> None:
         for node_id in node_ids or [*self.rafts]:

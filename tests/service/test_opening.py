@@ -11,8 +11,9 @@ from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import ReplicationState
-from tests.lifecycle.trio import CONFIG, Trio, trio
+from tests.lifecycle.trio import Trio, trio
 from tests.runtime.cluster import Words, peer
+from tests.service.services import CONFIG
 
 __all__ = ["trio"]
 
