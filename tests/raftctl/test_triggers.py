@@ -47,7 +47,6 @@ def test_what_was_seen_is_one_json_document_and_nothing_else(cluster, raftctl, n
     assert (result.document["schema"], result.data["observed"], result.err) == ("raftctl/v1", True, "")
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", ALL)
 def test_what_is_accepted_and_never_seen_exits_with_7(cluster, raftctl, clock, name):
     cluster.answers(f"/v1/trigger/{name}", cluster.accepted(1, name))
@@ -393,6 +392,22 @@ def test_a_purge_without_a_snapshot_sends_to_one_only_where_it_can_be_made(clust
 @pytest.mark.parametrize("line", ["elect", "elect --node 1 --no-pre-vote"])
 def test_an_election_by_the_leader_changes_nothing_and_needs_no_yes(cluster, raftctl, line):
     assert raftctl(f"{line} -o json").data["changed"] is False
+
+
+@pytest.mark.parametrize(("upto", "code"), [(49, 0), (50, 0), (51, 5)])
+def test_a_strict_purge_reaches_the_end_of_the_snapshot_and_no_further(cluster, raftctl, upto, code):
+    raftctl(f"purge-log --upto {upto} --strict --yes", code=code)
+    assert [request[3]["upto"] for request in cluster.mutations] == ([] if code else [upto])
+
+
+@pytest.mark.parametrize(("acknowledging", "code"), [(2, 0), (3, 7)])
+def test_only_voters_count_for_the_quorum_of_a_heartbeat(cluster, raftctl, clock, acknowledging, code):
+    cluster.voters, cluster.learners = [1, 2], [3]
+    for status in cluster.nodes.values():
+        status["membership"] = cluster.membership()
+    cluster.answers("/v1/trigger/heartbeat", cluster.accepted(1, "heartbeat"))
+    cluster.target(5 - acknowledging)["last_ack_ms_ago"] = None
+    raftctl("heartbeat --timeout 9s", code=code)
 
 
 def test_a_heartbeat_names_the_nodes_that_did_not_acknowledge_it(cluster, raftctl):
