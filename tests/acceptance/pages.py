@@ -1,8 +1,8 @@
 """Types the commands of a page of the docs at the lived-in cluster, as a reader would.
 
 Only addresses, paths and the ids that a page shows as examples are replaced. The commands run in a
-shell, on a terminal, and their questions are answered. Where the page shows the output of a command,
-tests/samples.py compares it.
+shell, on a terminal, and their questions are answered. Each command is typed once, as in a script.
+Where the page shows the output of a command, tests/samples.py compares it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import select
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
@@ -59,10 +58,7 @@ class Reader:
         for example, real in words.items():
             line = line.replace(example, str(real))
         line = ADDRESS.sub(self._address, line)
-        end = time.monotonic() + DEADLINE_S
         ran, screen = at_a_terminal(self._cluster, line)
-        while code == 0 and ran.is_refused_for_a_moment and time.monotonic() < end:
-            ran, screen = at_a_terminal(self._cluster, line)
         assert code in {None, ran.code}, f"not {code}:\n{ran.transcript()}"
         if self.comparison is not None:
             stdout, stderr, screen = (self._as_on_the_page(text, words) for text in (ran.stdout, ran.stderr, screen))
