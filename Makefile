@@ -146,7 +146,7 @@ crash-points: $(TOOLS) ## The stores in every crash, each recovery cut and faile
 fuzz: $(TOOLS) ## N=10000000 inputs for the decoders of everything that comes from a disk, a peer or a client
 	@$(BIN)/python -m tests.campaigns.fuzz_campaign --inputs $(N) --jobs 2
 
-etcd-failure-points: $(TOOLS) ## etcd's runbooks broken at each call and step, on real etcd: all combinations, or CASES=100 of them; JOBS=2
+etcd-failure-points: $(TOOLS) ## etcd's runbooks broken at each call, step and request, on real etcd: every point once, or CASES=100 cases; JOBS=2
 	@sh scripts/install_etcd.sh
 	@$(BIN)/python -m tests.acceptance.etcd_failure_points --jobs $(JOBS) $(if $(CASES),--cases $(CASES))
 

@@ -57,6 +57,7 @@ esac
 def environment(folder: Path) -> dict[str, str]:
     """etcd reads every ETCD_ variable as an option."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "ETCDCTL_", "RAFTCTL_"))}
+    kept |= {"GOMAXPROCS": "1", "GOGC": "400"}  # idle members need less CPU time
     return kept | {"RAFTCTL_CONFIG": str(folder / "config.toml"), "RAFTCTL_STATE": str(folder / "state"), "COLUMNS": "200"}
 
 

@@ -2,17 +2,17 @@
 
 A case breaks one run at one place, lets something happen meanwhile, and continues in one way. Then the
 faults end, and doctor's advice must lead to a healthy cluster. Every verdict comes from the members
-themselves. The places are the calls of the driver and the steps of a run without a fault, so a new step
+themselves. The places are the driver calls, steps and requests of a run without a fault, so a new step
 is covered without a change here.
 
-    python -m tests.acceptance.etcd_failure_points [--cases N] [--seed N] [--jobs N] [--count] [TEXT …]
+    python -m tests.acceptance.etcd_failure_points [--cases N] [--seed N] [--jobs N] [--after LOG] [TEXT …]
 """
 
 from __future__ import annotations
 
 import argparse
+import functools
 import itertools
-import json
 import os
 import random
 import re
@@ -22,17 +22,27 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 import traceback
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+import grpc
+
+from raftctl.client.etcd.messages import Status, header_of, members_of, status_of
+from raftctl.client.etcd.protobuf import blobs, decode, encode, texts
 from raftctl.client.listening import accepts_connections
 from raftctl.runbook.etcd.static_pod import KUBEADM_SCRIPT
+from raftctl.runbook.journal import RunFile, read_run
+from tests.acceptance import etcd_faults, forked
 from tests.acceptance.cluster import wait_until
 from tests.acceptance.etcd_cluster import YES
 from tests.acceptance.etcd_control_plane import ControlPlane
+
+forked.preload("grpc", "yaml", __spec__.name)
 
 RUNS = {
     "rejoin-cp1": "rejoin-node cp1",
@@ -42,15 +52,23 @@ RUNS = {
     "restore": "backup restore {folder}/cp.db",
     "survivor": "backup restore --from-survivor",
 }
-DRIVEN = [(run, driver) for run in RUNS for driver in ("command", "kubeadm") if (run, driver) != ("rejoin-cp1", "command")]
-"""With the driver command, cp1 is a machine like the others."""
+DRIVEN = [(run, "command") for run in RUNS if run != "rejoin-cp1"] + [(run, "kubeadm") for run in RUNS if run != "replace"]
+"""With the driver command, cp1 is a machine like the others. A replacement uses no driver."""
 AT_A_CALL = ("fails-before", "fails-after", "does-nothing", "machine-off", "killed")
-AT_A_STEP = ("killed", "interrupted")
-MEANWHILE = ("nothing", "started-by-hand", "voter-dies", "members-return", "colleague")
+FAULTS = {
+    "check": ("fails-before", "does-nothing", "machine-off", "killed"),  # it changes nothing, so before is after
+    "step": ("killed", "interrupted"),
+    "read": ("fails-before",),
+    "change": ("fails-before", "fails-after", "killed"),
+}
+"""By the first word of a place; the other calls of a driver get `AT_A_CALL`."""
+MEANWHILE = ("nothing", "started-by-hand", "voter-dies", "members-return", "members-visit", "colleague")
+"""In `members-visit` the members return, a command sees them, and they go off again."""
 THEN = ("again", "resume", "abort", "fix")
-_LIMIT = "25s"
-_COMMANDS_MAX = 10
+_LIMITS = ("--timeout", "12s", "--request-timeout", "1s")
+_COMMANDS_MAX = 8
 _PORTS = threading.Lock()
+_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 _SH = """\
 #!/bin/sh
 case ${1:-} in *kubeadm.sh) ;; *) exec /bin/sh "$@" ;; esac
@@ -69,10 +87,16 @@ esac
 exit 1
 """
 """Stands in for sh, through which every driver calls kubeadm.sh."""
+_ETCDUTL = """\
+#!/bin/sh
+{} "$@" || exit
+[ "${{4:-}}" != --data-dir ] || truncate -s 1M "$5"/member/wal/*.wal
+"""
+"""The real etcdutl. The 64 MB of zeros that it allocates for the log are cut, as copying them is most of a restore."""
 
 
 class Case(NamedTuple):
-    """`place` is `VERB-MEMBER-COUNT` for a call of the driver, or `step-NUMBER`."""
+    """`place` is `VERB-MEMBER-COUNT` for a call of the driver; `etcd_faults.py` has the other places."""
 
     run: str
     driver: str
@@ -90,21 +114,32 @@ class Lab(ControlPlane):
 
     def __init__(self, folder: Path, case: Case) -> None:
         with _PORTS:
-            super().__init__(folder, count=4)
+            super().__init__(folder, ("--log-level=error", "--election-timeout=600"), count=4)
         self.case, self.log, self.codes = case, "", []
         self.line = RUNS[case.run].format(peer=self.peers[4], folder=folder)
-        self.keys = {"key-early"}
-        (folder / "bin/sh").write_text(_SH, "utf-8")
-        (folder / "bin/sh").chmod(0o755)
+        self.written: dict[str, int] = {}
+        """The acknowledged keys, each with the id of the cluster that has acknowledged it."""
+        self.may_lose: set[str] = set()
+        """The keys that a confirmed plan gives up, if a restore then replaces their cluster."""
+        files = (self.tls[name].read_bytes() for name in ("cacert", "key", "cert"))
+        self._credentials = grpc.ssl_channel_credentials(*files)
+        for name, text in {"sh": _SH, "etcdutl": _ETCDUTL.format(Path(self.program).with_name("etcdutl"))}.items():
+            (folder / "bin" / name).write_text(text, "utf-8")
+            (folder / "bin" / name).chmod(0o755)
         (folder / "calls").touch()
 
     def prepare(self) -> None:
-        self.form()
+        """Form the cluster with cp1 as its leader, so that every run passes the same places."""
+        self.before = self.settle(3)
+        assert len(self.before) == 3
+        wait_until(self._let_cp1_lead, "cp1 leads")
+        self.done("context", "add", "cp", "--from-kubeadm", str(self.manifest(1)))
         assert self.put("key-early")
         if self.case.run == "restore":
             self.done("snapshot", "save", f"{self.folder}/cp.db")
+            self.may_lose.add("key-late")
         assert self.put("key-late")
-        self.keys |= {"key-late"} if self.case.run != "restore" else set()
+        self.done("health", "--wait")
         if self.case.driver == "command":
             config = self.folder / "config.toml"
             text = config.read_text("utf-8").replace('driver = "kubeadm"', 'driver = "command"')
@@ -113,11 +148,17 @@ class Lab(ControlPlane):
                 lines = "".join(f'{verb.split()[0]} = "{self.script(number)} {verb}"\n' for verb in verbs)
                 text = text.replace(f'member = "cp{number}"\n', f'member = "cp{number}"\n{lines}')
             config.write_text(text, "utf-8")
-        self.before = wait_until(lambda: len(found := self.answers()) == 3 and found, "all members answer")
         self.pids = {number: self.pid(number) for number in self.before}
         if self.case.run == "survivor":
             self.power_off(2), self.power_off(3)
         self.ran = [number for number in self.before if self.case.run != "survivor" or number == 1]
+
+    def _let_cp1_lead(self) -> bool:
+        answers, first = self.answers(), self.before[1].header.member
+        for number, status in answers.items():
+            if status.leader == status.header.member != first:
+                self.ask(number, "Maintenance/MoveLeader", {1: first})
+        return [status.leader for status in answers.values()] == [first] * 3
 
     # -- the machines ------------------------------------------------------------------------------
 
@@ -147,97 +188,105 @@ class Lab(ControlPlane):
             if self.manifest(number).exists() and not self.listens(number):
                 os.utime(self.manifest(number))
 
-    def ask(self, numbers, *words: str) -> subprocess.CompletedProcess[str]:
-        endpoints = ",".join(self.clients[number] for number in numbers)
-        options = [
-            f"--endpoints={endpoints}",
-            "--command-timeout=4s",
-            *(f"--{name}={path}" for name, path in self.tls.items()),
-        ]
-        return subprocess.run(
-            ["etcdctl", *options, *words], env=self._environment, capture_output=True, text=True, check=False
-        )
+    def ask(self, number: int, method: str, request: dict | None = None, wait_s: float = 4) -> bytes | None:
+        """Return the reply of a member; None if there is none."""
+        options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+        with grpc.secure_channel(self.clients[number].partition("://")[2], self._credentials, options) as channel:
+            with suppress(grpc.RpcError):
+                return channel.unary_unary(f"/etcdserverpb.{method}")(encode(request or {}), timeout=wait_s)
+            return None
 
     def put(self, key: str) -> bool:
-        up = [number for number in self.clients if self.listens(number)]
-        return bool(up) and any(self.ask(up, "put", key, "x").returncode == 0 for _ in range(2))
+        for number in [*self.answers()] * 2:
+            if (reply := self.ask(number, "KV/Put", {1: key, 2: "x"})) is not None:
+                self.written[key] = header_of(reply).cluster
+                return True
+        return False
 
-    def answers(self) -> dict[int, dict]:
+    def answers(self) -> dict[int, Status]:
         """Return the status of each member that answers."""
-        up = {self.clients[number]: number for number in self.clients if self.listens(number)}
-        printed = self.ask(up.values(), "endpoint", "status", "-w", "json").stdout if up else ""
-        return {up[one["Endpoint"]]: one["Status"] for one in json.loads(printed or "[]") or []}
+        replies = {number: self.ask(number, "Maintenance/Status", wait_s=1) for number in filter(self.listens, self.clients)}
+        return {number: status_of(reply) for number, reply in replies.items() if reply is not None}
+
+    def settle(self, count: int, within_s: float = 60) -> dict[int, Status]:
+        """Wait until `count` members follow a leader, and return the answers."""
+        end = time.monotonic() + within_s
+        while True:
+            answers = self.answers()
+            if sum(bool(one.leader) for one in answers.values()) >= count or time.monotonic() > end:
+                return answers
+            time.sleep(0.4)
 
     def keys_of(self, number: int) -> set[str] | None:
-        done = self.ask([number], "get", "key-", "--prefix", "--keys-only", "--consistency=s")
-        return {*done.stdout.split()} if done.returncode == 0 else None
+        reply = self.ask(number, "KV/Range", {1: "key-", 2: "key.", 7: 1})
+        return None if reply is None else {texts(decode(pair), 1)[0] for pair in blobs(decode(reply), 2)}
 
     # -- the operator ------------------------------------------------------------------------------
 
-    def type(self, line: str, **variables: str) -> tuple[int, str]:
+    def raftctl(self, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
+        return forked.run(words, self._environment | variables)
+
+    def type(self, line: str, before=None, **variables: str) -> tuple[int, str]:
         """Run raftctl, and do what it asks. After a typed command has failed, press Ctrl-C."""
-        words = [sys.executable, "-m", "raftctl", *line.split(), *YES, "--timeout", _LIMIT, "--request-timeout", "3s"]
         printed, types, env = "", True, self._environment | variables
-        with subprocess.Popen(words, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as run:
+        with forked.Forked([*line.split(), *YES, *_LIMITS], env, before) as run:
             (self.folder / "raftctl.pid").write_text(str(run.pid), "utf-8")
-            for text in run.stdout:
+            for text in run.lines:
                 printed += text
-                fault = self.folder / f"fault.step-{text[1:2] if text.startswith('[') else ''}"
-                if fault.exists():
-                    run.send_signal(signal.SIGKILL if fault.read_text("utf-8") == "killed" else signal.SIGINT)
-                    types = not fault.rename(self.folder / "hit")
-                elif text.startswith(("undoing", "please stop node")):
+                if text.startswith(("undoing", "please stop node")):
                     types = True
                 elif text.startswith("  $ ") and types:
                     done = subprocess.run(text[4:], shell=True, env=env, capture_output=True, text=True, check=False)
                     printed += f"    (exit {done.returncode}) {done.stderr}\n"
                     if not (types := done.returncode == 0):
                         run.send_signal(signal.SIGINT)
-                if (
-                    types
-                    and "please start cp4" in printed
-                    and (initial := re.search(r"--initial-cluster\s+(\S+)\s", printed))
-                ):
+                if "please start cp4" in printed and (initial := re.search(r"--initial-cluster\s+(\S+)\s", text)):
                     self._start_new(initial[1])
-        self.log += f"$ raftctl {line}\n{printed}[exit {run.returncode}]\n"
-        self.codes.append(run.returncode)
-        assert (run.returncode != 1, "Traceback" not in printed) == (True, True)
+            code = run.wait()
+        self.log += f"$ raftctl {line}\n{printed}[exit {code}]\n"
+        self.codes.append(code)
+        assert (code != 1, "Traceback" not in printed) == (True, True)
         self.check_members()
-        return run.returncode, printed
+        return code, printed
 
     def _start_new(self, initial: str) -> None:
-        if not self.listens(4) and not self.manifest(4).exists():
+        """Start cp4 with an empty directory, unless it runs."""
+        if not self.listens(4):
+            shutil.rmtree(self.folder / "cp4/data", ignore_errors=True)
             self.write_manifest(4, initial, "--initial-cluster-state=existing")
 
-    def run_id(self) -> str:
-        return min((path.stem for path in self.folder.glob("state/runs/*.jsonl")), default="")
+    def first_run(self) -> RunFile | None:
+        return next(map(read_run, sorted(self.folder.glob("state/runs/*.jsonl"))), None)
 
     # -- verdicts ----------------------------------------------------------------------------------
 
     def check_members(self) -> None:
         answers = self.answers()
-        led = {status["header"]["cluster_id"] for status in answers.values() if status.get("leader")}
+        led = {status.header.cluster for status in answers.values() if status.leader}
         assert len(led) <= 1, f"two clusters answer: {answers}"
-        for number in answers:
-            assert "key-early" in (self.keys_of(number) or {"key-early"}), f"cp{number} answers without the data"
-            assert answers[number]["header"]["revision"] > 1, f"cp{number} answers empty"
+        for number, status in answers.items():
+            if (
+                status.header.member in {one.header.member for one in self.before.values()}
+                or status.leader == status.header.member
+            ):
+                assert status.header.revision > 1, f"cp{number} answers empty"
+                assert "key-early" in (self.keys_of(number) or {"key-early"}), f"cp{number} answers without the data"
 
     def check_effect(self) -> None:
-        """Check what exit code 0 of the run promises."""
-        run, answers = self.case.run, self.answers()
+        """Check what exit code 0 of the run promises. A member that was switched off since cannot show it."""
+        run, answers = self.case.run, self.settle(1)
         if run.startswith("rejoin"):
             number = int(run[-1])
-            assert answers[number]["header"]["member_id"] != self.before[number]["header"]["member_id"]
+            assert answers[number].header.member != self.before[number].header.member
             assert [*self.folder.glob(f"cp{number}/data/retired-*/snap/db")], "nothing was wiped"
         elif run == "restart":
             assert all(self.pid(number) != pid for number, pid in self.pids.items()), "a member was not restarted"
         elif run == "replace":
-            names = self.ask([4], "member", "list").stdout
+            names = [member.name for member in members_of(self.ask(4, "Cluster/MemberList"))]
             assert ("cp4" in names, "cp3" in names) == (True, False)
         else:
-            old = self.before[1]["header"]["cluster_id"]
             assert answers
-            assert all(status["header"]["cluster_id"] != old for status in answers.values())
+            assert all(status.header.cluster != self.before[1].header.cluster for status in answers.values())
             assert run == "survivor" or all("key-late" not in self.keys_of(number) for number in answers)
 
     def check_as_before(self) -> None:
@@ -245,33 +294,39 @@ class Lab(ControlPlane):
         for number in filter(self.is_on, self.ran):
             assert self.manifest(number).exists(), f"cp{number} is left stopped"
             wait_until(lambda number=number: self.listens(number), f"cp{number} runs")
-        self.keys |= {"key-late"} if self.case.then != "again" and self.case.meanwhile != "colleague" else set()
 
     # -- the case ----------------------------------------------------------------------------------
 
+    def break_run(self) -> tuple[int, str]:
+        """Type the command, with the fault of the case."""
+        (self.folder / f"fault.{self.case.place}").write_text(self.case.what, "utf-8")
+        return self.type(self.line, functools.partial(etcd_faults.plant, self.folder))
+
     def play(self) -> None:
         case = self.case
-        (self.folder / f"fault.{case.place}").write_text(case.what, "utf-8")
-        code, printed = self.type(self.line)
+        code, printed = self.break_run()
         assert (self.folder / "hit").exists(), "the run has not come to that place"
         self.up_after_fault = [*filter(self.listens, self.clients)]
         if code == 0:
             self.check_effect()
         elif code in {5, 8} and "(exit 255)" not in printed and "(exit 1)" not in printed:
             self.check_as_before()
+        run = self.first_run()
+        if case.run == "restore" and not (run and run.next_commands and "stop" in run.progress.done):
+            self.may_lose.add("key-meanwhile")  # the plan gives up all that is written before the stop
         self.happen(case.meanwhile)
-        is_planned_loss = case.run == "restore" and (case.then == "again" or "[4/6]" not in printed)
-        if self.put("key-meanwhile") and not is_planned_loss:
-            self.keys.add("key-meanwhile")
-        run = self.run_id()
-        lines = {"again": self.line, "resume": f"runs resume {run}", "abort": f"runs abort {run}", "fix": "doctor --fix"}
-        if (run or case.then in {"again", "fix"}) and (code != 0 or case.then != "again"):
-            code, printed = self.type(lines[case.then])
-            if code == 0 and case.then in {"again", "resume"} and (case.meanwhile != "voter-dies" or self.codes[0] != 0):
+        lines = {"again": self.line if code else "", "fix": "doctor --fix"}
+        if line := lines.get(case.then, run and f"runs {case.then} {run.run_id}"):
+            is_done = code == 0
+            code, printed = self.type(line)
+            if code == 0 and case.then in {"again", "resume"} and not is_done:
                 self.check_effect()
         self.heal(printed)
 
     def happen(self, event: str) -> None:
+        """Let something happen, and then write a key."""
+        off = [number for number in self.clients if not self.listens(number)]
+        unreachable = [number for number in off if not self.is_on(number)]
         if event == "started-by-hand":
             for number in filter(self.is_on, self.clients):
                 with suppress(FileNotFoundError):
@@ -280,38 +335,53 @@ class Lab(ControlPlane):
             spared = int(self.case.run[-1]) if self.case.run.startswith("rejoin") else 3
             for number in [number for number in (2, 1, 3) if number != spared and self.listens(number)][:1]:
                 self.power_off(number)
-        elif event == "members-return":
+        elif event in {"members-return", "members-visit"}:
             self.power_on()
         elif event == "colleague" and self.codes[0] != 0:
             self.type(f"{self.line} --override no-lock", RAFTCTL_STATE=f"{self.folder}/colleague")
             self.raftctl("context", "use", "cp")  # a restore by the colleague has changed the id
-        if event in {"started-by-hand", "members-return"}:
-            self.raftctl("health", "--wait", "--timeout", "6s")
+        if event in {"started-by-hand", "members-return", "members-visit"}:
+            self.settle(2, within_s=5)
+        self.log += f"-- {event}; a key is written: {self.put('key-meanwhile')}\n"
+        if event == "members-visit":
+            self.raftctl("status")
+            for number in filter(self.listens, off):
+                self.power_off(number)
+            for number in unreachable:
+                (self.folder / f"cp{number}/off").touch()
 
     def heal(self, printed: str) -> None:
-        """End the faults, and do what raftctl advises."""
+        """End the faults, and do what raftctl advises. Of a choice, take what keeps the old cluster's writes."""
+        refused: set[str] = set()
         for _ in range(_COMMANDS_MAX):
             self.power_on()
-            is_healthy = self.raftctl("health", "--wait", "--timeout", "8s").returncode == 0
-            advice = printed if "to keep the old cluster" in printed else self.raftctl("doctor").stdout
-            self.log += f"-- healthy: {is_healthy}\n{'' if advice is printed else advice}"
-            found = re.search(r"raftctl (runs (?:resume|abort) [\w.-]*\w)|finish it: raftctl (.+)", advice)
+            self.settle(2, within_s=5)
+            advice = printed if "to keep the" in printed else self.raftctl("doctor").stdout
+            self.log += "" if advice is printed else f"$ raftctl doctor\n{advice}"
+            offered = re.findall(
+                r"raftctl (runs (?:resume|abort) [\w.-]*\w$|(?:replace-node|rolling-restart).*)", advice, re.MULTILINE
+            )
+            offered = [line for line in offered if line not in refused] or offered
             stopped = [number for number in self.clients if self.aside(number).exists()]
-            if "to keep the old cluster" in advice:
-                printed = self.type(re.search(r"runs abort [\w.-]*\w", advice)[0])[1]
-            elif found:
-                printed = self.type(found[1] or found[2])[1]
-            elif is_healthy:
+            if offered:
+                code, printed = self.type(offered[0])
+                refused |= {offered[0]} if code == 5 else set()
+            elif self.raftctl("health", "--wait", "--timeout", "6s").returncode == 0:
                 break
             elif stopped:  # "start it with its old data directory; if that is lost: rejoin-node"
-                done = subprocess.run(f"{self.script(stopped[0])} start", shell=True, env=self._environment, check=False)
+                words = f"{self.script(stopped[0])} start"
+                done = subprocess.run(words, shell=True, env=self._environment, capture_output=True, check=False)
                 printed = self.type(f"rejoin-node cp{stopped[0]}")[1] if done.returncode else ""
+            elif found := re.search(r"raftctl (rejoin-node.*)", advice):
+                printed = self.type(found[1])[1]
         else:
             raise AssertionError("the advice does not lead to a healthy cluster")
-        answers = self.answers()
+        answers = self.settle(3)
         assert len(answers) == 3
-        for number in answers:
-            wait_until(lambda number=number: self.keys <= (self.keys_of(number) or set()), f"cp{number} has {self.keys}")
+        for number, status in answers.items():
+            kept = {key for key, by in self.written.items() if by == status.header.cluster or key not in self.may_lose}
+            assert self.ask(number, "KV/Range", {1: "key-"}) is not None, f"cp{number} has not caught up"
+            assert kept <= self.keys_of(number), f"cp{number} has lost {kept - self.keys_of(number)}"
 
 
 def play(folder: Path, case: Case) -> Lab:
@@ -330,21 +400,20 @@ def points_of(folder: Path, run: str, driver: str) -> list[Case]:
     """Return every place of a run without a fault, with every fault that can happen there."""
     with Lab(folder, Case(run, driver)) as lab:
         lab.prepare()
-        code, printed = lab.type(lab.line)
-        assert code == 0, lab.log
+        assert lab.break_run()[0] == 0, lab.log
         lab.check_effect()
     calls = (folder / "calls").read_text("utf-8").split()
     places = sorted({f"{call}-{count + 1}" for call in calls for count in range(calls.count(call))})
-    points = [Case(run, driver, place, what) for place in places for what in AT_A_CALL]
-    points += [
-        Case(run, driver, f"step-{step}", what) for step in re.findall(r"(?m)^\[(\d)/", printed) for what in AT_A_STEP
-    ]
+    own = (folder / "places").read_text("utf-8").split()
+    is_first = next(one for name, one in DRIVEN if name == run) == driver
+    places += [place for place in own if is_first or place.startswith("step-")]  # no driver sends the requests
+    points = [Case(run, driver, place, what) for place in places for what in FAULTS.get(place.split("-")[0], AT_A_CALL)]
     is_own = lambda case: driver == "kubeadm" and "cp1" in case.place  # noqa: E731
     return [case for case in points if not (case.what == "machine-off" and is_own(case))]
 
 
 def _in_a_folder(work, *arguments):
-    folder = Path(tempfile.mkdtemp(prefix="etcd-points-"))
+    folder = Path(tempfile.mkdtemp(prefix="etcd-points-", dir=_MEMORY))
     try:
         return work(folder, *arguments)
     finally:
@@ -364,9 +433,10 @@ def _passes(case: Case) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description="Break the runbooks of etcd at their failure points.")
     parser.add_argument("only", nargs="*", metavar="TEXT", help="only cases whose line has one of these texts")
-    parser.add_argument("--cases", type=int, help="how many, each at another point as long as there is one; default: all")
+    parser.add_argument("--cases", type=int, help="how many; by default one for each point")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=2)
+    parser.add_argument("--after", type=Path, metavar="LOG", help="leave out the points that have passed in this output")
     parser.add_argument("--count", action="store_true", help="only count them")
     options = parser.parse_args()
     with ThreadPoolExecutor(options.jobs) as pool:
@@ -376,12 +446,15 @@ def main() -> int:
             points = [*itertools.chain(*pool.map(lambda pair: _in_a_folder(points_of, *pair), DRIVEN))]
             generator, rest = random.Random(options.seed), [*itertools.product(MEANWHILE, THEN)]
             generator.shuffle(points)
+            log = options.after.read_text("utf-8") if options.after else ""
             rounds = zip(
                 *([Case(*point[:4], *more) for more in generator.sample(rest, len(rest))] for point in points), strict=True
             )
             cases = [case for case in itertools.chain(*rounds) if any(text in str(case) for text in options.only or [""])]
-            sys.stdout.write(f"{len(points)} points, {len(cases)} cases\n")
-        passed = [*pool.map(_passes, [] if options.count else cases[: options.cases])]
+            by_run = Counter(f"{point.run} {point.driver}" for point in points)
+            sys.stdout.write(f"{len(points)} points, {len(cases)} cases: {dict(sorted(by_run.items()))}\n")
+            cases = [case for case in cases[: options.cases or len(points)] if f"ok {' '.join(case[:4])} " not in log]
+        passed = [*pool.map(_passes, [] if options.count else cases)]
     sys.stdout.write(f"{sum(passed)} of {len(passed)} passed\n")
     return 0 if all(passed) else 1
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import threading
 from contextlib import suppress
@@ -172,9 +173,9 @@ class Kubelet:
                 wanted[path.stem] = path.stat().st_ctime_ns, path.read_text("utf-8")
         for name in [name for name in self._running if name not in wanted or wanted[name][0] != self._changed_at[name]]:
             process = self._running.pop(name)
-            process.terminate()
+            process.send_signal(signal.SIGKILL if self._ended.is_set() else signal.SIGTERM)
             with suppress(subprocess.TimeoutExpired):
-                process.wait(2)  # the grace period
+                process.wait(1)  # the grace period
             process.kill()
             process.wait()
             (self._folder / f"{name}.pid").unlink()

@@ -21,9 +21,10 @@ def test_the_undo_of_a_restore_goes_on_past_a_machine_that_is_off(tmp_path: Path
     assert "node 2 is not as before" in lab.log
 
 
-def test_the_return_of_the_old_cluster_ends_a_restore_and_leaves_the_undo_open(tmp_path: Path):
-    lab = play(tmp_path, Case("survivor", "kubeadm", "start-cp1-1", "killed", "members-return", "resume"))
-    assert (lab.codes[1:], "key-meanwhile" in lab.keys) == ([5, 0], True)
+@pytest.mark.parametrize("place", ["start-cp1-1", "step-stop"])
+def test_a_restore_keeps_the_writes_of_an_old_cluster_that_returned_and_went_off_again(tmp_path: Path, place):
+    lab = play(tmp_path, Case("survivor", "kubeadm", place, "killed", "members-visit", "resume"))
+    assert (lab.codes[1:], "key-meanwhile" in lab.written) == ([5, 0], True)
     assert "kubeadm.sh load" not in lab.log.partition("raftctl runs resume")[2]
 
 
