@@ -45,6 +45,13 @@ def old_cluster_stopped(returned: Sequence[int], run_id: str, *, can_undo: bool)
     )
 
 
+def no_new_writes(revision: int, planned: int, run_id: str) -> Finding:
+    """Return the rule that a cluster without a quorum has stayed at the revision `planned`, as far as any command saw."""
+    hint = Advice("to keep the newer data", Command("runs abort", run_id))
+    measured, wanted = f"a member has reported revision {revision}", f"no revision after {planned}, which the plan knew of"
+    return finding("snapshot-latest", revision <= planned, measured, wanted, hint=hint)
+
+
 def members_known(observed: Observation, listening: Mapping[int, str], moved: Container[int] = ()) -> Finding:
     """Return the rule that no member is overlooked that runs and does not answer.
 

@@ -443,7 +443,7 @@ class EtcdClient:
         return status_of(self._ask(node, "Maintenance/Status", within_s=self._request_timeout_s))
 
     def _status_at(self, url: str) -> Status:
-        return status_of(self._channels.read(url, "Maintenance/Status", within_s=self._request_timeout_s))
+        return self._poller.status_at(url, self._request_timeout_s)
 
 
 def _comparable(found: Mapping[int, DigestReply | CtlError]) -> dict[int, DigestReply | CtlError]:

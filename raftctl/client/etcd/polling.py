@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from raftctl.advice import Advice, Command, Hint
+from raftctl.client.etcd import sightings
 from raftctl.client.etcd.alarms import alarms_of
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.etcd.identity import Identity
@@ -160,16 +161,24 @@ class Poller:
         answered = self.urls.get(self.numbers.get(member.id, 0))
         return tuple(sorted(member.client_urls, key=lambda url: (url != answered, is_loopback(url))))
 
+    def status_at(self, url: str, within_s: float) -> Status:
+        """Return the status of whichever member answers at a URL, and record the answer for unfinished restores."""
+        status = status_of(self._channels.read(url, "Maintenance/Status", within_s=within_s))
+        sightings.note(f"{status.header.cluster:x}", [url])
+        return status
+
     def _ask(self, urls: Sequence[str], within_s: float) -> tuple[list[Reply], dict[str, NodeError]]:
         def ask(url: str) -> Reply:
             try:
-                status = status_of(self._channels.read(url, "Maintenance/Status", within_s=within_s))
+                status = self.status_at(url, within_s)
                 if self._needs_quota and not status.quota_bytes:
                     with contextlib.suppress(CtlError):
                         metrics = self._channels.metrics(url, within_s) or Metrics()
                         status = msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
                 reply = b"" if status.is_learner else self._channels.read(url, "Cluster/MemberList", within_s=within_s)
                 members = members_of(reply)  # a learner does not answer that
+                own = [one for member in members if member.id == status.header.member for one in member.client_urls]
+                sightings.note(f"{status.header.cluster:x}", own)  # an endpoint may be another URL than the member's
                 return Reply(url, status, members, header_of(reply).member not in {0, status.header.member})
             except ValueError as error:
                 raise CtlError("not_an_endpoint", f"{url} did not reply like etcd: {error}") from error

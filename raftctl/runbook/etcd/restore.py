@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 import shutil
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Final
@@ -22,12 +23,14 @@ import msgspec
 
 from raftctl.actions.etcd.snapshot import save
 from raftctl.advice import Advice, Command, see
-from raftctl.checks.etcd.restore import best_copy, left_out_stopped, old_cluster_stopped, quorum_lost
+from raftctl.checks.etcd.restore import best_copy, left_out_stopped, no_new_writes, old_cluster_stopped, quorum_lost
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
+from raftctl.client.etcd import sightings
 from raftctl.client.etcd.messages import Member, Place
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.client.parallel import call_all
+from raftctl.cluster.majority import majority
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.editing import add_context
 from raftctl.errors import CtlError, ExitCode
@@ -79,7 +82,7 @@ class EtcdRestore(Runbook):
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the parameters are sufficient)
         return [
             Step(name="snapshot", title="Save the present data", do=self._save),
-            Step(name="build", title="Make the data of each member", do=self._build, undo=_remove_archives),
+            Step(name="build", title="Make the data of each member", do=self._build, undo=_clean_up),
             Step(
                 name="stop",
                 title="Stop all members",
@@ -122,17 +125,14 @@ class EtcdRestore(Runbook):
         state, rules = self.state, [self._is_latest(run), left_out_stopped(listening(self.params.given_up))]
         if observed.statuses and (self.params.file is None or (observed.quorum.reached and not state.had_quorum)):
             rules.append(quorum_lost(observed))
-        if self.params.file is None and state.backup:
-            revision = max((status.etcd.revision for status in observed.statuses if status.etcd), default=0)
-            wanted = f"no member is beyond the snapshot, at revision {state.saved_revision}"
-            hint = "run the command again"
-            rules.append(
-                finding("snapshot-latest", revision <= state.saved_revision, f"revision {revision}", wanted, hint=hint)
-            )
+        if not state.had_quorum and state.known_revision is not None:  # else the plan has accepted the loss of new writes
+            answered = [status.etcd.revision for status in observed.statuses if status.etcd]
+            revision = max([run.session.etcd.identity.known.revision, *answered])
+            rules.append(no_new_writes(revision, max(state.known_revision, state.saved_revision), run.run_id))
         return rules
 
     def _to_load(self, run: Run, _observed: Observation) -> list[Finding]:
-        returned = self._returned(run, self._clusters(run)) if "stop" in run.progress.done else []
+        returned = self._returned(run, self._clusters(run))
         return [self._is_latest(run), old_cluster_stopped(returned, run.run_id, can_undo=not self.state.serves)]
 
     def _to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
@@ -146,14 +146,28 @@ class EtcdRestore(Runbook):
 
     def _is_latest(self, run: Run) -> Finding:
         successor = self._successor(run)
-        measured = f"run {successor} has taken the place of this one" if successor else "none has"
-        return finding("latest-restore", successor is None, measured, "no later restore has touched the members")
+        measured = f"{successor} has replaced this restore" if successor else "no later restore is known"
+        hint = Advice("to close this run and leave the members as they are", Command("runs abort", run.run_id))
+        return finding("latest-restore", successor is None, measured, "no later restore has changed the members", hint=hint)
 
     def _successor(self, run: Run) -> str | None:
-        """Return a later restore that has touched the members. An older one must leave them alone."""
+        """Describe a later restore that has changed the members, which this run must then leave alone.
+
+        A restore from another machine has no journal here. It shows as a third cluster on a majority of the members.
+        """
         later = itertools.takewhile(lambda one: one.run_id != run.run_id, restores(self.state.cluster))
-        stopping = [one for one in later if any(record.get("step") == "stop" for record in one.records)]
-        return next((one.run_id for one in stopping if one.outcome != "undone"), None)
+        for one in later:
+            if one.outcome != "undone" and any(record.get("step") == "stop" for record in one.records):
+                return f"run {one.run_id}"
+        counts = Counter(cluster for node, cluster in self._sighted(run) if node not in self.state.strangers)
+        for cluster, count in counts.items():
+            if (
+                self.state.old_id not in {"", cluster}
+                and cluster != self._cluster_id
+                and count >= majority(len(self._nodes))
+            ):
+                return f"the restore that made cluster {cluster}"
+        return None
 
     # -- steps -------------------------------------------------------------------------------------
 
@@ -220,6 +234,8 @@ class EtcdRestore(Runbook):
         self._await(run, "stopped", driven, lambda: [*listening(members)], polls=POLLS_UNTIL_DOWN)
         for node in driven:
             self._driver(run, node).has_stopped = True
+        sightings.forget(run.run_id)  # until now, the old cluster was expected to answer
+        sightings.seen(run.run_id)
         return "no member accepts a connection"
 
     def _load(self, run: Run) -> str:
@@ -261,7 +277,7 @@ class EtcdRestore(Runbook):
             raise CtlError(
                 "needs_attention", f"the revision is {state.revision_now}, not {state.revision}: restart every client"
             )
-        _remove_archives(run)
+        _clean_up(run)
         return summary
 
     def _follow(self, run: Run) -> None:
@@ -283,7 +299,7 @@ class EtcdRestore(Runbook):
 
     def why_no_undo(self, run: Run) -> str | None:
         """Judge by who answers. A member is mute only until its first quorum, so a mute majority has had none."""
-        if not run.has_begun("start") or self._successor(run) is not None:
+        if self._successor(run) is not None or not run.has_begun("start"):
             return None
         again = run.poll(_ELECTS_S, every_s=0.5)
         while True:
@@ -298,13 +314,13 @@ class EtcdRestore(Runbook):
 
         All are stopped before any gets its old data, as the others could still form the new cluster.
         """
+        state, driven, old = self.state, self._driven(run), self._clusters(run)
         if (successor := self._successor(run)) is not None:
-            run.note(f"the members are left as run {successor} has made them")
+            run.note(f"the members are left as they are, because {successor} has replaced this restore")
             return
         self._is_undoing = True
-        state, driven, old = self.state, self._driven(run), self._clusters(run)
         touched = [node for node in driven if node in state.stopping and node not in state.back]
-        loaded, ran = touched if run.has_begun("load") else [], {*state.running, *state.returned}
+        loaded, ran = touched if run.has_begun("load") else [], {*state.running, *self._returned(run, old)}
         typed = [node for node in self._nodes if node not in driven and node not in old]
         asked = typed if run.has_begun("start") else []
         stopped = [
@@ -420,11 +436,20 @@ class EtcdRestore(Runbook):
 
     def _returned(self, run: Run, clusters: Mapping[int, str]) -> list[int]:
         """Return the members that answer for another cluster than the new one, or have done so since the stop."""
-        answers = [*clusters.items(), *self._clusters(run, self.params.given_up).items()]
+        if "stop" not in run.progress.done:
+            return []
+        answers = [*clusters.items(), *self._clusters(run, self.params.given_up).items(), *self._sighted(run)]
         return sorted({*self.state.returned, *(node for node, cluster in answers if cluster != self._cluster_id)})
 
+    def _sighted(self, run: Run) -> set[tuple[int, str]]:
+        """Return the members that any command of this machine has seen answering, each with the id of the cluster."""
+        members = [*self.params.members.items(), *self.params.given_up.items()]
+        seen = sightings.seen(run.run_id) if run.has_begun("build") else set()
+        return {(node, cluster) for cluster, url in seen for node, member in members if url in member.client_urls}
+
     def _note_serving(self, run: Run, clusters: Mapping[int, str]) -> None:
-        if self._cluster_id in clusters.values() and not self.state.serves:
+        answered = {*clusters.values(), *(cluster for _node, cluster in self._sighted(run))}
+        if self._cluster_id in answered and not self.state.serves:
             self.state.serves = True
             run.save()
             self._follow(run)
@@ -473,5 +498,6 @@ def _archives(run: Run) -> Path:
     return runs_path() / f"{run.run_id}.members"
 
 
-def _remove_archives(run: Run) -> None:
+def _clean_up(run: Run) -> None:
     shutil.rmtree(_archives(run), ignore_errors=True)
+    sightings.forget(run.run_id)

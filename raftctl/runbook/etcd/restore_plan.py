@@ -85,6 +85,8 @@ class EtcdRestoreState(EtcdState, kw_only=True):
     Attributes:
         revision: The revision of the new cluster; 0 if etcdutl cannot bump it.
         running: The members that ran when the plan was made.
+        old_id: The id of the cluster that is replaced; empty if it has never answered.
+        known_revision: The highest revision of that cluster that the plan knew of.
         had_quorum: Whether the plan saw a cluster that accepts writes.
         token: Makes the ids of the new cluster.
         retired: The name that the old data gets.
@@ -98,6 +100,8 @@ class EtcdRestoreState(EtcdState, kw_only=True):
 
     revision: int = 0
     running: list[int] = msgspec.field(default=[])
+    old_id: str = ""
+    known_revision: int | None = None
     had_quorum: bool = True
     token: str = ""
     retired: str = ""
@@ -147,13 +151,16 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     running, earlier = listening(params.members), restores(cluster)
     present = max((status.etcd.revision for status in observed.statuses if status.etcd), default=0)
     given = [state_of(run.began["facts"], EtcdRestoreState).revision for run in earlier]  # also for the same file twice
-    highest = max(present, session.etcd.identity.known.revision, file.revision if file else 0, *given)
+    known = max(present, session.etcd.identity.known.revision)
+    highest = max(known, file.revision if file else 0, *given)
     size = max(file.size_bytes if file else 0, best.etcd.size_bytes if best and best.etcd else 0)
     state = EtcdRestoreState(
         cluster=cluster,
         initial_cluster=initial_cluster_of(params.members[node] for node in nodes),
         revision=highest + params.bump if params.etcdutl.bumps else 0,
         running=[*running],
+        old_id=session.etcd.identity.id,
+        known_revision=known,
         had_quorum=observed.quorum.reached,
         token=secrets.token_hex(8),
         retired=time.strftime(f"retired-%Y%m%dT%H%M%SZ-{secrets.randbelow(10_000)}", time.gmtime()),
@@ -184,6 +191,8 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         f"compare their data, and let the context {cluster} follow",
     ]
     notes = _losses(params, observed, present)
+    if known > present:
+        notes.append(f"this context has seen revision {known}, so a member that does not answer has newer data")
     if params.quota_bytes and (restored := file.size_bytes if file else size) > params.quota_bytes * QUOTA_SHARE_MAX:
         sizes = f"the database has {human_bytes(restored)}, and the quota is {human_bytes(params.quota_bytes)}"
         notes.append(f"{sizes}: writes may be refused afterwards, until it is compacted and defragmented")

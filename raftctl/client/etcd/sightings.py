@@ -1,0 +1,52 @@
+"""Records which cluster has answered at which URL, for as long as a restore is unfinished.
+
+A restore must know whether the old cluster has come back at any time, not only whether it is back now.
+It may be another command that sees this, such as `status` or a refused `runs resume`, and those write no
+journal. So each unfinished restore has a file in the state directory, and every command of this machine
+adds to these files the answers that it gets.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from pathlib import Path
+
+from raftctl.config.paths import state_path
+from raftctl.errors import CtlError
+
+
+def note(cluster_id: str, urls: Sequence[str]) -> None:
+    """Record that the member with these client URLs has answered for a cluster."""
+    with contextlib.suppress(OSError, CtlError):  # without a state directory, no restore is unfinished
+        for path in _directory().iterdir():
+            with contextlib.suppress(FileNotFoundError):  # that restore has just ended
+                known = path.read_text("utf-8", "replace").splitlines()
+                if new := [line for url in urls if (line := f"{cluster_id} {url}") not in known]:
+                    with path.open("a", encoding="utf-8") as file:
+                        file.write("".join(f"{line}\n" for line in new))
+
+
+def seen(run_id: str) -> set[tuple[str, str]]:
+    """Return each cluster id that has answered, with the URL. The first call for a run starts the recording.
+
+    Raises:
+        CtlError: config, the state directory cannot be written.
+    """
+    path = _directory() / run_id
+    try:
+        path.parent.mkdir(exist_ok=True, mode=0o700)
+        path.touch()
+        lines = path.read_text("utf-8", "replace").splitlines()
+    except OSError as error:
+        raise CtlError("config", f"{path} cannot be written: {error.strerror}", hint="free some disk space") from error
+    return {(cluster_id, url) for cluster_id, _, url in (line.partition(" ") for line in lines)}
+
+
+def forget(run_id: str) -> None:
+    """Stop the recording for a run, and delete what was recorded."""
+    (_directory() / run_id).unlink(missing_ok=True)
+
+
+def _directory() -> Path:
+    return state_path() / "sightings"
