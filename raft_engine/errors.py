@@ -350,10 +350,16 @@ class Fatal(RaftError):
 
 
 class StorageFailed(Fatal):
-    """The disk failed. Nothing after the failure was acknowledged."""
+    """The disk failed. Nothing after the failure was acknowledged.
 
-    def __init__(self, *args: object, error_name: str | None = None) -> None:
-        super().__init__(*args)
+    Attributes:
+        message: What failed.
+        hint: What to do about it, or "".
+    """
+
+    def __init__(self, *args: object, error_name: str | None = None, hint: str = "") -> None:
+        super().__init__(*((f"{args[0]}; hint: {hint}",) if hint else args))
+        self.message, self.hint = str(args[0] if hint else self), hint
         self._error_name = error_name
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -402,7 +408,8 @@ class StorageError(RaftError):
         self, message: str, *, path: str, offset: int | None = None, hint: str = "", record: int | None = None
     ) -> None:
         where = path if offset is None else f"{path}, byte {offset}"
-        super().__init__(f"{message} ({where})" + (f"; hint: {hint}" if hint else ""))
+        self.detail = f"{message} ({where})"
+        super().__init__(self.detail + (f"; hint: {hint}" if hint else ""))
         self.message = message
         self.path = path
         self.offset = offset

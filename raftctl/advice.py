@@ -55,7 +55,7 @@ class Command:
         vars(changed).update(fields)
         return changed
 
-    def with_options(self, **options: object) -> Self:
+    def with_options(self, /, **options: object) -> Self:
         """Return the command with further options."""
         return self._but(options=self.options | options)
 

@@ -13,6 +13,8 @@ from collections.abc import Iterable
 from raft_engine.common.quantities import human_bytes as human_bytes  # noqa: PLC0414 (exported from here)
 from raft_engine.common.quantities import human_seconds as human_seconds  # noqa: PLC0414
 from raft_engine.common.text import printable as printable  # noqa: PLC0414 (exported)
+from raft_engine.common.wording import listed as listed  # noqa: PLC0414
+from raft_engine.common.wording import node_list as node_list  # noqa: PLC0414
 
 
 def for_shell(word: str) -> str:
@@ -69,24 +71,9 @@ def by_count(count: int, one: str, several: str) -> str:
     return one if count == 1 else several
 
 
-def node_list(ids: Iterable[int], one: str = "", several: str = "") -> str:
-    """Return `node 2`, `nodes 2 and 3`, followed by the verb that agrees: `one` or `several`."""
-    numbers = list(ids)
-    name = f"nodes {listed(numbers)}" if len(numbers) > 1 else f"node {numbers[0]}" if numbers else "no node"
-    return f"{name} {by_count(max(len(numbers), 1), one, several)}".rstrip()
-
-
 def are(what: str, items: Iterable[object]) -> str:
     """Return `voters are 1 and 2`, `the only voter is 1`, `there is no voter`."""
     words = list(items)
     if len(words) > 1:
         return f"{what}s are {listed(words)}"
     return f"the only {what} is {words[0]}" if words else f"there is no {what}"
-
-
-def listed(items: Iterable[object]) -> str:
-    """Return `1, 2 and 3`, or `none`."""
-    words = [str(item) for item in items]
-    if len(words) < 2:
-        return words[0] if words else "none"
-    return f"{', '.join(words[:-1])} and {words[-1]}"

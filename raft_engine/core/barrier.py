@@ -8,6 +8,7 @@ Source: docs/decisions/0008-rejoin-keeps-the-vote.md; spec/RejoinKept.tla.
 
 from __future__ import annotations
 
+from raft_engine.common.wording import node_list
 from raft_engine.core.events import BarrierRequested
 from raft_engine.core.leader import LeaderState, PendingBarrier
 from raft_engine.core.outbox import Outbox
@@ -38,7 +39,9 @@ def _why_not(state: RaftState, leader: LeaderState, event: BarrierRequested, now
     me = state.me.node_id
     unknown = sorted(node_id for node_id in event.exclude if not state.membership.names(node_id))
     if unknown:
-        return Refusal(RefusalCode.NODE_NOT_FOUND, f"node {unknown[0]} is not in {state.membership}", me)
+        return Refusal(
+            RefusalCode.NODE_NOT_FOUND, f"node {unknown[0]} is not a member; the cluster has {state.members_in_words()}", me
+        )
     if leader.transfer is not None:
         detail = f"leadership is being transferred to node {leader.transfer.to.node_id}"
         return Refusal(RefusalCode.TRANSFER_IN_PROGRESS, detail, me)
@@ -46,7 +49,9 @@ def _why_not(state: RaftState, leader: LeaderState, event: BarrierRequested, now
         available = len(config.keys() - event.exclude)
         needed = holders_needed(config, event.exclude)
         if available < needed:
-            detail = f"{needed} voters outside {sorted(event.exclude)} must hold the barrier, there are {available}"
+            detail = (
+                f"{needed} voters outside {node_list(sorted(event.exclude))} must hold the barrier, there are {available}"
+            )
             return Refusal(RefusalCode.QUORUM_IMPOSSIBLE, detail, me)
     if not event.exclude and not has_quorum_contact(state, leader, now):
         silent = quorum_silence(leader, now)
@@ -86,5 +91,5 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
     for barrier in [barrier for barrier in leader.barriers if now >= barrier.deadline]:
         leader.barriers.remove(barrier)
         holders = sorted(peer.node_id for peer in _holders(state, leader, barrier.log_id.index))
-        detail = f"barrier {barrier.log_id} is held by {holders} only"
+        detail = f"the barrier at entry {barrier.log_id.index} is held by {node_list(holders)} only"
         out.respond(barrier.ticket, Refusal(RefusalCode.TIMED_OUT, detail, state.me.node_id, extra={"held_by": holders}))

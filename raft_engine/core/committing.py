@@ -98,7 +98,7 @@ def answer_covered_writes(state: RaftState, upto: LogId, out: Outbox) -> None:
     """Answer the writes that a snapshot covers. An entry was committed at each of their indexes,
     but possibly another one, so their outcome is unknown.
     """
-    detail = f"a snapshot up to {upto} covers the entry; whether it was this one is not known"
+    detail = f"a snapshot up to entry {upto.index} covers the entry; whether it was this one is not known"
     unknown = Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="read before you retry")
     for waiting in (state.writes, state.commit_waiters):
         while waiting and waiting[0][0] <= upto.index:

@@ -65,9 +65,11 @@ def why_not_campaign(state: RaftState) -> Refusal | None:
         return Refusal(RefusalCode.RECOVERING, f"node {me} is excluded: {state.excluded[state.me]}", state.known_leader)
     if state.recovery is not None:
         until = state.recovery.until
-        return Refusal(RefusalCode.RECOVERING, f"node {me} is recovering until its log holds {until}", state.known_leader)
+        return Refusal(
+            RefusalCode.RECOVERING, f"node {me} is recovering until its log holds entry {until.index}", state.known_leader
+        )
     if not any(stored.membership.is_voter(state.me) for stored in state.memberships):
-        return Refusal(RefusalCode.NOT_VOTER, f"node {me} is not a voter of {state.membership}", state.known_leader)
+        return Refusal(RefusalCode.NOT_VOTER, f"node {me} is not among the {state.members_in_words()}", state.known_leader)
     return None
 
 

@@ -188,7 +188,7 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
         state.flushed = upto.index
         _forget_flushes(state, upto.index)
         out.push(ResetLog(state.next_io(), upto))
-        answer_truncated_writes(state, 0, f"a snapshot up to {upto} replaced the log", out)
+        answer_truncated_writes(state, 0, f"a snapshot up to entry {upto.index} replaced the log", out)
     answer_covered_writes(state, upto, out)
     state.snapshot = meta
     state.applied = max(state.applied, upto)

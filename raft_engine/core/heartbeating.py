@@ -7,6 +7,7 @@ Source: openraft `raft/trigger.rs` (`heartbeat`), `core/heartbeat/`.
 
 from __future__ import annotations
 
+from raft_engine.common.wording import node_list
 from raft_engine.core.events import HeartbeatRequested
 from raft_engine.core.leader import LeaderState, PendingHeartbeat
 from raft_engine.core.outbox import Outbox
@@ -56,6 +57,6 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
 def _acked(leader: LeaderState, waiter: PendingHeartbeat) -> TriggerOutcome:
     acked = sorted(item.peer.node_id for item in leader.progress.values() if item.acked_round >= waiter.round)
     silent = sorted(item.peer.node_id for item in leader.progress.values() if item.acked_round < waiter.round)
-    detail = f"answered by {acked or 'no node'}" + (f", not by {silent}" if silent else "")
+    detail = f"answered by {node_list(acked)}" + (f", not by {node_list(silent)}" if silent else "")
     seen = bool(acked) or not silent
     return TriggerOutcome(True, seen, detail, {"acked_by": acked, "not_acked_by": silent})

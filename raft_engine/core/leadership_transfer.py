@@ -70,12 +70,16 @@ def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress 
     if to == me:
         return Refusal(RefusalCode.IS_LEADER, f"node {to} leads already", me)
     if to == NOBODY:
-        return Refusal(RefusalCode.NODE_NOT_FOUND, f"{state.membership} has no other voter that could take over", me)
+        return Refusal(
+            RefusalCode.NODE_NOT_FOUND, f"no other voter could take over; the cluster has {state.members_in_words()}", me
+        )
     if not state.membership.names(to):
-        return Refusal(RefusalCode.NODE_NOT_FOUND, f"node {to} is not in {state.membership}", me)
+        return Refusal(
+            RefusalCode.NODE_NOT_FOUND, f"node {to} is not a member; the cluster has {state.members_in_words()}", me
+        )
     if progress is None or state.membership.configs[-1].get(to) != progress.peer.incarnation:
         what = "is being removed as a voter" if to in state.membership.voter_ids() else "is a learner"
-        return Refusal(RefusalCode.NOT_VOTER, f"node {to} {what} of {state.membership}", me)
+        return Refusal(RefusalCode.NOT_VOTER, f"node {to} {what}; the cluster has {state.members_in_words()}", me)
     if leader.transfer is not None:
         detail = f"leadership is being transferred to node {leader.transfer.to.node_id}"
         return Refusal(RefusalCode.TRANSFER_IN_PROGRESS, detail, me)

@@ -64,7 +64,9 @@ def _wait_or_answer(
     if event.blocking and event.add_learners and not _caught_up(state, leader, event.add_learners):
         leader.changes.append(PendingChange(event.ticket, event.add_learners, now + event.wait_ms))
         return
-    out.respond(event.ticket, TriggerOutcome(False, True, f"{state.membership} already", _effective(state)))
+    out.respond(
+        event.ticket, TriggerOutcome(False, True, f"the cluster has {state.members_in_words()} already", _effective(state))
+    )
 
 
 def _why_not(state: RaftState, leader: LeaderState, now: Millis) -> Refusal | None:
@@ -76,7 +78,7 @@ def _why_not(state: RaftState, leader: LeaderState, now: Millis) -> Refusal | No
         detail = f"the first entry of term {state.term} is not committed yet"
         return Refusal(RefusalCode.CHANGE_IN_PROGRESS, detail, me, hint="try again in a moment")
     if state.membership.is_joint or state.effective.log_id.index > state.committed:
-        detail = f"the change to {state.membership} ({state.effective.log_id}) is not finished"
+        detail = f"the change to {state.members_in_words()} (entry {state.effective.log_id.index}) is not finished"
         committed = state.committed_membership().log_id
         extra: dict[str, object] = {"committed": committed, "membership_log_id": state.effective.log_id}
         return Refusal(RefusalCode.CHANGE_IN_PROGRESS, detail, me, hint="wait until it is committed", extra=extra)
@@ -159,7 +161,11 @@ def _what_it_lacks(state: RaftState, progress: Progress | None) -> str:
 
 
 def _not_found(state: RaftState, node_id: NodeId, what: str) -> Refusal:
-    return Refusal(RefusalCode.NODE_NOT_FOUND, f"node {node_id} is not {what} of {state.membership}", state.me.node_id)
+    return Refusal(
+        RefusalCode.NODE_NOT_FOUND,
+        f"node {node_id} is not {what}; the cluster has {state.members_in_words()}",
+        state.me.node_id,
+    )
 
 
 def _membership(configs: tuple[VoterSet, ...], learners: VoterSet, nodes: dict[NodeId, NodeAddress]) -> Membership:
@@ -204,7 +210,7 @@ def _answer(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     waiting = []
     for change in leader.changes:
         if _caught_up(state, leader, change.learners):
-            out.respond(change.ticket, TriggerOutcome(True, True, f"{state.membership}", _effective(state)))
+            out.respond(change.ticket, TriggerOutcome(True, True, state.members_in_words(), _effective(state)))
         else:
             waiting.append(change)
     leader.changes = waiting
@@ -236,7 +242,7 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
             for peer in sorted(change.learners, key=lambda peer: peer.node_id)
             if peer in leader.progress
         ]
-        detail = f"the change to {state.membership} continues{''.join(behind)}"
+        detail = f"the change to {state.members_in_words()} continues{''.join(behind)}"
         out.respond(change.ticket, TriggerOutcome(True, False, detail, _effective(state)))
 
 
@@ -283,10 +289,10 @@ def on_step_down_requested(state: RaftState, event: StepDownRequested, now: Mill
     if state.leader is None:
         out.respond(event.ticket, TriggerOutcome(False, True, f"node {me} does not lead", {"leader": state.known_leader}))
     elif state.membership.configs[-1].get(me) == state.me.incarnation:
-        detail = f"node {me} is a voter of {state.membership}"
+        detail = f"node {me} is a voter; the cluster has {state.members_in_words()}"
         out.respond(event.ticket, Refusal(RefusalCode.IS_LEADER, detail, me, hint="transfer leadership to another voter"))
     elif state.is_voter or state.effective.log_id.index > state.committed:
-        detail = f"the change to {state.membership} ({state.effective.log_id}) is not finished"
+        detail = f"the change to {state.members_in_words()} (entry {state.effective.log_id.index}) is not finished"
         out.respond(event.ticket, Refusal(RefusalCode.CHANGE_IN_PROGRESS, detail, me, hint="wait until it is committed"))
     else:
         step_down(state, f"node {me} is no longer a voter and was asked to step down", now, out)

@@ -37,7 +37,7 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
     """Serve reads of this node's callers."""
     if state.recovery is not None or state.me in state.excluded:
         if state.recovery is not None:
-            detail = f"node {state.me.node_id} is recovering until its log holds {state.recovery.until}"
+            detail = f"node {state.me.node_id} is recovering until its log holds entry {state.recovery.until.index}"
         else:
             detail = f"node {state.me.node_id} is excluded: {state.excluded[state.me]}"
         recovering = Refusal(RefusalCode.RECOVERING, detail, state.known_leader, hint="ask another node")

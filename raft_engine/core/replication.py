@@ -338,7 +338,8 @@ def _is_spare(leader: LeaderState, progress: Progress) -> bool:
 
 def _led_by_another_run(state: RaftState, progress: Progress, last: LogId) -> str:
     return (
-        f"node {progress.peer.node_id} holds {last}, which node {state.me.node_id}, the leader of term {state.term}, never sent "
+        f"node {progress.peer.node_id} holds entry {last.index} of term {last.term}, which node {state.me.node_id}, "
+        f"the leader of term {state.term}, never sent "
         f"(it sent up to {progress.sent_upto}): the disk or memory of node {state.me.node_id} was restored from an older state"
     )
 
@@ -383,7 +384,7 @@ def _on_revert(state: RaftState, progress: Progress, last: LogId, now: Millis, o
     `progress/entry/update.rs`.
     """
     node_id = progress.peer.node_id
-    detail = f"node {node_id} acknowledged up to {progress.promised} and now ends at {last}"
+    detail = f"node {node_id} acknowledged up to {progress.promised} and now ends at {last.index}"
     if progress.is_armed(now) or state.config.allow_log_reversion:
         progress.forget(state.next_session())
         progress.next = max(1, min(progress.next, last.index + 1))

@@ -9,6 +9,7 @@ from raft_engine.core.leader import LeaderState
 from raft_engine.core.progress import Mode, Progress
 from raft_engine.core.replication import has_quorum_contact, quorum_acked_at, quorum_silence
 from raft_engine.core.state import RaftState
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Millis, NodeId
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.metrics import Alarm, RaftMetrics, ReplicationMetrics, ReplicationState
@@ -83,18 +84,25 @@ def _target(state: RaftState, progress: Progress, now: Millis) -> ReplicationMet
 def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
     alarms: list[Alarm] = []
     if state.recovery is not None:
-        detail = f"until the log holds {state.recovery.until}: {state.recovery.reason}"
+        detail = f"until the log holds entry {state.recovery.until.index}: {state.recovery.reason}"
         alarms.append(Alarm("recovering", detail, node=state.me.node_id))
     if state.is_removed or _has_removed_itself(state):
         source = "according to the other voters" if state.is_removed else "while it led"
         detail = f"node {state.me.node_id} was removed from the cluster, {source}"
-        alarms.append(Alarm("removed", detail, "stop it; to bring it back: raftctl member add", state.me.node_id))
+        alarms.append(
+            Alarm(
+                "removed",
+                detail,
+                Hint("stop the node", run("to bring it back", "raftctl member add HOST")),
+                state.me.node_id,
+            )
+        )
     leader = state.leader
     if leader is None:
         return alarms
     if not has_quorum_contact(state, leader, now):
         detail = f"no quorum answered for {quorum_silence(leader, now):.0f} ms; writes are refused"
-        alarms.append(Alarm("no_quorum", detail, "raftctl status", state.me.node_id))
+        alarms.append(Alarm("no_quorum", detail, Hint(run("", "raftctl status")), state.me.node_id))
     alarms.extend(_reverted(state, progress) for progress in leader.progress.values() if progress.mode is Mode.REVERTED)
     return alarms
 
@@ -114,11 +122,14 @@ def _reverted(state: RaftState, progress: Progress) -> Alarm:
     """
     node_id = progress.peer.node_id
     is_voter = state.membership.is_voter(progress.peer)
-    hint = f"raftctl rejoin-node {node_id} --blank" if is_voter else f"raftctl allow-next-revert --to {node_id}"
+    admit = (
+        ("raftctl rejoin-node", str(node_id), "--blank") if is_voter else ("raftctl allow-next-revert --to", str(node_id))
+    )
+    hint = Hint(run("", *admit))
     if progress.replaced_by:
         detail = f"node {node_id} returned with an empty data directory (incarnation {progress.replaced_by[:8]})"
     else:
         lost = f"lost entries up to {progress.promised} that it had acknowledged"
         detail = f"node {node_id} {progress.rolled_back or lost}"
-        hint = f"stop node {node_id}, move its data directory away, start it with an empty one, then {hint}"
+        hint = Hint(f"stop node {node_id}, move its data directory away, start it with an empty one", run("then", *admit))
     return Alarm("node_reverted", f"{detail}; it is fenced and counts for no quorum", hint, node_id)

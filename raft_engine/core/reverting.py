@@ -35,7 +35,7 @@ def on_allow_next_revert(state: RaftState, event: AllowNextRevertRequested, now:
         return
     targets = [progress for progress in leader.progress.values() if progress.peer.node_id == event.to]
     if not targets:
-        detail = f"node {event.to} is not in {state.membership}"
+        detail = f"node {event.to} is not a member; the cluster has {state.members_in_words()}"
         out.respond(event.ticket, Refusal(RefusalCode.NODE_NOT_FOUND, detail, me))
         return
     outcomes = [_set(state, leader, progress, event, now, out) for progress in targets]

@@ -27,6 +27,7 @@ from raft_engine.core.commands import BuildSnapshot
 from raft_engine.core.events import SnapshotBuilt, SnapshotRequested
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.state import RaftState, SnapshotWaiter
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Millis
 from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 from raft_engine.types.snapshot import SnapshotMeta
@@ -52,7 +53,7 @@ def on_snapshot_requested(state: RaftState, event: SnapshotRequested, now: Milli
         return
     if _keeps_its_snapshot(state):
         detail = f"the state of node {state.me.node_id} may be damaged, and its snapshot and log are needed to rebuild it"
-        out.respond(event.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint="see: raftctl doctor"))
+        out.respond(event.ticket, Refusal(RefusalCode.SNAPSHOT_DEFERRED, detail, hint=Hint(run("see", "raftctl doctor"))))
         return
     state.snapshot_waiters.append(SnapshotWaiter(event.ticket, need, now + event.wait_ms))
     _build(state, now, out)

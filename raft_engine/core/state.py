@@ -15,6 +15,7 @@ from typing import Final, final
 
 import msgspec
 
+from raft_engine.common.wording import voter_sets
 from raft_engine.config import Config
 from raft_engine.core.candidate import CandidateState
 from raft_engine.core.events import ClientWrite
@@ -282,6 +283,10 @@ class RaftState:
         if self.candidate is not None and not self.candidate.pre_vote:
             return ServerState.CANDIDATE
         return ServerState.FOLLOWER if self.is_voter else ServerState.LEARNER
+
+    def members_in_words(self) -> str:
+        """Return the membership for a message: `voters 1, 2 and 3 (learners: 4)`."""
+        return voter_sets(self.membership.configs, self.membership.learners)
 
     def committed_membership(self) -> StoredMembership:
         """Return the newest configuration at or below the commit index."""

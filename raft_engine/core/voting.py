@@ -15,6 +15,9 @@ Source: Raft paper 5.2, 5.4.1; dissertation 4.2.3, 9.6; openraft `engine/handler
 
 from __future__ import annotations
 
+from typing import Final
+
+from raft_engine.common.wording import node_list
 from raft_engine.core.commands import SaveHardState, SendMessage
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.outbox import Outbox
@@ -24,6 +27,15 @@ from raft_engine.types.log_id import LogId
 from raft_engine.types.messages import ReadIndexResponse, VoteRequest
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.vote import Vote
+
+_REFUSED_BECAUSE: Final = {
+    "lease": "still hears from a leader",
+    "log": "has a longer log",
+    "vote": "has voted for another node",
+    "term": "is in a later term",
+    "mute": "may not vote",
+    "removed": "knows that the candidate was removed",
+}
 
 
 def save(state: RaftState, vote: Vote, out: Outbox) -> None:
@@ -152,9 +164,11 @@ def drop_candidacy(state: RaftState, code: RefusalCode, why: str, out: Outbox) -
     if candidate is not None and waiter is not None:
         state.elect_waiter = None
         code = RefusalCode.PRE_VOTE_REFUSED if candidate.pre_vote else code
-        refused = "; ".join(f"{peer.node_id}: {reason}" for peer, reason in sorted(candidate.refused.items()))
+        refused = [
+            f"; node {peer.node_id} {_REFUSED_BECAUSE.get(word, word)}" for peer, word in sorted(candidate.refused.items())
+        ]
         granted = sorted(peer.node_id for peer in candidate.granted)
-        detail = f"{why} (granted by {granted or 'no voter'}{', refused by ' + refused if refused else ''})"
+        detail = f"{why} (granted by {node_list(granted) if granted else 'no voter'}{''.join(refused)})"
         out.respond(waiter.ticket, Refusal(code, detail, state.known_leader))
 
 

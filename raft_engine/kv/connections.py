@@ -19,10 +19,12 @@ import apsw.sqlite_extra
 from raft_engine.errors import Damaged, StorageFailed
 from raft_engine.kv.extension import load_extension
 from raft_engine.storage.files import DISK_FAILS_ADVICE, NO_SPACE_ADVICE
+from raft_engine.types.hints import Hint, run
 
-REBUILD_HINT: Final = (
-    "rebuild the node from the others: raftctl rejoin-node, after raft-engine serve --stopped if it does not start; "
-    "for a single voter, raft-engine inspect shows the steps"
+REBUILD_HINT: Final = Hint(
+    run("rebuild the node from the others", "raftctl rejoin-node NODE"),
+    run("if the node does not start, first", "raft-engine serve --stopped"),
+    "for a single voter, raft-engine inspect shows the steps",
 )
 WHEEL_HINT: Final = "install APSW from its wheel: pip install --force-reinstall --only-binary apsw apsw"
 ERRORS: Final = (apsw.Error, UnicodeDecodeError)
@@ -112,7 +114,7 @@ def require_checksums(connection: apsw.Connection, path: Path) -> None:
     """
     if not has_checksums():
         message = f"the database has page checksums, which this installation of APSW cannot verify ({path})"
-        raise StorageFailed(f"{message}; hint: {WHEEL_HINT}")
+        raise StorageFailed(message, hint=WHEEL_HINT)
     if str(connection.pragma("checksum_verification")) != "1":
         raise Damaged("its header is altered: it does not announce the page checksums", path=str(path), hint=REBUILD_HINT)
 
@@ -132,4 +134,4 @@ def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
     advice = next(
         (advice for prefix, advice in _ADVICE.items() if name.startswith(prefix)), "check the disk and the system log"
     )
-    raise StorageFailed(f"{doing} failed with {name}: {error} ({path}); hint: {advice}", error_name=name) from error
+    raise StorageFailed(f"{doing} failed with {name}: {error} ({path})", error_name=name, hint=advice) from error

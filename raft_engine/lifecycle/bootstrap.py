@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 
+from raft_engine.common.wording import listed
 from raft_engine.core.quorum import majority
 from raft_engine.errors import InitializeError, NotAllowed, NotInMembers, TransportError
 from raft_engine.storage.identity import Identity, bootstrap_state
@@ -31,16 +32,17 @@ from raft_engine.types.bootstrap import (
     BootstrapStart,
     BootstrapState,
 )
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership, NodeAddress, uniform
 
 CLUSTER_ID_BYTES = 16
-ELSEWHERE_HINT = (
-    "correct data_dir, the link or the mount, and restart the node; "
-    "if that is another cluster, give this one a name of its own (cluster); "
-    "for a new and empty cluster, move the old directory away"
+ELSEWHERE_HINT = Hint(
+    "correct data_dir, the link or the mount, and restart the node",
+    "if that is another cluster, give this one a name of its own (cluster)",
+    "for a new and empty cluster, move the old directory away",
 )
-ABORT_HINT = "discard that preparation first: raftctl init --abort"
+ABORT_HINT = Hint(run("discard that preparation first", "raftctl init --abort"))
 
 Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]
 """Sends a request to the node at this raft address. Raises: TransportError."""
@@ -162,7 +164,7 @@ async def initialise(
             then undone, except for what the message names.
     """
     if me not in members:
-        raise NotInMembers(f"node {me} is not among the members {sorted(members)}")
+        raise NotInMembers(f"node {me} is not among the members {listed(sorted(members))}")
     replies = await _ask_all(members, BootstrapQuery(cluster), ask)
     known = {node_id: reply for node_id, reply in replies.items() if isinstance(reply, BootstrapReply)}
     elsewhere = started_without(known[me], known) if me in known else []

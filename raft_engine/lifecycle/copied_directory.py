@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from shlex import quote
 from typing import Final
 
 from raft_engine.api.raft import Raft
@@ -24,6 +23,7 @@ from raft_engine.storage.identity import Copied
 from raft_engine.transport.rollback_detection import Boots
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, Recollection
 from raft_engine.types.hard_state import HardState
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Boot, PeerId
 from raft_engine.types.membership import NodeAddress, StoredMembership
 from raft_engine.types.metrics import Alarm, RaftMetrics
@@ -34,23 +34,8 @@ ASK_AGAIN_S: Final = 0.25
 ALONE_S: Final = 3.0
 """How long a copy that knows no other voter waits for a connection from one. Members reconnect at
 least every second."""
-OLDER_COPY_HINT: Final = (
-    "stop this node and restore the directory that it last ran on; if the leader still fences it: raftctl transfer-leader; "
-    "if that directory is lost, bring up a quorum of the other voters, move this data directory away, start it with an "
-    "empty one, then raftctl rejoin-node {node} --blank; without such a quorum: raftctl recover plan"
-)
 DISPLACED_HINT: Final = (
     "run one process for each node: stop this one, or correct the address of node {node} in the membership"
-)
-COPIED_HINT: Final = (
-    "start the named nodes; if one is lost permanently, or none is named, and this is the newest copy: stop this node, then "
-    "raft-engine accept-copy {path}"
-)
-
-SUPERSEDED_HINT: Final = (
-    "its data is kept, and may hold writes that the new cluster lacks (docs/disaster.md); to bring this machine into "
-    "that cluster, stop the node, then "
-    "raft-engine new-cluster --config node.toml --join {}"
 )
 
 Ask = Callable[[str, BootstrapRequest], Awaitable[BootstrapReply]]
@@ -93,17 +78,32 @@ class CopiedDirectory:
         """Return the alarms about the directory."""
         node_id, identity = self.me.node_id, self._data_dir.identity
         if identity.superseded_by:
-            return [Alarm("superseded", identity.fenced, SUPERSEDED_HINT.format(identity.superseded_by), node_id)]
+            hint = Hint(
+                "its data is kept, and may hold writes that the new cluster lacks (docs/disaster.md)",
+                "to bring this machine into that cluster, stop the node",
+                run("then", "raft-engine new-cluster --config node.toml --join", identity.superseded_by),
+            )
+            return [Alarm("superseded", identity.fenced, hint, node_id)]
         refusals = [why for _, why in sorted(self._boots.refused_by.items())] or [identity.fenced]
         if refusals[0]:
-            return [Alarm("older_copy", refusals[0], OLDER_COPY_HINT.format(node=node_id), node_id)]
+            hint = Hint(
+                "stop this node and restore the directory that it last ran on",
+                run("if the leader still fences it", "raftctl transfer-leader"),
+                "if that directory is lost, bring up a quorum of the other voters, move this data directory away, start it with an empty one",
+                run("then", "raftctl rejoin-node", node_id, "--blank"),
+                run("without such a quorum", "raftctl recover plan"),
+            )
+            return [Alarm("older_copy", refusals[0], hint, node_id)]
         displaced = [why for _, why in sorted(self._boots.displaced_by.items())][:1]
         alarms = [Alarm("displaced", why, DISPLACED_HINT.format(node=node_id), node_id) for why in displaced]
         if identity.copied is not Copied.NO and self._waits_for and not alarms:
             detail = f"node {node_id} is excluded: {self.excluded}; it waits for {self._waits_for}"
-            alarms.append(
-                Alarm("copied_directory", detail, COPIED_HINT.format(path=quote(str(self._data_dir.path))), node_id)
+            hint = Hint(
+                "start the named nodes",
+                "if one is lost permanently, or none is named, and this is the newest copy: stop this node",
+                run("then", "raft-engine accept-copy", self._data_dir.path),
             )
+            alarms.append(Alarm("copied_directory", detail, hint, node_id))
         return alarms
 
     def contacted(self, peer: PeerId) -> None:

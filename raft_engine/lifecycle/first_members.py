@@ -17,6 +17,7 @@ from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.misplaced_data import data_elsewhere
 from raft_engine.storage.identity import Identity, bootstrap_state
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, BootstrapState
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm
@@ -141,10 +142,10 @@ class FirstMembers:
             f"this node is blank and was not admitted: {why}; it does not vote until it is admitted "
             f"(if another process is node {me}, correct the node_id of this one instead)"
         )
-        hint = f"raftctl rejoin-node {me} --blank"
+        hint = Hint(run("if it was a member" * is_new, "raftctl rejoin-node", me, "--blank"))
         if is_new:
             address = self._address()
-            hint = f"raftctl member add {me}={address.raft},{address.management}; if it was a member: {hint}"
+            hint = Hint(run("", "raftctl member add", f"{me}={address.raft},{address.management}"), hint)
         self._wait_with(Alarm("not_admitted", detail, hint, me))
 
     def _wait_with(self, alarm: Alarm) -> None:

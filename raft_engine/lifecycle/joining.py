@@ -23,6 +23,7 @@ from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, read_snapshot
 from raft_engine.transport.bootstrap import NoAnswerError, bootstrap_call
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import PeerId
 from raft_engine.types.membership import Membership
 
@@ -77,13 +78,17 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
             and known.copied != "fenced"
             and any(address.raft == own for address in known.membership.membership.nodes.values())
         ):
+            blank = [] if identity is not None and identity.has_promised else ["--blank"]
             raise WouldLose(
                 f"node {reply.node_id} of cluster {reply.cluster_id[:8]} runs, and has a member at {own}: "
                 "there would be two clusters; nothing was changed",
                 path=str(site.directory),
-                hint=f"to rebuild this node from that cluster, start it, then: raftctl rejoin-node {site.node_id}"
-                f"{'' if identity is not None and identity.has_promised else ' --blank'}; "
-                "to go back to the backup, stop all nodes first",
+                hint=Hint(
+                    run(
+                        "to rebuild this node from that cluster, start it, then", "raftctl rejoin-node", site.node_id, *blank
+                    ),
+                    "to go back to the backup, stop all nodes first",
+                ),
             )
 
 

@@ -46,6 +46,7 @@ from raft_engine.transport.member_status import StatusSource, member_status
 from raft_engine.transport.tcp import TcpTransport
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, BootstrapState
 from raft_engine.types.hard_state import Recovery
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import NodeAddress, StoredMembership
@@ -171,7 +172,9 @@ class Member:
     def _not_added(self) -> Alarm:
         detail = f"this node is empty, and waits to be added to cluster {self.identity.cluster_id}"
         address = f"{self.me.node_id}={self._address.raft},{self._address.management}"
-        return Alarm("not_added", detail, f"on a node of that cluster: raftctl member add {address}", self.me.node_id)
+        return Alarm(
+            "not_added", detail, Hint(run("on a node of that cluster", "raftctl member add", address)), self.me.node_id
+        )
 
     # -- the engine --------------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from raft_engine.management.store_reads import Counts
 from raft_engine.storage.recovery_hints import DIRECTORY_GONE
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.comparison import Comparison
+from raft_engine.types.hints import steps_of
 from raft_engine.types.ids import Incarnation, LogIndex, Millis, NodeId, PeerId, Term
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, NodeAddress
@@ -166,7 +167,10 @@ def _tls_body(tls: NodeTls, membership: Membership) -> schema.TlsBody | None:
         authority=None if path.authority is None else _certificate_body(path.authority),
         peers={node_id: _certificate_body(one) for node_id, one in tls.certificates_of(membership.nodes).items()},
         links=dict(sorted(links.items())),
-        failures={node_id: schema.TlsFailureBody(why.reason, why.detail, why.hint) for node_id, why in failures.items()},
+        failures={
+            node_id: schema.TlsFailureBody(why.reason, why.detail, str(why.hint), steps_of(why.hint))
+            for node_id, why in failures.items()
+        },
     )
 
 
@@ -278,7 +282,7 @@ def _replication_body(target: ReplicationMetrics) -> schema.ReplicationBody:
 
 
 def _alarm_body(alarm: Alarm) -> schema.AlarmBody:
-    return schema.AlarmBody(alarm.code, alarm.detail, alarm.hint, alarm.node)
+    return schema.AlarmBody(alarm.code, alarm.detail, alarm.hint, alarm.node, alarm.hint_steps or steps_of(alarm.hint))
 
 
 def _rounded(millis: Millis | None) -> float | None:

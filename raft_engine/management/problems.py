@@ -13,6 +13,7 @@ import logging
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+import msgspec
 from msgspec import UNSET, UnsetType
 
 from raft_engine.errors import (
@@ -23,11 +24,13 @@ from raft_engine.errors import (
     Refused,
     Stopped,
     StorageError,
+    StorageFailed,
     TransportError,
     WouldLose,
 )
 from raft_engine.management import schema
 from raft_engine.transport.credentials import NodeTls
+from raft_engine.types.hints import Hint, run, steps_of
 from raft_engine.types.ids import NOBODY, NodeId
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode
@@ -38,7 +41,7 @@ PROBLEM_JSON: Final = b"application/problem+json"
 _TYPE_PREFIX: Final = "urn:raft-engine:problem:"
 
 
-IF_IT_LASTS: Final = "if it persists, raftctl doctor finds the cause (or see GET /v1/cluster)"
+IF_IT_LASTS: Final = run("if it persists, see GET /v1/cluster, or find the cause with", "raftctl doctor")
 """The hint if other nodes do not answer."""
 
 
@@ -61,8 +64,8 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     RefusalCode.NOT_LEADER: Row(
         421, "This node is not the leader", None, "repeat the request: an election may be in progress"
     ),
-    RefusalCode.NO_LEADER: Row(503, "No leader is known", 1, f"repeat the request; {IF_IT_LASTS}"),
-    RefusalCode.NO_QUORUM: Row(503, "The leader does not reach a quorum", 1, f"repeat the request; {IF_IT_LASTS}"),
+    RefusalCode.NO_LEADER: Row(503, "No leader is known", 1, Hint("repeat the request", IF_IT_LASTS)),
+    RefusalCode.NO_QUORUM: Row(503, "The leader does not reach a quorum", 1, Hint("repeat the request", IF_IT_LASTS)),
     RefusalCode.NOT_VOTER: Row(409, "The node is not a voter"),
     RefusalCode.IS_LEADER: Row(409, "The node is the leader"),
     RefusalCode.NODE_NOT_FOUND: Row(404, "No such node in the membership"),
@@ -86,14 +89,14 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     RefusalCode.ALREADY_INITIALIZED: Row(409, "The cluster is already initialised"),
     RefusalCode.PRECONDITION_FAILED: Row(412, "An expectation does not hold; nothing was changed"),
     RefusalCode.OUTCOME_UNKNOWN: Row(
-        504, "Accepted, but the outcome is not known", None, f"read before you retry; {IF_IT_LASTS}"
+        504, "Accepted, but the outcome is not known", None, Hint("read before you retry", IF_IT_LASTS)
     ),
     RefusalCode.OVERLOADED: Row(503, "Too many requests are waiting; nothing was accepted", 1),
     RefusalCode.TIMED_OUT: Row(
         504,
         "Not finished in time; the outcome is not known",
         None,
-        f"check the status, or repeat the request; {IF_IT_LASTS}",
+        Hint("check the status, or repeat the request", IF_IT_LASTS),
     ),
     RefusalCode.SHUTTING_DOWN: Row(503, "The node is shutting down"),
     # refusals of `init`
@@ -181,9 +184,8 @@ def malformed(detail: str, hint: str = "") -> ProblemError:
 
 def refusal_problem(refusal: Refusal) -> ProblemError:
     """Return the problem for a refusal of the engine."""
-    return ProblemError(
-        refusal.code.value, refusal.detail, hint=refusal.hint, leader=refusal.leader, measured=refusal.extra or None
-    )
+    hint = Hint(*refusal.hint_steps or [refusal.hint])
+    return ProblemError(refusal.code.value, refusal.detail, hint=hint, leader=refusal.leader, measured=refusal.extra or None)
 
 
 def left_unanswered(method: str) -> ProblemError:
@@ -211,11 +213,13 @@ def as_problem(error: Exception) -> ProblemError:
         case Stopped():
             return ProblemError(RefusalCode.SHUTTING_DOWN.value, str(error))
         case Fatal():
-            return ProblemError("fatal", str(error), hint="read the node's log, fix the cause, restart the process")
+            detail, hint = (error.message, error.hint) if isinstance(error, StorageFailed) else (str(error), "")
+            return ProblemError("fatal", detail, hint=hint or "read the node's log, fix the cause, restart the process")
         case WouldLose():
             return ProblemError("would_lose", error.message, hint=error.hint)
         case StorageError():
-            return ProblemError("storage_failed", str(error), hint="raft-engine inspect shows what is in a data directory")
+            hint = error.hint or "raft-engine inspect shows what is in a data directory"
+            return ProblemError("storage_failed", error.detail, hint=hint)
         case TransportError():
             return ProblemError("start_failed", str(error))
         case ConfigError():
@@ -247,24 +251,25 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
         metrics: None: the client is unknown, and learns nothing about the node.
         tls: that of the node, which decides the scheme of the leader's URL.
     """
-    title = PROBLEMS[problem.code].title
-    if metrics is None:
-        detail = title if problem.code in _REVEALING else problem.detail
-        hint = problem.hint or PROBLEMS[problem.code].hint or None
-        return schema.Problem(
-            type=_TYPE_PREFIX + problem.code, title=title, status=problem.status, detail=detail, code=problem.code, hint=hint
-        )
-    leader = leader_body(metrics, problem.leader or metrics.leader, tls)
-    return schema.Problem(
+    row = PROBLEMS[problem.code]
+    leader = None if metrics is None else leader_body(metrics, problem.leader or metrics.leader, tls)
+    hint = problem.hint or _usual_hint(problem.code, leader)
+    body = schema.Problem(
         type=_TYPE_PREFIX + problem.code,
-        title=title,
+        title=row.title,
         status=problem.status,
-        detail=problem.detail,
+        detail=row.title if metrics is None and problem.code in _REVEALING else problem.detail,
         code=problem.code,
-        present_code=PROBLEMS[problem.code].present_code or UNSET,
+        hint=str(hint) or None,
+        hint_steps=steps_of(hint),
+    )
+    if metrics is None:
+        return body
+    return msgspec.structs.replace(
+        body,
+        present_code=row.present_code or UNSET,
         leader=leader,
         term=metrics.term,
-        hint=problem.hint or _usual_hint(problem.code, leader) or None,
         measured=UNSET if problem.measured is None else dict(problem.measured),
         key=problem.key,
         revision=problem.revision,

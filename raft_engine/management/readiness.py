@@ -79,7 +79,7 @@ def _why_not_serving(node: NodeControl) -> str | None:
     if node.bootstrap_state is not BootstrapState.STARTED:
         return "the node is not initialised: it belongs to no cluster yet"
     if metrics.recovery is not None:
-        return f"the node is recovering until its log holds {metrics.recovery.until}: {metrics.recovery.reason}"
+        return f"the node is recovering until its log holds entry {metrics.recovery.until.index}: {metrics.recovery.reason}"
     if metrics.out_of_service:
         return metrics.out_of_service
     if metrics.leader is None:

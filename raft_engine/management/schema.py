@@ -13,6 +13,8 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from raft_engine.types.hints import HintStep
+
 _INT64_MAX = 2**63 - 1
 """The largest signed 64-bit number, which every language can represent."""
 
@@ -100,6 +102,7 @@ class AlarmBody(msgspec.Struct, frozen=True):
     detail: str
     hint: str
     node: int | None
+    hint_steps: tuple[HintStep, ...] = ()
 
 
 class CertificateBody(msgspec.Struct, frozen=True):
@@ -121,6 +124,7 @@ class TlsFailureBody(msgspec.Struct, frozen=True):
     reason: str
     detail: str
     hint: str
+    hint_steps: tuple[HintStep, ...] = ()
 
 
 class TlsBody(msgspec.Struct, frozen=True):
@@ -642,8 +646,8 @@ class KeyValueList(msgspec.Struct, frozen=True):
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
-    """RFC 9457, with a stable `code` for programs and a `hint` for people. `present_code`: the
-    better name of a deprecated `code`.
+    """RFC 9457, with a stable `code` for programs and a `hint` for people. `hint_steps` has
+    the same hint with its commands as argument lists. `present_code`: the better name of a deprecated `code`.
     """
 
     type: str
@@ -655,6 +659,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     leader: LeaderBody | None = None
     term: int | None = None
     hint: str | None = None
+    hint_steps: tuple[HintStep, ...] = ()
     rule_ids: list[str] | UnsetType = UNSET
     revision: int | UnsetType | None = UNSET
     key: str | UnsetType = UNSET

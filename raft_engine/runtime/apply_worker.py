@@ -376,7 +376,7 @@ class ApplyWorker:
 
         def install() -> None:
             self._snapshots.adopt(meta)
-            with self._gate, state_machine_errors(lambda: f"restoring the snapshot at {meta.last_log_id}"):
+            with self._gate, state_machine_errors(lambda: f"restoring the snapshot at entry {meta.last_log_id.index}"):
                 self.points.restore(meta, self._read(meta))
                 self._applied = meta.last_log_id
                 self._membership = meta.membership
@@ -447,5 +447,5 @@ def _applying(entries: list[Entry]) -> str:
 
 
 def _range_text(entries: list[Entry]) -> str:
-    first, last = entries[0].log_id, entries[-1].log_id
+    first, last = entries[0].index, entries[-1].index
     return f"entry {first}" if len(entries) == 1 else f"entries {first} to {last}, one of them"

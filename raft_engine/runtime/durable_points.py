@@ -20,6 +20,7 @@ import msgspec
 from raft_engine.storage.consistency_check import older_than_point
 from raft_engine.storage.interface import DurableStateMachine, SendsFile, SnapshotStorage, StateMachine
 from raft_engine.storage.snapshot_files import Rejection, SnapshotFiles
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.messages import SnapshotChunk, SnapshotChunkResponse
@@ -89,8 +90,9 @@ class Points:
         if rejection.lacks_space:
             hint = "free space on the disk of this node; the leader then sends the snapshot again"
         elif rejection.damaged_count > 1:
-            hint = (
-                "let another node send it: raftctl transfer-leader; if that one is rejected too, check the disk of this node"
+            hint = Hint(
+                run("let another node send it", "raftctl transfer-leader"),
+                "if that snapshot is rejected too, check the disk of this node",
             )
         else:
             return ()

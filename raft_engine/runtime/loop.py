@@ -59,6 +59,7 @@ from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
 from raft_engine.types.damage import Damage
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Incarnation, IoId, Millis, NodeId, PeerId, Term, Ticket
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership
@@ -504,7 +505,9 @@ class EngineLoop:
         metrics = self._engine.metrics(now_ms())
         failure = self.apply_worker.snapshot_failure
         if failure and self.damage is None:
-            hint = "the log is kept and grows; correct the state machine or its state, then raftctl trigger snapshot"
+            hint = Hint(
+                "the log is kept and grows", run("correct the state machine or its state, then", "raftctl trigger snapshot")
+            )
             metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, Alarm("snapshot_failed", failure, hint)))
         if rejected := self.apply_worker.points.alarms(metrics.applied):
             metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, *rejected))

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 from raft_engine.common.certificate_path import CertificatePath
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.transport.credentials import LoadedTls
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId
 from raft_engine.types.metrics import Alarm
 
@@ -26,7 +27,7 @@ def alarms_of(loaded: LoadedTls | None, node_id: NodeId) -> list[Alarm]:
         found.append(Alarm("expired_accepted", detail, hint, node_id))
     if loaded.own.chain[0].fingerprint in settings.refuse:
         detail = f"tls.refuse lists the certificate of this node, {settings.cert}, so others refuse it, too"
-        hint = f"renew it: raftctl cert node {node_id} --renew; then copy both files here"
+        hint = Hint(run("renew it", "raftctl cert node", node_id, "--renew"), "then copy both files here")
         found.append(Alarm("own_certificate_refused", detail, hint, node_id))
     path = loaded.own.path(now)
     for one in path.certificates:
@@ -82,5 +83,5 @@ def _renewal(loaded: LoadedTls, path: CertificatePath, one: Certificate, node_id
     """Return how to renew a certificate. An authority of `raftctl cert` names the domain."""
     if one in path.intermediates or path.authority is None or path.authority.names != (loaded.settings.domain,):
         return "renew it where it was made (not by raftctl); the node takes up new files by itself"
-    command = f"raftctl cert node {node_id} --renew" if one is path.own else "raftctl cert ca --renew"
-    return f"{command}, or whatever writes that file"
+    command = run("", "raftctl cert node", node_id, "--renew") if one is path.own else run("", "raftctl cert ca --renew")
+    return Hint(command, "or whatever writes that file")

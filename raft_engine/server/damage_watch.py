@@ -26,12 +26,13 @@ from raft_engine.runtime.loop import EngineLoop
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.state_note import read_note, write_note
 from raft_engine.types.damage import Damage, Fitness
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.metrics import Alarm
 
 UNVERIFIED: Final = "its data directory was copied from a running node, and its state is not compared with the others' yet"
-NO_SOUND_NODE_HINT: Final = (
-    "no sound voter can take over: start one if there is one; otherwise wipe no node, "
-    "and save what is intact on each: docs/disaster.md#every-copy-is-damaged"
+NO_SOUND_NODE_HINT: Final = Hint(
+    "no sound voter can take over: start one if there is one",
+    "otherwise wipe no node, and save what is intact on each: docs/disaster.md#every-copy-is-damaged",
 )
 
 logger = logging.getLogger("raft_engine.node")
@@ -84,7 +85,7 @@ class DamageWatch:
             return ()
         seen = self._engine.watch.current()
         node_id, membership = seen.me.node_id, seen.membership.membership
-        rejoin = f"rebuild this node from the others: raftctl rejoin-node {node_id}"
+        rejoin: str = Hint(run("rebuild this node from the others", "raftctl rejoin-node", node_id))
         rebuild = (
             f"stop this node, move {quote(str(self._directory))} away and start it: its snapshot and log have every write"
         )

@@ -42,6 +42,7 @@ from raft_engine.storage.directory.data_dir import SCRUB_FILE, DataDir
 from raft_engine.storage.files import FILE_MODE
 from raft_engine.storage.identity import Copied
 from raft_engine.types.comparison import Comparison, DigestAnswer, compare
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm
@@ -112,11 +113,17 @@ class Scrub:
         """Return the alarms about the state of this node."""
         alarms, node_id = list(self.damage.alarms()), self._raft.node_id
         if not alarms and self.damage.note.is_copy and self._failed_rounds:
-            hint = f"start the other voters, as one with the same state is enough; or rebuild this node: raftctl rejoin-node {node_id}"
+            hint = Hint(
+                "start the other voters, as one with the same state is enough",
+                run("or rebuild this node", "raftctl rejoin-node", node_id),
+            )
             alarms.append(Alarm("state_unverified", f"node {node_id} is out of service: {UNVERIFIED}", hint, node_id))
         if not alarms and self._disagreement is not None:
             detail = f"{self._disagreement.difference}, and no majority agrees, so it is not known which state is right"
-            hint = "compare the nodes with raftctl verify digest; a state machine must not use clocks, random numbers or local files"
+            hint = Hint(
+                run("compare the nodes with", "raftctl verify digest"),
+                "a state machine must not use clocks, random numbers or local files",
+            )
             alarms.append(Alarm("state_differs", detail, hint, node_id))
         return tuple(alarms)
 

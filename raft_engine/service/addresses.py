@@ -12,6 +12,7 @@ import msgspec
 
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, RaftMetrics
@@ -28,7 +29,7 @@ def differing_addresses(seen: RaftMetrics, given: Mapping[NodeId, NodeAddress]) 
         Alarm(
             "address_differs",
             f"open_raft names {given[node_id].raft} for node {node_id}, the cluster has {known.raft} and goes on with that",
-            f"if the node has moved: raftctl member set-address {node_id}={given[node_id].raft},URL",
+            Hint(run("if the node has moved", "raftctl member set-address", f"{node_id}={given[node_id].raft},URL")),
             node_id,
         )
         for node_id, known in sorted(nodes.items())

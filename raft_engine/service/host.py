@@ -7,8 +7,6 @@ import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-import msgspec
-
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError, Rejected
 from raft_engine.management.control import Application
@@ -23,6 +21,7 @@ from raft_engine.service.program import program_of
 from raft_engine.service.query_watch import QueryWatch
 from raft_engine.service.state_machine import MachineMaker, MachineSource, ServedMachine, ServiceMachine
 from raft_engine.storage.directory.new_cluster import StateKind
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
@@ -31,9 +30,10 @@ if TYPE_CHECKING:
 
 _EXCLUDING: Final = frozenset({"not_admitted", "not_added", "data_elsewhere"})
 """Alarms of a node that no cluster will serve until an operator acts."""
-_SUPERSEDED_HINT: Final = (
-    "its data is kept; to bring this machine into that cluster, stop the node, move its directory away, "
-    "start it with an empty one, then raftctl member add ID=RAFT,URL"
+_SUPERSEDED_HINT: Final = Hint(
+    "its data is kept",
+    "to bring this machine into that cluster, stop the node, move its directory away, start it with an empty one",
+    run("then", "raftctl member add ID=RAFT,URL"),
 )
 """The usual hint needs a node.toml, which an embedded node does not have."""
 
@@ -141,7 +141,9 @@ class ApplicationHost(Host):
         return next((alarm for alarm in self.node.member.alarms if alarm.code in _EXCLUDING), None)
 
     def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
-        known = [msgspec.structs.replace(one, hint=_SUPERSEDED_HINT) if one.code == "superseded" else one for one in of_node]
+        known = [
+            Alarm(one.code, one.detail, _SUPERSEDED_HINT, one.node) if one.code == "superseded" else one for one in of_node
+        ]
         if self._handle is not None:
             known += differing_addresses(self._handle.metrics(), self.node.config.bootstrap or {})
         return tuple(known)

@@ -282,8 +282,8 @@ def storage_failed(error: OSError, doing: str, path: Path) -> StorageFailed:
     advice = _ADVICE.get(error.errno or 0, "check the disk and the system log, then start the node again")
     if name == "EACCES" and doing == "opening the data directory" and not os.path.lexists(path):
         advice = "this user cannot create it: choose another data_dir, or create it with this user as its owner"
-    message = f"{doing} failed with {name}: {error.strerror or error} ({error.filename or path}); hint: {advice}"
-    return StorageFailed(message, error_name=name)
+    message = f"{doing} failed with {name}: {error.strerror or error} ({error.filename or path})"
+    return StorageFailed(message, error_name=name, hint=advice)
 
 
 def sync_directories(files: Files, *directories: Path) -> None:

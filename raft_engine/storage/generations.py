@@ -24,6 +24,7 @@ from raft_engine.storage.hard_state import Generations, HardStateFile, read_gene
 from raft_engine.storage.log.checks import MARKS_NAME
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
+from raft_engine.types.hints import Hint
 
 GENERATION_NAME: Final = "generation"
 NOTE_NAME: Final = "retired.json"
@@ -158,5 +159,5 @@ def _foreign(path: Path, generation: str, stored: Generations) -> Damaged:
         f"this is an old log (generation {generation or 'none'}): the node continued with another one ({stored.generation}), and entries "
         "that it acknowledged are missing here",
         path=str(path / LOG_DIRECTORY),
-        hint=f"restore the log that was in its place; if it is lost: {REBUILD_NODE_HINT}",
+        hint=Hint("restore the log that was in its place, unless it is lost", REBUILD_NODE_HINT),
     )

@@ -23,6 +23,7 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.recovery_hints import DIRECTORY_GONE, NEW_INCARNATION_HINT
 from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import Boot, Incarnation, NodeId
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership
 from raft_engine.types.replaced import KnownBoot, Replaced
@@ -192,8 +193,11 @@ def check_belongs(identity: Identity, directory: Path, cluster: str, node_id: No
             f"this directory belongs to node {identity.node_id} of cluster {identity.cluster!r}, "
             f"not to node {node_id} of cluster {cluster!r}",
             path=str(directory),
-            hint="correct the directory, node_id or cluster of this process; if these are right, its identity was overwritten: "
-            f"move this directory away, start the node with an empty one, then raftctl rejoin-node {node_id} --blank",
+            hint=Hint(
+                "correct the directory, node_id or cluster of this process",
+                "if these are right, the identity was overwritten: move this directory away, and start the node with an empty one",
+                run("then", "raftctl rejoin-node", node_id, "--blank"),
+            ),
         )
 
 
@@ -237,9 +241,12 @@ class DirectoryLock:
         """
         if not self._files.is_still_at(self._descriptor, self._path):
             raise StorageFailed(
-                f"the data directory {DIRECTORY_GONE} while the node ran ({self._path.parent}): data "
-                "written now would be lost; hint: restore the directory and start the node; if it is lost, start "
-                "the node with an empty one, then raftctl rejoin-node with --blank"
+                f"the data directory {DIRECTORY_GONE} while the node ran ({self._path.parent}): data written now would be lost",
+                hint=Hint(
+                    "restore the directory and start the node",
+                    "if the directory is lost, start the node with an empty one",
+                    run("then", "raftctl rejoin-node NODE --blank"),
+                ),
             )
 
     def release(self) -> None:

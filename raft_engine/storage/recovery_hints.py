@@ -9,16 +9,21 @@ from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.types.hints import Hint, run
+
 DIRECTORY_GONE: Final = "was moved, removed or replaced"
 """Describes a data directory that disappeared while the node ran. The endpoint derives an error
 code from this text."""
-REBUILD_NODE_HINT: Final = (
-    "its vote is kept, so it can be rebuilt from the others: start it with raft-engine serve --stopped, "
-    "then raftctl rejoin-node; or restore the whole directory as it was when the node stopped; "
-    "if a majority is lost: raftctl recover plan"
+_OTHER_WAYS: Final = Hint(
+    "or restore the whole directory as it was when the node stopped", run("if a majority is lost", "raftctl recover plan")
 )
-NEW_INCARNATION_HINT: Final = (
-    "let the node return with a new incarnation: move this directory away, start the node with an empty one, "
-    "then raftctl rejoin-node with --blank; or restore the whole directory as it was when the node stopped; "
-    "if a majority is lost: raftctl recover plan"
+REBUILD_NODE_HINT: Final = Hint(
+    run("the node's vote is kept, so it can be rebuilt from the others: start it with", "raft-engine serve --stopped"),
+    run("then", "raftctl rejoin-node NODE"),
+    _OTHER_WAYS,
+)
+NEW_INCARNATION_HINT: Final = Hint(
+    "let the node return with a new incarnation: move this directory away, start the node with an empty one",
+    run("then", "raftctl rejoin-node NODE --blank"),
+    _OTHER_WAYS,
 )

@@ -13,6 +13,7 @@ from raft_engine.errors import TransportError
 from raft_engine.transport.connection import Connection, split_address
 from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.tls import TlsLayer
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId
 
 
@@ -107,7 +108,8 @@ def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, no
         return None
     refused = tls.loaded.settings.refuse if tls.loaded is not None else ()
     if certificate is not None and certificate.fingerprint in refused:
-        reason, hint = "refused_certificate", f"renew it: raftctl cert node {node_id} --renew, or whatever made it"
+        reason = "refused_certificate"
+        hint: str = Hint(run("renew it", "raftctl cert node", node_id, "--renew"), "or use whatever made it")
     else:
         reason, hint = "wrong_name", f"give it the certificate and key of node {node_id}: tls.cert and tls.key there"
     return Explanation(reason, f"{address} is refused: {why}", hint)

@@ -10,6 +10,7 @@ import enum
 import msgspec
 
 from raft_engine.types.hard_state import Recovery
+from raft_engine.types.hints import HintStep, keep_steps
 from raft_engine.types.ids import Millis, NodeId, PeerId, Term
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
@@ -66,14 +67,19 @@ class Alarm(msgspec.Struct, frozen=True):
     Attributes:
         code: A stable name in snake case, such as `no_quorum`.
         detail: The explanation.
-        hint: A command that fixes the problem, or "".
+        hint: What to do, or "".
         node: The node concerned, if the alarm names one.
+        hint_steps: The hint as steps with argument lists. It is empty if the hint is a single sentence.
     """
 
     code: str
     detail: str
     hint: str = ""
     node: NodeId | None = None
+    hint_steps: tuple[HintStep, ...] = ()
+
+    def __post_init__(self) -> None:
+        keep_steps(self, self.hint)
 
 
 class RuntimeFlags(msgspec.Struct, frozen=True):

@@ -9,6 +9,7 @@ import enum
 
 import msgspec
 
+from raft_engine.types.hints import HintStep, keep_steps
 from raft_engine.types.ids import LogIndex, NodeId
 from raft_engine.types.log_id import LogId
 
@@ -57,6 +58,7 @@ class Refusal(msgspec.Struct, frozen=True):
         leader: The leader's id, if known.
         hint: What to do, or "".
         extra: Further facts, which depend on the code.
+        hint_steps: The hint as steps with argument lists. It is empty if the hint is a single sentence.
     """
 
     code: RefusalCode
@@ -64,6 +66,10 @@ class Refusal(msgspec.Struct, frozen=True):
     leader: NodeId | None = None
     hint: str = ""
     extra: dict[str, object] = msgspec.field(default_factory=dict)
+    hint_steps: tuple[HintStep, ...] = ()
+
+    def __post_init__(self) -> None:
+        keep_steps(self, self.hint)
 
 
 class WriteOutcome(msgspec.Struct, frozen=True, gc=False):

@@ -14,9 +14,10 @@ from typing import Any, Final
 
 import msgspec
 
+from raft_engine.common.wording import voter_sets
 from raftctl.client.interface import ClusterClient
 from raftctl.client.server_sent_events import RawEvent
-from raftctl.cluster.wording import in_words, replication_state, voter_sets
+from raftctl.cluster.wording import replication_state
 from raftctl.errors import CtlError
 from raftctl.text import listed, printable
 
@@ -179,7 +180,7 @@ def _upto(data: Mapping[str, Any]) -> str:
 def _alarm(data: Mapping[str, Any]) -> str:
     if not data.get("raised", True):
         return f"cleared: {data.get('code')}"
-    return f"{data.get('code')}: {in_words(str(data.get('detail')))}"
+    return f"{data.get('code')}: {data.get('detail')}"
 
 
 def _status(data: Mapping[str, Any]) -> str:

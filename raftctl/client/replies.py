@@ -13,7 +13,6 @@ from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.http_types import Reply
 from raftctl.cluster import models
 from raftctl.cluster.models import NodeStatus
-from raftctl.cluster.node_hints import advice_of_node
 from raftctl.errors import CtlError
 from raftctl.text import printable
 
@@ -171,13 +170,13 @@ def failure(reply: Reply, where: str) -> CtlError:
             status=reply.status,
         )
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None
-    detail, _, remedy = (problem.detail or problem.title).partition("; hint: ")  # as a storage error ends
+    advice = _IN_PLACE_OF_HTTP.get(problem.code) or problem.advice
     if problem.code == "tls_required" and where.startswith("http://"):  # with the port, which a bare host did not show
-        remedy = f"use https://{where.removeprefix('http://')}"
+        advice = f"use https://{where.removeprefix('http://')}"
     return CtlError(
         problem.code,
-        printable(detail),
-        hint=_IN_PLACE_OF_HTTP.get(problem.code) or advice_of_node(printable(remedy or problem.hint or "")),
+        printable(problem.detail or problem.title),
+        hint=advice,
         rule_ids=problem.rule_ids,
         status=reply.status,
         leader=leader,

@@ -13,10 +13,10 @@ import msgspec
 
 from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.run_record import RunSummary
-from raftctl.advice import Advice
-from raftctl.cluster.node_hints import advice_of_node
+from raftctl.cluster.node_hints import Hinted
+from raftctl.cluster.released_hints import split_detail
 from raftctl.cluster.states import Flow, State
-from raftctl.cluster.wording import in_words, replication_state
+from raftctl.cluster.wording import replication_state
 
 
 class LogId(msgspec.Struct, frozen=True, order=True):
@@ -119,18 +119,10 @@ class Restoring(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int = 0
 
 
-class Alarm(msgspec.Struct, frozen=True):
+class Alarm(Hinted, frozen=True):
     code: str = ""
     detail: str = ""
-    hint: str = ""
     node: int | None = None
-
-    def __post_init__(self) -> None:
-        msgspec.structs.force_setattr(self, "detail", in_words(self.detail))
-
-    @property
-    def advice(self) -> Advice:
-        return advice_of_node(self.hint)
 
 
 class RuntimeConfig(msgspec.Struct, frozen=True):
@@ -166,12 +158,11 @@ class Certificate(msgspec.Struct, frozen=True):
     not_after: str = ""
 
 
-class TlsFailure(msgspec.Struct, frozen=True):
+class TlsFailure(Hinted, frozen=True):
     """Why a node cannot connect to another one."""
 
     reason: str = ""
     detail: str = ""
-    hint: str = ""
 
 
 class Tls(msgspec.Struct, frozen=True):
@@ -456,7 +447,7 @@ class ProblemLeader(msgspec.Struct, frozen=True):
     management: str | None = None
 
 
-class Problem(msgspec.Struct, frozen=True, kw_only=True):
+class Problem(Hinted, frozen=True, kw_only=True):
     """An error reply (RFC 9457), as far as it is used."""
 
     title: str = ""
@@ -464,13 +455,14 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     detail: str = ""
     code: str = ""
     leader: ProblemLeader | None = None
-    hint: str | None = None
     rule_ids: tuple[str, ...] = ()
-    measured: dict[str, object] = {}
+    measured: dict[str, object] = msgspec.field(default_factory=dict)
     revision: int | None = None
 
     def __post_init__(self) -> None:
-        msgspec.structs.force_setattr(self, "detail", in_words(self.detail))
+        if self.hint_steps is None:
+            for name, text in zip(("detail", "hint"), split_detail(self.detail, self.hint), strict=True):
+                msgspec.structs.force_setattr(self, name, text)
 
 
 class Expect(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -1,44 +1,57 @@
-"""Turns the hint of a node into advice. This is the only place that finds a command in a sentence.
+"""Turns the steps of a node's hint into advice, so that its commands are aimed and checked like those of raftctl.
 
-Nodes of every version send their hints as text, for any HTTP client. raftctl converts such a text
-once, when it reads the reply, so that the commands get the options of the cluster and are checked
-like its own. Only words that look like arguments become part of a command, and they are quoted when
-printed. A command from a node is never automatic.
+Arguments are quoted when they are printed. A command from a node is never automatic.
 """
 
 from __future__ import annotations
 
-import re
-from typing import Final
+from collections.abc import Sequence
 
-from raftctl.advice import Advice, Command, Placeholder, Step
+import msgspec
+
+from raftctl.advice import Advice, Command, EngineCommand, OtherCommand, Step
+from raftctl.cluster.released_hints import steps_in
 from raftctl.command_table import COMMANDS
 
-_ARGUMENT: Final = r"(?:\d+(?:=\S*[^\s,])?|[A-Z]+(?:=[A-Z,]*[A-Z])?)(?![\w/-])"
-_OPTION: Final = rf" --([a-z][a-z-]*)(?: ({_ARGUMENT}))?"
-_COMMAND: Final = (
-    rf"(?<![\w./-])raftctl ({'|'.join(sorted(COMMANDS, key=len, reverse=True))})(?![\w-])((?: {_ARGUMENT})*)((?:{_OPTION})*)"
-)
+
+class HintStep(msgspec.Struct, frozen=True):
+    """A sentence, or an argument list with the words that introduce it."""
+
+    text: str = ""
+    command: Sequence[str] = ()
+
+
+class Hinted(msgspec.Struct, frozen=True, kw_only=True):
+    """A part of a reply that has a hint. Nodes before 0.4.0 send no `hint_steps`."""
+
+    hint: str = ""
+    hint_steps: Sequence[HintStep] | None = None
+
+    @property
+    def advice(self) -> Advice:
+        sent = steps_in(self.hint) if self.hint_steps is None else map(msgspec.structs.astuple, self.hint_steps)
+        return Advice(*(Step(text, _command(words) if words else None) for text, words in sent))
 
 
 def advice_of_node(hint: str) -> Advice:
-    """Return the steps of a hint that a node has sent."""
-    return Advice(*(step for clause in hint.split("; ") for step in _steps(clause)))
+    """Return the steps of a hint that has only text."""
+    return Hinted(hint=hint).advice
 
 
-def _steps(clause: str) -> list[Step]:
-    found = re.search(_COMMAND, clause) if "raftctl " in clause else None
-    if found is None:
-        return [Step(clause)] if clause else []
-    options = {name.replace("-", "_"): _value(value) if value else True for name, value in re.findall(_OPTION, found[3])}
-    command = Command(found[1], *map(_value, found[2].split())).with_options(**options)
-    before, after = clause[: found.start()].rstrip(" :,"), clause[found.end() :]
-    if after.startswith(" "):  # the command is the subject, as in "raftctl doctor finds the cause"
-        return [Step(", ".join(filter(None, (before, f"this{after}"))), command)]
-    return [Step(before, command), *_steps(after.lstrip(" ,"))]
-
-
-def _value(word: str) -> object:
-    if word.isdecimal():
-        return int(word)
-    return Placeholder(word) if word[0].isupper() else word
+def _command(words: Sequence[str]) -> Command:
+    """Return the command of an argument list in which the options come last."""
+    if words[0] not in {Command.program, EngineCommand.program} or not all(map(str.isprintable, words)):
+        return OtherCommand("", *words)
+    end = 3 if " ".join(words[1:3]) in COMMANDS else 2
+    values: dict[str, list[object]] = {"": []}
+    name = ""
+    for word in words[end:]:
+        if word.startswith("--"):
+            name = word[2:].replace("-", "_")
+            values.setdefault(name, [])
+        else:
+            values[name].append(int(word) if word.isascii() and word.isdecimal() and word[0] != "0" else word)
+    kind = Command if words[0] == Command.program else EngineCommand
+    return kind(" ".join(words[1:end]), *values.pop("")).with_options(
+        **{name: given or True for name, given in values.items()}
+    )

@@ -9,7 +9,8 @@ import typer
 
 from raftctl.advice import see
 from raftctl.client.event_watch import KINDS, Event, Watch, sentence
-from raftctl.cluster.node_hints import advice_of_node
+from raftctl.client.replies import converted
+from raftctl.cluster.node_hints import Hinted
 from raftctl.commands.options import OnlyNodeOption
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
@@ -77,7 +78,8 @@ def _show(session: Session, event: Event) -> None:
     line = f"{at[11:23]}  node {event.node}  {event.kind:<11}  {sentence(event)}"
     fields = dict(event.data)
     if event.kind == "alarm" and fields.get("hint"):
-        fields["hint"] = advice_of_node(str(fields["hint"]))
+        fields["hint"] = converted(fields, Hinted, f"node {event.node}").advice
+        fields.pop("hint_steps", None)  # `hint_commands` has them, with the options of the cluster
         line += printable(f" (fix: {output.aim(fields['hint'])!s})") if fields.get("raised", True) else ""
     data = {"node": event.node, "event": event.kind, "id": event.event_id, "data": fields}
     output.show_one_of_many("event", data, output.line(line, tones.get(event.kind, Tone.PLAIN)), name=event.kind)

@@ -402,7 +402,7 @@ async def test_a_failing_disk_ends_the_engine_and_nothing_is_acknowledged():
 
 
 async def test_a_failing_state_machine_ends_the_engine_and_is_named_with_the_entry(alone, caplog):
-    with pytest.raises(Panicked, match=r"the state machine raised \w+ on applying entry T\d+-N1\.\d+: .*chokes on poison"):
+    with pytest.raises(Panicked, match=r"the state machine raised \w+ on applying entry \d+: .*chokes on poison"):
         await alone.client_write(b"poison")
     assert "a bug" not in alone.fatal
     assert "Traceback" in caplog.text  # of the state machine, for who wrote it

@@ -160,7 +160,7 @@ def test_a_node_whose_vote_is_lost_cannot_be_wiped(directory, capsys):
     remove(directory, "hard_state")
     message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, code=14)
     assert "this node's vote is lost" in message
-    assert "raftctl rejoin-node with --blank" in message
+    assert "raftctl rejoin-node NODE --blank" in message
 
 
 def test_a_node_whose_vote_is_damaged_cannot_be_wiped(directory, capsys):
@@ -168,7 +168,7 @@ def test_a_node_whose_vote_is_damaged_cannot_be_wiped(directory, capsys):
     damage(directory / "hard_state", 4116)
     message = untouched(directory, capsys, "wipe", str(directory), *UNTIL, *NAMED, code=14)
     assert "both copies are damaged: the vote or acknowledged entries of this node are lost" in message
-    assert "raftctl rejoin-node with --blank" in message
+    assert "raftctl rejoin-node NODE --blank" in message
 
 
 def test_nothing_and_something_else_are_13(tmp_path, capsys):

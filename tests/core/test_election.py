@@ -493,7 +493,7 @@ def test_a_majority_of_refusals_ends_the_round_and_the_caller_gets_the_reason():
     node.hear(2, refuse(1, "log"))
     (refusal,) = outcomes(node.hear(3, refuse(1, "vote")))
     assert (RefusalCode.ELECTION_LOST, None) == (refusal.code, node.state.candidate)
-    assert "refused by 2: log; 3: vote" in refusal.detail
+    assert "node 2 has a longer log; node 3 has voted for another node" in refusal.detail
 
 
 def test_a_refused_pre_vote_is_reported_as_such():

@@ -329,7 +329,7 @@ def test_a_leader_stops_when_a_follower_holds_what_it_never_sent_in_its_own_term
     node.write(*[b"x"] * 9)
     theirs = at(node.state.term, 5, node=1)
     response = AppendResponse(MINE, node.target(2).session, True, 1, True, mine(2), BEFORE_LOG, theirs)
-    with pytest.raises(RolledBack, match=r"node 2 holds T1-N1\.5, which node 1, the leader of term 1, never sent"):
+    with pytest.raises(RolledBack, match=r"node 2 holds entry 5 of term 1, which node 1, the leader of term 1, never sent"):
         node.hear(2, response)
 
 

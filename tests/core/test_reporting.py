@@ -89,8 +89,8 @@ def test_a_return_with_less_raises_an_alarm_that_says_how_to_begin_afresh():
     node = leader()
     node.do(PeerRolledBack(peer(3), "runs on an older copy"))
     (alarm,) = seen(node).alarms
-    assert alarm.hint.startswith("stop node 3, move its data directory away, start it with an empty one, ")
-    assert alarm.hint.endswith("then raftctl rejoin-node 3 --blank")
+    assert alarm.hint.startswith("stop node 3, move its data directory away, start it with an empty one")
+    assert alarm.hint_steps[-1].command == ("raftctl", "rejoin-node", "3", "--blank")
 
 
 def test_a_leader_without_a_quorum_raises_an_alarm():

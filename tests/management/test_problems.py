@@ -112,7 +112,7 @@ def test_a_request_to_a_follower_without_a_leader_is_to_be_repeated():
 @pytest.mark.parametrize("code", ["no_leader", "no_quorum", "outcome_unknown", "timed_out"])
 def test_what_waits_for_other_nodes_has_a_hint_that_leads_to_their_alarms(code):
     hint = problem_body(ProblemError(code, ""), leader_metrics()).hint
-    assert "raftctl doctor finds the cause (or see GET /v1/cluster)" in hint
+    assert hint.endswith(": raftctl doctor")
     assert "disk" not in hint, "of many reasons"
 
 

@@ -193,8 +193,20 @@ async def test_status_of_a_leader_has_every_field_of_the_contract(node, client):
         "election_timeout_max_ms": 300.0,
         "runtime_config": {"enable_tick": True, "enable_heartbeat": True, "enable_elect": True, "enable_pre_vote": True},
         "alarms": [
-            {"code": "plaintext", "detail": "open to the network", "hint": "use TLS", "node": None},
-            {"code": "node_reverted", "detail": "n3", "hint": "allow it", "node": 3},
+            {
+                "code": "plaintext",
+                "detail": "open to the network",
+                "hint": "use TLS",
+                "node": None,
+                "hint_steps": [{"text": "use TLS", "command": []}],
+            },
+            {
+                "code": "node_reverted",
+                "detail": "n3",
+                "hint": "allow it",
+                "node": 3,
+                "hint_steps": [{"text": "allow it", "command": []}],
+            },
         ],
         "fatal": None,
         "fatal_code": None,

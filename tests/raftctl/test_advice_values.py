@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftctl.advice import URL, Advice, Command, EngineCommand, Labelled, see
-from raftctl.cluster.node_hints import advice_of_node
+from raftctl.cluster.node_hints import Hinted
 from raftctl.config.settings import Flags, OutputFormat, Settings
 from raftctl.errors import CtlError
 from raftctl.output.folding import folded_step
@@ -125,8 +125,8 @@ def test_a_command_is_never_broken(width):
         ("raftctl cannot say; see /bin/raftctl status", [("raftctl cannot say", None), ("see /bin/raftctl status", None)]),
     ],
 )
-def test_the_hint_of_a_node_becomes_steps(hint, steps):
-    assert list(advice_of_node(hint).steps) == steps
+def test_the_hint_of_a_released_node_becomes_steps(hint, steps):
+    assert list(Hinted(hint=hint).advice.steps) == steps
 
 
 @given(
@@ -135,8 +135,20 @@ def test_the_hint_of_a_node_becomes_steps(hint, steps):
     )
 )
 def test_no_hint_of_a_node_gives_a_command_that_a_shell_would_split_differently(hint):
-    for command in advice_of_node(hint).commands:
+    for command in Hinted(hint=hint).advice.commands:
         assert (shlex.split(str(command)), command.is_automatic) == (command.argv, False)
+
+
+def test_the_steps_of_a_node_are_used_whatever_its_text_says(cluster, raftctl):
+    steps = [
+        {"text": "move /srv/raftctl status; old away"},
+        {"text": "then", "command": ["raftctl", "member", "set-address", "3=a b", "--dry-run"]},
+    ]
+    cluster.nodes[3]["alarms"] = [{"code": "x", "hint": "raftctl drain 1", "hint_steps": steps}]
+    shown = raftctl("status").out
+    assert "fix: move /srv/raftctl status; old away\n" in shown
+    assert "member set-address '3=a b' --dry-run\n" in shown
+    assert "drain" not in shown
 
 
 def test_advice_is_judged_without_the_node_that_an_earlier_step_deals_with(cluster, raftctl):

@@ -10,7 +10,6 @@ import httpx
 import pytest
 
 from raft_engine.common import progress
-from raftctl.cluster.wording import in_words
 from raftctl.errors import ExitCode
 from raftctl.output.folding import Verbatim, folded
 from tests.raftctl.backups import KEYS, backup_of, member
@@ -94,32 +93,10 @@ def test_the_table_of_rules_is_shown_on_request(cluster, screen, line, option):
 @pytest.mark.parametrize("line", ["status", "health", "doctor", "top --count 1", "transfer-leader 3", "rolling-restart"])
 def test_no_screen_has_private_notation(cluster, raftctl, line, state):
     cluster.target(3)["state"] = state
-    alarm = {"code": "recovering", "detail": "until the log holds T4-N2.238: wiped", "hint": ""}
+    alarm = {"code": "recovering", "detail": "until the log holds entry 238: wiped", "hint": ""}
     cluster.nodes[3].update(recovering={"until": log_id(238), "reason": "wiped"}, alarms=[alarm])
     result = raftctl(line, code=None)
     assert not NOTATION.search(result.out + result.err)
-
-
-@pytest.mark.parametrize(
-    ("detail", "expected"),
-    [
-        (
-            "(granted by [2], refused by 1: lease; 3: log)",
-            "(granted by node 2; node 1 still hears from a leader; node 3 has a longer log)",
-        ),
-        (
-            "the change to Membership{1,2}->{2} learners{4} (T1-N1.4)",
-            "the change to voters 1 and 2, changing to 2 (learners: 4) (entry 4)",
-        ),
-        ("on applying entries T2-N1.33 to T5-N1.61, one of them", "on applying entries 33 to 61, one of them"),
-        ("on applying entry T2-N1.33: it failed", "on applying entry 33: it failed"),
-        ("answered by [2, 3]", "answered by nodes 2 and 3"),
-        ("snapshots/T5-N2.20-000004d2.snap", "snapshots/T5-N2.20-000004d2.snap"),
-        ("wipe --recover-until T5-N2.20", "wipe --recover-until T5-N2.20"),
-    ],
-)
-def test_messages_of_nodes_are_put_into_words(detail, expected):
-    assert in_words(detail) == expected
 
 
 @pytest.mark.parametrize(

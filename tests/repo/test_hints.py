@@ -15,7 +15,7 @@ from raft_engine.commands.program import make_parser
 from raftctl import advice
 from raftctl.advice import Command, EngineCommand
 from raftctl.cli.app import whole_tree
-from raftctl.cluster.node_hints import advice_of_node
+from raftctl.cluster.node_hints import Hinted
 from raftctl.command_table import COMMANDS
 from raftctl.errors import CtlError
 from raftctl.session import Invocation
@@ -161,7 +161,7 @@ def test_no_text_of_raftctl_contains_a_command():
 
 def test_every_command_in_a_text_of_the_engine_or_the_help_exists(why_not):
     every = [*texts("raft_engine"), *(one for one in texts("raftctl") if one[0] != "raftctl/cli/reference.py")]
-    commands = [(name, one) for name, text in every for one in advice_of_node(text.replace("`", "; ")).commands]
+    commands = [(name, one) for name, text in every for one in Hinted(hint=text.replace("`", "; ")).advice.commands]
     assert len(commands) > 40
     wrong = [f"{name}: {one}: {why}" for name, one in commands if (why := why_not(one))]
     assert [] == [one for one in wrong if "No such" in one]

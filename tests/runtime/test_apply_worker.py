@@ -252,12 +252,12 @@ def test_a_state_machine_that_raises_is_named_with_what_it_was_at():
 
     bench = Bench()
     bench.machine.apply = fail
-    with pytest.raises(Panicked, match=r"raised KeyError on applying entries T0-N0\.1 to T1-N1\.3, one of them: 'k'"):
+    with pytest.raises(Panicked, match=r"raised KeyError on applying entries 1 to 3, one of them: 'k'"):
         bench.apply(0, 3)
     bench = Bench()
     bench.machine.restore = fail
     bench.worker.put(InstallSnapshot(bench.received(["theirs"], 8)))
-    with pytest.raises(Panicked, match=r"raised KeyError on restoring the snapshot at \S+\.8: 'k'"):
+    with pytest.raises(Panicked, match=r"raised KeyError on restoring the snapshot at entry 8: 'k'"):
         bench.threads.finish_next()
 
 

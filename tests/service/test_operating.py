@@ -11,7 +11,6 @@ import httpx
 import pytest
 
 from raft_engine import Member
-from raft_engine.lifecycle.copied_directory import SUPERSEDED_HINT
 from raft_engine.lifecycle.member import Member as LifecycleMember
 from raft_engine.recipes import Shared
 from raft_engine.recipes.state import State
@@ -170,7 +169,7 @@ async def test_a_cluster_that_was_formed_without_endpoints_learns_where_they_are
 
 
 async def test_no_alarm_of_a_service_speaks_of_a_node_toml(alone, http, monkeypatch):
-    usual = Alarm("superseded", "another cluster took its place", SUPERSEDED_HINT.format("f" * 32))
+    usual = Alarm("superseded", "another cluster took its place", "raft-engine new-cluster --config node.toml")
     assert "node.toml" in usual.hint
     monkeypatch.setattr(LifecycleMember, "alarms", property(lambda _: (usual,)))
     (alarm,) = (await http.get(alone.url(1, "/v1/status"))).json()["alarms"]

@@ -28,7 +28,6 @@ const count = (number, one, many) => `${number.toLocaleString("en")} ${number ==
 const list = (ids) => (ids.length === 1 ? `node ${ids[0]}` : `nodes ${ids.slice(0, -1).join(", ")} and ${ids.at(-1)}`);
 const timeNow = () => new Date().toISOString().slice(11, 19); // UTC, as in the logs of the nodes
 const addressOf = (member) => member.management.replace(/^https?:\/\//i, "").replace(/\/+$/, "");
-const inWords = (detail) => detail.replace(/(?<![\w/])T\d+-N\d+\.(\d+)(?![\w-])/g, "entry $1");
 const indexOf = (logId) => (logId ? logId.index.toLocaleString("en") : "–");
 
 function size(bytes) {
@@ -143,7 +142,7 @@ function alarmsOf(cluster) {
     if (!status) continue;
     if (status.fatal) found.push({ from: id, code: status.fatal_code ?? "fatal", detail: status.fatal, hint: "" });
     const isPlanned = (alarm) => limits.step_alarms.includes(alarm.code) && isWorkedOn(cluster, alarm.node ?? id);
-    for (const alarm of status.alarms) if (!isPlanned(alarm)) found.push({ from: id, ...alarm, detail: inWords(alarm.detail) });
+    for (const alarm of status.alarms) if (!isPlanned(alarm)) found.push({ from: id, ...alarm });
   }
   return found;
 }

@@ -18,6 +18,7 @@ from raft_engine.management.problems import IF_IT_LASTS, ProblemError, refusal_p
 from raft_engine.management.request_response import Reply
 from raft_engine.management.routes.kv_table import OCTETS
 from raft_engine.types.bootstrap import BootstrapState
+from raft_engine.types.hints import Hint
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 LIST_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -52,7 +53,7 @@ def write_timed_out(timeout_s: float) -> ProblemError:
     return ProblemError(
         RefusalCode.OUTCOME_UNKNOWN.value,
         f"not committed within {timeout_s:g} s; the write may still take effect",
-        hint=f"read the key, or repeat with the same Idempotency-Key; {IF_IT_LASTS}",
+        hint=Hint("read the key, or repeat with the same Idempotency-Key", IF_IT_LASTS),
     )
 
 
@@ -83,7 +84,9 @@ def check_has_data(node: NodeControl) -> None:
     """
     metrics = metrics_of(node)
     if metrics.recovery is not None:
-        refusal = Refusal(RefusalCode.RECOVERING, f"the node is recovering until its log holds {metrics.recovery.until}")
+        refusal = Refusal(
+            RefusalCode.RECOVERING, f"the node is recovering until its log holds entry {metrics.recovery.until.index}"
+        )
         raise unreadable(refusal)
     if metrics.out_of_service:
         raise unreadable(Refusal(RefusalCode.RECOVERING, metrics.out_of_service, hint="ask another node"))

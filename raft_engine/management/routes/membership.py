@@ -15,6 +15,7 @@ from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import LEADER_ONLY, Call, acted, action_endpoint, check_address
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Reply, parse_count
+from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.outcomes import RefusalCode
@@ -73,7 +74,7 @@ def _check_not_a_lost_voter(call: Call, peer: PeerId) -> None:
         raise ProblemError(
             "another_life",
             f"node {peer.node_id} is a voter, but another incarnation of it answers: its data is lost",
-            hint=f"raftctl rejoin-node {peer.node_id} --blank re-admits it",
+            hint=Hint(run("to admit it again", "raftctl rejoin-node", peer.node_id, "--blank")),
         )
 
 

@@ -26,6 +26,7 @@ from raft_engine.storage.log.format import (
     scan_segment,
 )
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
+from raft_engine.types.hints import Hint
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.unreadable import UNREADABLE
@@ -33,7 +34,7 @@ from raft_engine.types.unreadable import UNREADABLE
 MARKS_NAME: Final = "marks"
 MARKS_MAGIC: Final = b"RAFTMARK"
 SEGMENT_SUFFIX: Final = ".seg"
-LOST_HINT: Final = f"entries that this node acknowledged are lost; {REBUILD_NODE_HINT}"
+LOST_HINT: Final = Hint("entries that this node acknowledged are lost", REBUILD_NODE_HINT)
 
 
 class Marks(msgspec.Struct, frozen=True):

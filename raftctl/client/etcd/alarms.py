@@ -8,17 +8,18 @@ from __future__ import annotations
 from collections.abc import Container, Iterator, Mapping
 from typing import Final
 
-from raftctl.advice import Advice, Command
+from raftctl.advice import Command
 from raftctl.client.etcd.messages import Status
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import Alarm
+from raftctl.cluster.node_hints import HintStep
 
 NUMBERS: Final[Mapping[int, str]] = {1: "nospace", 2: "corrupt"}
-_ABOUT: Final[Mapping[str, tuple[str, str]]] = {
-    "nospace": ("the quota is used up: the cluster refuses writes", str(Advice("for the steps", Command("doctor")))),
-    "corrupt": ("its data differs from that of the other members", str(Command("verify digest"))),
+_ABOUT: Final[Mapping[str, tuple[str, HintStep]]] = {
+    "nospace": ("the quota is used up: the cluster refuses writes", HintStep("for the steps", Command("doctor").argv)),
+    "corrupt": ("its data differs from that of the other members", HintStep("", Command("verify digest").argv)),
 }
-_OTHER: Final = ("etcd raised it", "etcdctl alarm list")
+_OTHER: Final = ("etcd raised it", HintStep("etcdctl alarm list"))
 
 
 def code_of(member: int, name: str, numbers: Mapping[int, int]) -> tuple[int | None, str]:
@@ -39,15 +40,15 @@ def alarms_of(
         node, code = code_of(member, name.lower(), numbers)
         detail, hint = _ABOUT.get(name.lower(), _OTHER)
         if member == status.header.member:
-            yield Alarm(code, detail, hint, node)
+            yield Alarm(code, detail, node, hint=hint.text or " ".join(hint.command), hint_steps=[hint])
         elif include_absent and member not in answering:
             if node is not None:
                 detail = f"of node {node}, which does not answer: {detail}"
             elif code == LEFTOVER_ALARM:
                 detail, hint = (
                     f"{name.lower()} of the removed member {member:x}: writes are refused",
-                    str(Command("alarm clear")),
+                    HintStep("", Command("alarm clear").argv),
                 )
             elif code == "corrupt":
                 detail = "members have different data, and etcd cannot tell which is right"
-            yield Alarm(code, detail, hint, node)
+            yield Alarm(code, detail, node, hint=hint.text or " ".join(hint.command), hint_steps=[hint])

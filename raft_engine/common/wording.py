@@ -1,0 +1,27 @@
+"""Lists of nodes in words, for the messages of nodes and of raftctl."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+
+def listed(items: Iterable[object]) -> str:
+    """Return `1, 2 and 3`, or `none`."""
+    words = [str(item) for item in items]
+    if len(words) < 2:
+        return words[0] if words else "none"
+    return f"{', '.join(words[:-1])} and {words[-1]}"
+
+
+def node_list(ids: Iterable[int], one: str = "", several: str = "") -> str:
+    """Return `node 2` or `nodes 2 and 3`, followed by the verb that agrees: `one` or `several`."""
+    numbers = list(ids)
+    if len(numbers) > 1:
+        return f"nodes {listed(numbers)} {several}".rstrip()
+    return f"{f'node {numbers[0]}' if numbers else 'no node'} {one}".rstrip()
+
+
+def voter_sets(configs: Iterable[Iterable[int]], learners: Iterable[int] = ()) -> str:
+    """Return `voters 1, 2 and 3 (learners: 4)`, and during a change `voters 1 and 2, changing to 1, 2 and 3`."""
+    voters, others = ", changing to ".join(listed(sorted(config)) for config in configs), sorted(learners)
+    return f"voters {voters or 'none'}" + (f" (learners: {listed(others)})" if others else "")
