@@ -1,7 +1,8 @@
-"""Decides whether all members can apply a call, and makes the entry for it.
+"""Checks that all members can apply a call, and builds the log entry for that call.
 
-The member that takes a call does this, for its own process and for clients. It also puts its own
-time into the entry, so a client's clock has no effect on the state.
+The member that receives a call runs this check, whether the call comes from its own process or from
+a client. That member also puts its own time into the entry, so a client's clock has no effect on
+the state.
 """
 
 from __future__ import annotations
@@ -23,19 +24,19 @@ _decode_raw: Final = msgspec.msgpack.Decoder(tuple[str, int, msgspec.Raw]).decod
 
 
 class PlainOnly(NotYetSupported):
-    """Some member reads only the plain form of calls, so the caller has to send that."""
+    """Some member reads only the plain form of calls, so the caller must send the plain form."""
 
 
 def entry_for(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
-    """Return the data of the entry for a command, which may be numbered, or for `OPEN`.
+    """Return the data of the log entry for a command (with or without a session), or for `OPEN`.
 
     Raises:
-        Rejected: The data is no call that any member takes.
-        NotYetSupported: Some member could not apply it exactly.
+        Rejected: The data is not a call that any member accepts.
+        NotYetSupported: Some member could not apply the call exactly.
     """
     numbered = split_data(data)
     if (data == OPEN or numbered is not None) and not codec.state.all_know_sessions(members):
-        raise NotYetSupported("not every member has reported that it knows sessions")
+        raise NotYetSupported("some members have not yet reported that they support sessions")
     if data == OPEN:
         return data
     if numbered is not None:
@@ -44,15 +45,15 @@ def entry_for(codec: Codec, data: bytes, members: Collection[int], now_ms: int) 
 
 
 def decoded(data: bytes) -> Call | ExactCall:
-    """Decode the call of another process.
+    """Decode a call that another process has sent.
 
     Raises:
-        Rejected: The data is no call.
+        Rejected: The data is not a call.
     """
     try:
         return decode_any_call(data)
     except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
-        raise Rejected(f"the data is no call: {error}") from error
+        raise Rejected(f"the data is not a valid call: {error}") from error
 
 
 def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
@@ -83,7 +84,7 @@ def _not_everywhere(state: State, command: str, members: Collection[int]) -> lis
         return []
     for name in sorted({name for program in programs.values() for name in program.changes.get(command, ())}):
         if lacking := [node for node, program in programs.items() if name not in program.attributes]:
-            raise NotYetSupported(f"{_MIXED}: {command} changes the attribute {name}; not yet on {lacking}")
+            raise NotYetSupported(f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {named(lacking)}")
     return sorted({name for program in programs.values() for name in state.program.attributes.keys() - program.attributes})
 
 
@@ -91,8 +92,8 @@ def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_comma
     """Return the command or query that a new call in the plain form names.
 
     Raises:
-        Rejected: No member has it, or several methods have that name in the plain form.
-        NotYetSupported: Another member has it.
+        Rejected: No member has the method, or several methods have that name in the plain form.
+        NotYetSupported: Only other members have the method.
     """
     methods = codec.state.methods(is_command=is_command)
     found = [method for method in methods.values() if method.plain_name == call.name]
@@ -102,25 +103,26 @@ def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_comma
         )
     if found or call.name in methods:
         return found[0] if found else methods[call.name]
-    problem = f"{codec.state.owner} has no {'command' if is_command else 'query'} {call.name!r:.100} here"
+    problem = f"{codec.state.owner} has no {'command' if is_command else 'query'} {call.name!r:.100} on this member"
     programs = _programs(codec.state, members).values()
     if any(call.name in (program.commands if is_command else program.queries) for program in programs):
-        raise NotYetSupported(f"{problem}; other members have it")
+        raise NotYetSupported(f"{problem}, but other members have it")
     raise Rejected(f"{problem}; {OTHER_VERSION}")
 
 
 def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, members: Collection[int]) -> ExactCall | None:
-    """Convert the call of an earlier client here, so that the entry needs no constructor later.
+    """Convert the call of an older client to the exact form, so that applying it runs no
+    constructor.
 
     Returns:
-        None if only the plain form can hold the arguments, and all members have one program.
+        None if only the plain form can hold the arguments, and all members run the same program.
     """
     own = codec.state.program
     others = [program for program in _programs(codec.state, members).values() if program.id != own.id]
     for name, record in (item for program in others for item in program.classes.items() if item[0] in own.classes):
         for field in record.fields.types.keys() - own.classes[name].fields.types.keys():
             if msgspec.msgpack.encode(field) in data:  # the conversion would skip it
-                raise NotYetSupported(f"{name} has no field {field} here; other members have it")
+                raise NotYetSupported(f"{name} has no field {field} on this member, but other members have it")
     try:
         typed = what.checked(call.arguments, len(data))
     except Exception as error:
@@ -134,7 +136,9 @@ def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, m
 
 
 def _programs(state: State, members: Collection[int]) -> dict[int, Program]:
-    """Return the program of each member. One that has announced none is still joining, and is left out."""
+    """Return the program of each member. A member that has announced none is still joining, and is
+    left out.
+    """
     programs = state.programs
     return {node: programs.by_id[name] for node, name in programs.of_members.items() if node in members}
 
@@ -159,7 +163,7 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
         if own and len(lacking) == len(problems):
             raise NoSuchCall(f"{own}; {OTHER_VERSION}")
         if own or lacking:
-            where = f"; not yet on {lacking}" if lacking else ""
+            where = f"; not yet on {named(lacking)}" if lacking else ""
             raise NotYetSupported(f"{_MIXED}: {own or problems[lacking[0]]}{where}")
     if neutral.objects and is_command:
         try:
@@ -169,14 +173,14 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
 
 
 def _check_versions(state: State, what: Method[..., Any], members: Collection[int]) -> None:
-    """Raise `NotYetSupported` if a member has reported a version before that of the command."""
+    """Raise `NotYetSupported` if a member has reported a version that is too old for the command."""
     versions = state.versions
     if what.since == 1 and what.recipes_since <= versions.get(CLUSTER, 1):
         return
     if state.is_exact:  # from then on, a member without a report is one that is still joining
         members = [node for node in members if -node in versions]
     if older := sorted(node for node in members if versions.get(node, 1) < what.since):
-        raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {older}")
+        raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {named(older)}")
     older = sorted(node for node in members if versions.get(-node, 1) < what.recipes_since)
     if older and versions.get(CLUSTER, 0) < what.recipes_since:
-        raise NotYetSupported(f"{what.name.lstrip('_')} needs a later raft_engine on every member; not yet on {older}")
+        raise NotYetSupported(f"{what.name.lstrip('_')} needs a later raft_engine on every member; not yet on {named(older)}")

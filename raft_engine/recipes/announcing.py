@@ -24,26 +24,33 @@ from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 
 RECIPES_VERSION: Final = RECORDED
-"""Of the entries of this package. 1: commands. 2: also sessions, and locks with a queue.
-3: exact snapshots, and claims. 4: exact calls, programs, and the ages of leases."""
+"""The version of this package's entries.
+
+- Version 1 has commands.
+- Version 2 adds sessions, and locks with a queue.
+- Version 3 adds exact snapshots, and claims.
+- Version 4 adds exact calls, programs, and the ages of leases.
+"""
 REPORT: Final = ""
 ANNOUNCEMENT: Final = "-program"
 TIME_NOTE: Final = "-time"
-"""The names of these entries, which no command can have."""
+"""The names of the entries that a member writes by itself. No command can have such a name."""
 REPORTS_S: Final = 1.0
-"""How long the first call waits for the reports of the other members, which arrive when a new
-cluster has just elected its leader."""
+"""How long the first call waits for the other members to report their versions. The reports arrive
+just after a new cluster has elected its first leader.
+"""
 PAUSE_S: Final = 0.5
-"""Between two checks of the leases."""
+"""The pause between two checks of the leases."""
 BUSY_PAUSE: Final = 100
-"""The pause is at least this multiple of the processor time of a check."""
+"""The pause is at least this multiple of the CPU time of a check."""
 
 logger = logging.getLogger("raft_engine.recipes")
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The arguments of a node's report: see `Replicated.raft_versions`. Version 3 of the state
-    begins with the first report after which all of its `members` know that version.
+    """The arguments of a node's report of its version (see `Replicated.raft_versions`).
+
+    Version 3 of the state begins with the first report after which all `members` know that version.
     """
 
     node: int
@@ -52,7 +59,7 @@ class Report(msgspec.Struct, frozen=True):
 
 
 def entry_of(name: str, arguments: msgspec.Struct) -> bytes:
-    """Return the data of one of these entries."""
+    """Return the data of a report, an announcement or a time note."""
     return encode_call(name, msgspec.structs.asdict(arguments), 0)
 
 
@@ -63,7 +70,7 @@ def members_of(raft: Any) -> Collection[int]:
 
 
 def due_entries(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[bytes]:
-    """Return the entries that the state lacks of a node. Others may be due after them."""
+    """Return the entries that a node still has to write. More may become due once these are applied."""
     known = state.versions
     own = max((command.since for command in state.commands.values()), default=1)
     reports = [] if known.get(node, 1) == own else [Report(node, own)]
@@ -86,7 +93,7 @@ def _lacks_program(state: State, node: int, members: Collection[int]) -> bool:
 
 
 class Announcer:
-    """Writes these entries for one member. Used on the engine's event loop."""
+    """Writes the reports, announcements and time notes of one member, on the engine's event loop."""
 
     def __init__(self, state: State, leases: Callable[[], Iterable[Lease]]) -> None:
         self._state = state
@@ -99,7 +106,7 @@ class Announcer:
         return may_be_exact or (raft.node_id in members and _lacks_program(state, raft.node_id, members))
 
     async def run(self, raft: ServiceRaft) -> None:
-        """Write what is due until the engine ends."""
+        """Write each entry when it is due, until the engine stops."""
         self._has_waited = has_reported = False
         pause_s = PAUSE_S
         while not raft.is_closed:
@@ -114,7 +121,7 @@ class Announcer:
             except WaitTimeout:
                 continue
             except Rejected:
-                logger.exception("the leader refuses what node %s reports about its class", raft.node_id)
+                logger.exception("the leader rejected the description of the replicated class that node %s sent", raft.node_id)
             except RaftError:
                 pass
             await asyncio.sleep(pause_s)
@@ -131,7 +138,7 @@ class Announcer:
                 return
 
     async def _keep_time(self, raft: ServiceRaft, *, takes_long: bool) -> float:
-        """Check the leases, and let a leader record their ages. Return the processor time of the check."""
+        """Check the leases and, on the leader, record their ages. Return the CPU time of the check."""
 
         def check(_machine: object) -> tuple[Any, float]:
             begun = time.thread_time()
@@ -147,7 +154,7 @@ class Announcer:
         return spent_s
 
     async def until_ready(self, raft: ServiceRaft, timeout_s: float) -> None:
-        """Wait until this node knows the programs of the members, and they know its own.
+        """Wait until this node knows the programs of the members, and the members know its program.
 
         Raises:
             Refused: There was no quorum in time.
@@ -165,7 +172,7 @@ class Announcer:
         try:
             await raft.wait(max(0.0, deadline - now())).metrics(lambda _: not self._is_due(raft), "this node's program")
         except WaitTimeout as error:
-            raise raft.no_leader("no leader took this node's program in time; the call was not carried out") from error
+            raise raft.no_leader("no leader recorded this node's version of the class in time; the call was not carried out") from error
 
     def _has_heard_all(self, raft: ServiceRaft) -> bool:
         state, members = self._state, members_of(raft)

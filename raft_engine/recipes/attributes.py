@@ -1,5 +1,5 @@
-"""Finds the attributes that are the state of a `Replicated` class, and refuses those that could not
-be the same on every node.
+"""Finds the attributes that make up the state of a `Replicated` class, and refuses any attribute
+that could differ between nodes.
 """
 
 from __future__ import annotations
@@ -27,11 +27,15 @@ RESERVED: Final = frozenset(
     | {"restore", "snapshot", "watch_failure"}
 )
 ENGINES_NUMBERS: Final = {"index": "the index of the current entry", "now_ms": "the time of the current command"}
-LOCAL_HINT: Final = "if it belongs to this process alone, name it in raft_local"
+LOCAL_HINT: Final = "if the attribute belongs to this process alone, name it in raft_local"
 
 
 def check_definition(cls: type, base: type) -> None:
-    """Raises: TypeError: the class takes a name that `base` needs."""
+    """Check the names that a class defines.
+
+    Raises:
+        TypeError: The class uses a name that `base` reserves.
+    """
     annotations = inspect.get_annotations(cls)
     methods = {name for name, member in vars(cls).items() if isinstance(member, Method)}
     for name in (*annotations, *methods):
@@ -49,7 +53,7 @@ def check_definition(cls: type, base: type) -> None:
 
 
 def _check_recipes_names(cls: type, names: set[str]) -> None:
-    """Raise `TypeError` if the class takes a name of the state or of a command of `Shared`."""
+    """Raise `TypeError` if the class reuses the name of an attribute or a command of `Shared`."""
     for base in cls.__mro__[1:]:
         if not base.__module__.startswith("raft_engine.recipes."):
             continue
@@ -63,9 +67,11 @@ def _check_recipes_names(cls: type, names: set[str]) -> None:
 
 
 def holds_data(value: object) -> bool:
-    """Return whether a value that cannot be kept changes as it is used, like `itertools.count()`.
+    """Return whether a value that no snapshot can store changes as it is used, like
+    `itertools.count()`.
 
-    Other such values, such as loggers, locks and callbacks, usually belong to the process.
+    Other values that cannot be stored, such as loggers, locks and callbacks, usually belong to the
+    process.
     """
     owner = getattr(value, "__self__", value)
     is_stream = isinstance(owner, io.IOBase) and not isinstance(owner, io.StringIO | io.BytesIO)
@@ -73,7 +79,11 @@ def holds_data(value: object) -> bool:
 
 
 def declared(cls: Any) -> dict[str, Any]:
-    """Return the annotations of the public attributes. Raises: TypeError: one cannot be kept."""
+    """Return the annotations of the public attributes.
+
+    Raises:
+        TypeError: The type of an attribute cannot be stored in a snapshot.
+    """
     found = {}
     for name, annotation in get_type_hints(cls).items():
         if name[0] == "_" or name in cls.raft_local or ClassVar in (annotation, get_origin(annotation)):
@@ -115,13 +125,15 @@ def may_be_state(cls: Any, name: str) -> bool:
 
 
 class Uses(NamedTuple):
-    """The attribute names that the application's commands use, also through other methods.
+    """The names of the attributes that the application's commands use, directly or through methods.
 
     Attributes:
-        read, assigned: These may belong to any object.
-        own: Those of `self` that are assigned.
-        own_read: Those of `self` that are read.
-        opened: Those of `own_read` whose value may be changed in place, as it is not merely tested or searched.
+        read: The attributes that are read, on any object.
+        assigned: The attributes that are assigned, on any object.
+        own: The attributes of `self` that are assigned.
+        own_read: The attributes of `self` that are read.
+        opened: The part of `own_read` whose values may be changed in place, because the code does
+            more than test or search them.
     """
 
     read: set[str]
@@ -133,7 +145,7 @@ class Uses(NamedTuple):
 
 @functools.lru_cache(maxsize=1024)
 def used_by_commands(cls: type, only: str | None = None) -> Uses:
-    """Find the uses of attributes in the bytecode of a class, or of `only` one command."""
+    """Find the uses of attributes in the bytecode of all commands, or of the command named `only`."""
     members: dict[str, list[Any]] = {}
     for base in cls.__mro__:
         if not base.__module__.startswith("raft_engine."):

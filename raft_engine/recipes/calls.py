@@ -28,21 +28,19 @@ from raft_engine.types.reply import Reply
 
 OTHER_VERSION: Final = "the call is from another version of the application"
 PLAIN_VERSION: Final = 3
-"""The last version of the recipes whose calls are plain."""
+"""The last version of the recipes that encodes calls in the plain form."""
 
 
 class NotYetSupported(RaftError):
-    """A member could not carry out a call exactly, as it runs another version. Nothing was done."""
+    """A member runs another version, and could not carry out the call exactly. Nothing was done."""
 
 
 class NoSuchCall(NotYetSupported, Rejected):
-    """No member has this command or query, or takes these arguments. Nothing was done."""
+    """No member has this command or query, or accepts these arguments. Nothing was done."""
 
 
 class UnknownCall(RaftError):
-    """An entry was written by a version of the application whose commands differ from this
-    one's.
-    """
+    """A log entry was written by a version of the application that has different commands."""
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True):
@@ -88,10 +86,11 @@ def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
     """Mark a method of a `Replicated` class that changes the state.
 
     Args:
-        method: The method; it must not be a coroutine function or a generator.
-        since: The first version of the application with this command. Calls raise `NotYetSupported`
-            until every member runs that version. It is needed only while a member runs raft_engine
-            0.3.0 or earlier: later ones announce their commands.
+        method: The method. It must not be a coroutine function or a generator.
+        since: The first version of the application that has this command. Calls raise
+            `NotYetSupported` until every member runs that version. You need `since` only while a
+            member runs raft_engine 0.3.0 or earlier, because later releases announce their
+            commands.
 
     Returns:
         A method that is applied on every node, and returns its result to the caller.
@@ -102,7 +101,7 @@ def command(method: Callable[..., Any] | None = None, *, since: int = 1) -> Any:
 def recipe_command(
     *, since: int = 1, is_renewal: bool = False
 ) -> Callable[[Callable[Concatenate[Any, P], R]], Command[P, R]]:
-    """Mark a command of this package that exists from `RECIPES_VERSION` `since` on."""
+    """Mark a command of this package. `since` is the `RECIPES_VERSION` that introduced the command."""
     return lambda method: Command(method, recipes_since=since, is_renewal=is_renewal)
 
 
@@ -126,7 +125,7 @@ class Method(Generic[P, R]):
 
     since = recipes_since = 1
     is_renewal = False
-    """Whether it keeps a lease alive, and so must not wait behind other calls."""
+    """Whether the method renews a lease, and so must not wait behind other calls."""
 
     def __init__(self, method: Callable[..., Any]) -> None:
         if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
@@ -135,7 +134,7 @@ class Method(Generic[P, R]):
             raise TypeError(f"{method.__qualname__} is a generator, so a call would do nothing; return a list instead")
         self.method = method
         self.name = self.plain_name = method.__name__
-        """`name` is that of the attribute. The plain form of a call has the name of the function."""
+        """`name` is the name of the attribute. The plain form of a call uses the name of the function."""
         self._is_named = False
         self.is_built_in = method.__module__.startswith("raft_engine.")
         self.signature = inspect.signature(method)
@@ -169,7 +168,7 @@ class Method(Generic[P, R]):
 
     @property
     def known_types(self) -> dict[str, Any]:
-        """`types`, or none if they cannot be resolved. A call raises the error then."""
+        """`types`, or an empty dict if the annotations cannot be resolved. A call then raises the error."""
         try:
             return self.types
         except Exception:  # noqa: BLE001 (an annotation is any expression)
@@ -206,14 +205,21 @@ class Method(Generic[P, R]):
         return self.method(machine, *args, **kwargs)
 
     def arguments(self, machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
-        """Return the arguments by name. Raises: TypeError: they do not fit the method."""
+        """Return the arguments by name.
+
+        Raises:
+            TypeError: The arguments do not fit the method.
+        """
         given = self.signature.bind(machine, *args, **kwargs).arguments
         return {name: value for name, value in given.items() if value is not machine}
 
     def checked(self, arguments: dict[str, Any], size: int) -> dict[str, Any]:
-        """Return `typed` for a call of `size` bytes that is not in the log yet.
+        """Check and convert the arguments of a call of `size` bytes that is not in the log yet.
 
-        Raises: UnknownCall, ValueError, msgspec.ValidationError.
+        Raises:
+            UnknownCall: The method has different parameters.
+            ValueError: An argument is nested too deeply.
+            msgspec.ValidationError: An argument does not fit its annotation.
         """
         if size > NESTING_MAX and is_too_deep(arguments):
             raise ValueError(too_deep(self.name))
@@ -230,7 +236,11 @@ class Method(Generic[P, R]):
                 typed[name] = SortedSet(value)
 
     def typed(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Convert decoded arguments to their annotated types. Raises: msgspec.ValidationError."""
+        """Convert decoded arguments to their annotated types.
+
+        Raises:
+            msgspec.ValidationError: An argument does not fit its annotation.
+        """
         types = self.types
         typed = {}
         for name, value in arguments.items():
@@ -241,7 +251,11 @@ class Method(Generic[P, R]):
         return typed
 
     def must_fit(self, arguments: dict[str, Any]) -> None:
-        """Raises: UnknownCall: the method has other parameters."""
+        """Check the names of the arguments.
+
+        Raises:
+            UnknownCall: The method has different parameters.
+        """
         if not (arguments.keys() <= self.parameters and self.required <= arguments.keys()):
             wrong = sorted(arguments.keys() - self.parameters) or sorted(self.required - arguments.keys())
             problem = "does not take" if arguments.keys() - self.parameters else "requires"
@@ -260,10 +274,12 @@ class Method(Generic[P, R]):
             return msgspec.msgpack.decode(data)
 
     def error_of(self, reply: Reply) -> Exception:
-        """Return an exception of the reply's type if this process has that type, else a `RuntimeError`.
+        """Return an exception of the reply's type if this process has that type, else a
+        `RuntimeError`.
 
-        Nothing is imported for it. A type whose module is unknown here is looked for by its name, in
-        the module of the method. If the reply names no module, Python and the engine are tried too.
+        No module is imported for this. If the type's module is not loaded, the type is looked up by
+        name in the module of the method. If the reply names no module, the built-in exceptions and
+        the engine's exceptions are searched too.
         """
         name, text = reply.error, reply.text
         module, _, path = reply.origin.partition(":")
@@ -290,8 +306,8 @@ def too_deep(name: str) -> str:
 def _error_of(kind: type[Exception], text: str) -> Exception:
     """Return an exception that `except kind` catches and that has this text.
 
-    If the class takes other arguments, or builds its own text from them, the exception is of a
-    subclass with the same name that does neither.
+    Some classes take other arguments, or build their own text from the arguments. For such a class,
+    the exception belongs to a subclass with the same name that takes the text as it is.
     """
     if issubclass(kind, RaftError):  # the client reads their attributes
         return kind(text)
@@ -310,7 +326,7 @@ class Query(Method[P, R]):
 
 
 class Command(Method[P, R]):
-    """A method that changes the state. Inside another command, it is the method itself."""
+    """A method that changes the state. Inside another command, it is called like an ordinary method."""
 
     def __init__(
         self, method: Callable[..., Any], since: int = 1, recipes_since: int = 1, *, is_renewal: bool = False
@@ -321,14 +337,14 @@ class Command(Method[P, R]):
         self.recipes_since = recipes_since
 
     def run_while_reading(self, _machine: Machine, /, *_args: Any, **_kwargs: Any) -> Any:
-        raise RuntimeError(f"{self.name} is a command, so a query or the function of look cannot call it")
+        raise RuntimeError(f"{self.name} is a command, so a query or a function passed to look() cannot call it")
 
     def result_again(self, kept: Any) -> Reply | Failure:
         """Return the outcome of an earlier attempt, from what the sessions have kept."""
         if isinstance(kept, str):
             name = kept.rpartition(":")[2].rpartition(".")[2]
             reply = Reply(
-                error=name, text=f"{self.name} raised {name}; the text is lost", origin=kept if ":" in kept else ""
+                error=name, text=f"{self.name} raised {name}; the text is lost, because the call was retried", origin=kept if ":" in kept else ""
             )
             return Failure(self.error_of(reply))
         if kept is None:
@@ -338,8 +354,11 @@ class Command(Method[P, R]):
 
 
 def failure_of(error: BaseException) -> Failure | None:
-    """Return the result of a command that raised `error`, or None if it is a fault of this node,
-    which the other nodes would not have: the system or the interpreter raised it, not the code.
+    """Return the result of a command that raised `error`, or None if the error is a fault of this
+    node.
+
+    An error that the operating system or the interpreter raised, and not a `raise` statement, is a
+    fault of this node: the other nodes would not have that error.
     """
     is_systems = isinstance(error, OSError) and error.errno is not None
     if (is_systems or isinstance(error, MemoryError | KeyboardInterrupt)) and not _is_from_raise(error):
@@ -373,7 +392,7 @@ def origin_of(error: Exception) -> str:
 
 
 def reply_to_command(result: object) -> Reply:
-    """Return what `apply` has returned for a command as it is sent to another process."""
+    """Convert the result that `apply` returned for a command to the reply for another process."""
     if isinstance(result, Reply | Failure):
         return as_reply(result)
     try:

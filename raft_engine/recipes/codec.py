@@ -1,7 +1,7 @@
-"""The bytes of calls and results (docs/internals/formats.md).
+"""Encodes and decodes calls and results (docs/internals/formats.md).
 
-From version 4 on, arguments and results have the exact encoding of snapshots. The plain form of
-earlier versions is still read, and is written for members and clients that know no other.
+From version 4 on, arguments and results use the exact encoding of snapshots. The plain form of
+earlier versions is still read, and is written for members and clients that know only that form.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from raft_engine.recipes.state import MARK, RECORDED, State
 from raft_engine.types.reply import Reply
 
 EXACT_MARK: Final = MARK + bytes([RECORDED])
-"""Begins a call or a result in the exact encoding."""
+"""The first bytes of a call or a result in the exact encoding."""
 
 
 class ExactCall(msgspec.Struct, frozen=True, array_like=True):
@@ -68,7 +68,7 @@ def decode_any_call(data: bytes) -> Call | ExactCall:
 
 
 class _Listed:
-    """A catalog of the built-in types and the given classes. It has no function."""
+    """A catalog of the built-in types and the given classes. It names no functions."""
 
     def __init__(self, classes: dict[str, Any]) -> None:
         built_in = {name: cls for name, cls in BUILT_IN.items() if cls is not functools.partial}
@@ -91,7 +91,8 @@ class Neutral:
     """The arguments of a call, decoded without any class of the application."""
 
     def __init__(self, call: ExactCall, state: State) -> None:
-        """
+        """Decode the arguments of `call`.
+
         Raises:
             Rejected: The data is invalid.
         """
@@ -176,9 +177,10 @@ class Codec:
         return arguments
 
     def encode_result(self, result: object) -> bytes:
-        """
+        """Encode a result in the exact form.
+
         Raises:
-            CannotKeep: The result is no data.
+            CannotKeep: The result contains a value that cannot be encoded.
         """
         if type(result) in SCALARS:
             return EXACT_MARK + frame_of([result])
@@ -190,7 +192,8 @@ class Codec:
         """Decode a result in either form.
 
         Args:
-            is_own: Whether this process has computed the result. That of a command is not converted then.
+            is_own: Whether this process computed the result. If so, the result of a command is not
+                converted to its annotation.
         """
         if not data.startswith(EXACT_MARK):
             return method.decode_plain_result(data)
@@ -216,11 +219,12 @@ class Request:
 
     Attributes:
         data: The call in the exact form.
-        then: Turns the result into that of the caller.
+        then: A function that converts the result before the caller gets it.
     """
 
     def __init__(self, codec: Codec, method: Method[..., Any], arguments: dict[str, Any]) -> None:
-        """
+        """Encode the call.
+
         Raises:
             Rejected: An argument does not fit its annotation.
             TypeError, OverflowError: An argument cannot be encoded.

@@ -1,9 +1,9 @@
-"""Gives an argument or a result the type of its annotation, once, in the process of the caller.
+"""Converts an argument or a result to its annotated type, once, in the caller's process.
 
-A value that has this type stays the very object, whatever its subclass, time zone or option of a
-union. Any other value is converted as msgspec converts plain data: "1.50" becomes a `Decimal`, and
-a dict becomes a dataclass. A value without an annotation becomes plain data, as nothing tells the
-other processes which classes to expect.
+A value that already has the annotated type is passed on unchanged, with its subclass, time zone or
+option of a union. Any other value is converted as msgspec converts plain data: "1.50" becomes a
+`Decimal`, and a dict becomes a dataclass. A value without an annotation becomes plain data, because
+nothing tells the other processes which classes to expect.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ _MISFITS: Final = (msgspec.ValidationError, TypeError, ValueError, OverflowError
 
 
 class Role(enum.Enum):
-    """What a value is, which decides what happens to the parts that do not fit."""
+    """The role of a value, which decides what happens to the parts that do not fit the annotation."""
 
     ARGUMENT = enum.auto()
     """A part that cannot be converted is an error."""
     RESULT = enum.auto()
-    """A part that cannot be converted stays as it is, so the types of the others do not depend on it."""
+    """A part that cannot be converted stays as it is, so it does not affect the types of the other parts."""
     STORED = enum.auto()
     """The value of an attribute whose annotation has changed. None and objects stay as they are."""
 
@@ -63,7 +63,7 @@ class _Walk:
     def __init__(self, role: Role) -> None:
         self._role = role
         self._objects: dict[int, Any] = {}
-        """What each object has become, as it may be in two places or contain itself."""
+        """The converted form of each object, because an object may occur twice or contain itself."""
 
     def visit(self, value: Any, annotation: Any) -> Any:
         if (type(value) is annotation and annotation in SCALARS) or (value is None and self._role is Role.STORED):
@@ -98,7 +98,9 @@ class _Walk:
         return value if cls in KINDS or self._role is Role.STORED else self._object(value)
 
     def _of_union(self, value: Any, union: Any) -> Any:
-        """Take the option that the value has as it is, or else the first one that it converts to."""
+        """Return the value unchanged if it fits an option of the union. Otherwise convert it to the
+        first option that accepts it.
+        """
         options = sorted(get_args(union), key=lambda option: not _is_instance(value, bare(option)))
         role, converted = self._role, list[Any]()
         self._role = Role.ARGUMENT if role is Role.RESULT and not _is_instance(value, bare(options[0])) else role
@@ -171,7 +173,7 @@ class _Walk:
         return self._items(value, annotation)
 
     def _object(self, value: Any) -> Any:
-        """Return an object whose fields have their types. No constructor is called for a copy."""
+        """Return an object whose fields have their annotated types. A copy is made without a constructor."""
         if id(value) in self._objects:
             return self._objects[id(value)]
         cls: Any = type(value)

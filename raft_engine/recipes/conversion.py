@@ -1,6 +1,8 @@
-"""Converts plain data to an annotated type, for states of version 2 and for attributes whose
-annotation has changed. Python does not enforce annotations, so a state may hold None, or a scalar
-of another type, anywhere; those are kept.
+"""Converts plain data to an annotated type.
+
+This is needed for states of version 2, and for attributes whose annotation has changed. Python does
+not enforce annotations, so a state may hold None or a scalar of another type anywhere. Such values
+are kept as they are.
 """
 
 from __future__ import annotations
@@ -20,7 +22,11 @@ from raft_engine.recipes.kinds import SCALARS
 
 
 def convert(value: Any, annotation: Any) -> Any:
-    """Return `value` as the annotated type. Raises: msgspec.ValidationError: its shape differs."""
+    """Return `value` as the annotated type.
+
+    Raises:
+        msgspec.ValidationError: The value has a different structure.
+    """
     try:
         return msgspec.convert(value, annotation)
     except Exception as error:  # noqa: BLE001 (a validator of the application may raise anything)

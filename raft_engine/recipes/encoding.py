@@ -1,8 +1,10 @@
-"""Encodes values as plain msgpack: for members and clients before version 4 of the recipes, for
-states of version 2, and for values without an annotation.
+"""Encodes values as plain msgpack.
 
-A large state is encoded in slices. An encoder keeps the interpreter to itself while it works, so a
-single call for everything would delay the heartbeats, even from another thread.
+This form is used for members and clients before version 4 of the recipes, for states of version 2,
+and for values without an annotation.
+
+A large state is encoded in slices. The encoder holds the GIL while it works, so one call for the
+whole state would delay the heartbeats, even from another thread.
 """
 
 from __future__ import annotations
@@ -114,7 +116,7 @@ def _batches(pairs: Iterator[tuple[Any, Any]], collect: Any) -> Iterator[bytes]:
 
 
 def _size(container: Any) -> int:
-    """Count the items at all levels, but not much further than `SLICE`."""
+    """Count the items at all levels. The count stops soon after it passes `SLICE`."""
     size, todo = 0, [container]
     while todo:
         found = todo.pop()

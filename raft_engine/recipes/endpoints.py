@@ -1,5 +1,7 @@
-"""The management endpoints of a cluster, as a client reaches them: connections, credentials, the
-choice of a member, and the meaning of its refusals.
+"""How a client of `connect` reaches the management endpoints of a cluster.
+
+This module keeps the connections and credentials, chooses a member, and turns the member's refusals
+into exceptions.
 """
 
 from __future__ import annotations
@@ -43,15 +45,15 @@ if TYPE_CHECKING:
     import httpx
 
 CALLS_MAX: Final = 16
-"""The calls of one event loop that are sent at a time. With more, httpx's pool gets slower."""
+"""The most calls that one event loop sends at a time. With more, httpx's pool gets slower."""
 CONNECT_S: Final = 2.0
 REPLY_S: Final = 0.5
-"""The time for a member's reply after its own time limit."""
+"""How long to wait for a member's reply after the member's own time limit has passed."""
 KEEP_ALIVE_S: Final = 50.0
-"""Less than the members and the usual proxies keep an idle connection."""
+"""This is shorter than the time for which members and common proxies keep an idle connection."""
 CLOSE_AFTER_S: Final = 5.0
 PLAIN_S: Final = 1.0
-"""How long a member that has refused the exact form of a call gets the plain form at once."""
+"""After a member has refused the exact form of a call, it gets only the plain form for this long."""
 _ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "rejected": Rejected,
     "too_large": Rejected,
@@ -59,7 +61,7 @@ _ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "unknown_call": NoSuchCall,
     "session_expired": SessionExpired,
 }
-"""Refusals that every member would give."""
+"""The refusals that every member would give, so that trying another member is pointless."""
 _NOT_DONE: Final = frozenset({"not_leader", "no_leader", "no_quorum", "raft_stopped", "blank", "recovering"})
 _BUSY: Final = frozenset({"overloaded", "too_many_connections", "request_timeout"})
 
@@ -86,7 +88,11 @@ class Access(msgspec.Struct, frozen=True):
         return [stamp_of(path) for path in (self.token_file, self.ca_file, self.cert_file, self.key_file)]
 
     def headers(self) -> dict[str, str]:
-        """Raises: ConfigError: there is no usable token."""
+        """Return the headers of every request.
+
+        Raises:
+            ConfigError: The token cannot be read, or is malformed.
+        """
         headers = {"content-type": "application/json", "user-agent": f"raft-engine/{__version__}"}
         try:
             token = self.token if self.token_file is None else read_text(self.token_file)
@@ -96,11 +102,15 @@ class Access(msgspec.Struct, frozen=True):
             return headers
         token = token.strip()
         if not (token and token.isascii() and token.isprintable()) or " " in token:
-            raise ConfigError(f"{self.token_file or 'token'} must hold one token, as raftctl token create writes it")
+            raise ConfigError(f"{self.token_file or 'token'} must hold one token, in the form that `raftctl token create` prints")
         return headers | {"authorization": f"Bearer {token}"}
 
     def tls(self) -> ssl.SSLContext:
-        """Raises: ConfigError: the files cannot be used."""
+        """Return the client's TLS context.
+
+        Raises:
+            ConfigError: The certificate, key or CA file cannot be used.
+        """
         try:
             return client_context(read_credentials(self.cert_file, self.key_file, self.ca_file))
         except TlsFileError as error:
@@ -108,12 +118,13 @@ class Access(msgspec.Struct, frozen=True):
 
 
 def checked_urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[str]:
-    """Return the URLs in a list or in a string with commas.
+    """Return the URLs of a list, or of a string with commas.
 
     Args:
-        has_secret: A token must not be sent to another machine without TLS.
+        has_secret: Whether a token will be sent. Other machines must then be reached over TLS.
 
-    Raises: ConfigError.
+    Raises:
+        ConfigError: There is no URL, or a URL is invalid or would expose the token.
     """
     written = endpoints.split(",") if isinstance(endpoints, str) else endpoints
     urls = list(dict.fromkeys(url.strip().rstrip("/") for url in written if url.strip()))
@@ -121,12 +132,12 @@ def checked_urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[st
         raise ConfigError("endpoints is empty; name the management endpoints of the members")
     for url in urls:
         if "@" in url or "?" in url or "#" in url:
-            raise ConfigError("an endpoint has a user, a query or a fragment; pass a token as token or token_file")
+            raise ConfigError("an endpoint must not contain a user, a query or a fragment; pass a token as token or token_file")
         scheme, host = _scheme_and_host(url)
         if scheme not in {"http", "https"} or not host:
             raise ConfigError(f"the endpoint {url!r} is not a URL such as https://10.0.0.1:9101")
         if has_secret and scheme == "http" and not is_loopback(host):
-            hint = "use https, or accept that with insecure_allow_plaintext=True"
+            hint = "use https, or accept the risk with insecure_allow_plaintext=True"
             raise ConfigError(f"the token would be sent to {url} without encryption; {hint}")
     return urls
 
@@ -140,7 +151,7 @@ def _scheme_and_host(url: str) -> tuple[str, str | None]:
 
 
 class _Pools:
-    """The connections of one process, made with one state of the credentials' files."""
+    """The connection pools of one process. They are replaced when the credential files change."""
 
     def __init__(self, access: Access, *, has_tls: bool) -> None:
         import httpx
@@ -158,7 +169,7 @@ class _Pools:
         weakref.finalize(self, _close, self.blocking, self._by_loop, _HERE.get())
 
     async def awaited(self) -> httpx.AsyncClient:
-        """Return the pool of the running event loop, which closes it when it ends."""
+        """Return the pool of the running event loop. The pool is closed when that loop shuts down."""
         import httpx
 
         loop = asyncio.get_running_loop()
@@ -182,8 +193,8 @@ def _close(client: httpx.Client, by_loop: Mapping[asyncio.AbstractEventLoop, obj
         return
     client.close()
     for loop, pool in by_loop.items():
-        # Not at once: a client is often dropped just before its loop ends, which would cancel the
-        # closing. The loop's own shutdown does it then.
+        # Close the pool after a delay. A client is often dropped just before its loop stops, which
+        # would cancel the closing. In that case the loop's own shutdown closes the pool.
         with contextlib.suppress(RuntimeError):
             loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, [pool].clear)
 
@@ -205,10 +216,12 @@ class Endpoints:
         self._style = style
         self._at = 0
         self._cluster = ""
-        """The id of the cluster that answered first: a session means nothing in another one."""
+        """The id of the cluster that answered first. A session is valid only in that cluster."""
         self._pools: _Pools | None = None
         self._failed: dict[str, RaftError | None] = {}
-        """Since the last answer: URL -> an error that waiting does not cure; None: unreachable."""
+        """The URLs that have failed since the last answer. The value is an error that a retry
+        cannot cure, or None if the URL was unreachable.
+        """
         self._plain_until: dict[tuple[str, str], float] = {}
 
     def __len__(self) -> int:
@@ -226,17 +239,18 @@ class Endpoints:
         watch_s: float = 0,
         plain: Callable[[], bytes] | None = None,
     ) -> Reply:
-        """Send a request to one member. After a failure, the next request goes to another.
+        """Send a request to one member. After a failure, the next request goes to another member.
 
         Args:
             limit_s: How long the member may wait for a quorum.
-            watch_s: How much longer it may hold back its reply.
-            plain: Returns the `data` of the body in the plain form, for a cluster that needs it.
+            watch_s: How much longer the member may hold back its reply.
+            plain: Returns the `data` of the body in the plain form, for a cluster that needs that
+                form.
 
         Raises:
-            ForwardToLeader, Overloaded: It was not done; try again.
-            OutcomeUnknown: It may have been done; try again.
-            RaftError: Any other one is final.
+            ForwardToLeader, Overloaded: The request was not carried out. Try again.
+            OutcomeUnknown: The request may have been carried out. Try again.
+            RaftError: Any other error is final.
         """
         pools = self._pools = self._pools or _Pools(
             self._access, has_tls=any(url[:5].lower() == "https" for url in self._urls)
@@ -271,7 +285,7 @@ class Endpoints:
         return reply
 
     def _raise_if_refused(self) -> None:
-        """Raise the error of the members if most refuse this client, and the others are down."""
+        """Raise the members' error if most members refuse this client and the others are unreachable."""
         failed = self._failed.copy()
         refusals = [error for error in failed.values() if error is not None]
         if len(failed) == len(self._urls) and 2 * len(refusals) > len(failed):
@@ -294,12 +308,12 @@ class Endpoints:
         except (httpx.RequestError, ssl.SSLError) as error:
             if (refusal := _tls_refusal(error)) is not None:
                 why = explain(refusal, url, host=urlsplit(url).hostname or "")
-                hint = "ca_file names the cluster's authority, cert_file and key_file this client's certificate"
+                hint = "ca_file must name the cluster's CA, and cert_file and key_file must name this client's certificate and key"
                 raise TransportError(f"{why.detail}; {hint}") from error
             cause = str(error) or type(error).__name__
             if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout):
                 self._failed[url] = None
-                detail = f"no member took the call in time; the last one tried, {url}, cannot be reached: {cause}"
+                detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {cause}"
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, f"{url} did not reply: {cause}")) from error
         return response
@@ -315,7 +329,7 @@ class Endpoints:
 
 
 def _tls_refusal(error: BaseException | None) -> ssl.SSLError | None:
-    """Return the cause of `error` if it is a refused handshake, before which no request is read."""
+    """Return the cause of `error` if the cause is a refused TLS handshake. No request was read then."""
     while error is not None and not isinstance(error, ssl.SSLError):
         error = error.__cause__ or error.__context__
     reason = getattr(error, "reason", None) or ""
@@ -336,17 +350,17 @@ def _error(url: str, response: httpx.Response) -> RaftError:
     status, code = response.status_code, problem.code
     if code in _ANSWERS:
         return _ANSWERS[code](problem.detail)
-    detail = f"{url}: {problem.detail}" if code else f"{url} replied with HTTP {status}, and not as a member does"
+    detail = f"{url}: {problem.detail}" if code else f"{url} replied with HTTP {status}, but the reply is not from a member"
     if code in _NOT_DONE:
         return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail))
     if code in _BUSY or (status in {408, 429} and not code):
         return Overloaded(Refusal(RefusalCode.OVERLOADED, detail))
     if status >= 500 and code != "not_supported":
-        return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="read before you retry"))
+        return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="read the state before you retry"))
     hints = {
         "not_found": "the URL is not that of a management endpoint, or the member is older than 0.3.0",
         "other_cluster": "if the cluster was recovered or restored, restart this process",
-        "unauthorized": "pass connect a valid token or token_file",
+        "unauthorized": "pass a valid token or token_file to connect()",
     }
     hint = hints.get(code, problem.hint)
     if hint and hint not in detail:

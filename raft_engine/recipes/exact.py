@@ -1,11 +1,19 @@
-"""Encodes values so that no program can tell the decoded ones from the originals: types, the order
-of dicts, and objects that are in two places are all kept. Equal values give equal bytes. Snapshots,
-arguments and results all use this encoding, and decoding calls no constructor of the application.
+"""The exact encoding of snapshots, arguments and results (docs/internals/formats.md).
 
-The encoding is a stream of tokens in small frames (docs/internals/formats.md). No step takes long, as an
-encoder in C keeps the interpreter to itself and would delay heartbeats even from another thread.
-Neither direction is recursive, so values may be nested at any depth. This is not `pickle`, which
-runs code that the data names, and whose bytes differ for equal values.
+**Problem.** A node that restores a snapshot must behave exactly like a node that applied every
+entry. Commands are ordinary Python, so they can observe the types of values, the order of dicts,
+and whether two places hold the same object. Nodes also compare digests, so equal values must give
+equal bytes.
+
+**Why the simple answers fail.** msgpack and JSON lose types and shared objects. `pickle` keeps
+both, but it runs code that the data names, and its bytes differ for equal values. An encoder in C
+also holds the GIL, so one call for a large state would delay heartbeats even from another thread.
+
+**Design.** `Writer` turns values into a stream of tokens in small frames, so that no step takes
+long. A `Shape` token describes a class and its field names once, and an object that occurs again is
+written as its number. `Reader` rebuilds the objects without calling any constructor of the
+application. An object whose class is missing becomes a `Foreign`, which can be written again
+unchanged. Neither direction is recursive, so values may be nested to any depth.
 """
 
 from __future__ import annotations
@@ -45,9 +53,9 @@ FRAME_WEIGHT: Final = 64 * 1024
 """A frame ends at this weight: the bytes of its strings, and `ITEM_WEIGHT` for each item."""
 ITEM_WEIGHT: Final = 32
 DEPTH_MAX: Final = 1_000_000
-"""Only a frozen object that contains itself gets here."""
+"""Only a frozen object that contains itself reaches this depth."""
 NESTING_MAX: Final = 400
-"""Of the values in an argument. Python compares and copies values by recursion."""
+"""The deepest nesting of an argument. Python compares and copies values by recursion."""
 _PLAIN_TYPES: Final = SCALARS | {list, dict}
 _BIG_INT, _ODD_TEXT = 1, 2
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -74,7 +82,7 @@ class Purpose(enum.Enum):
     VERSION_3 = enum.auto()
     """A snapshot or digest that version 3 of the recipes can read or compare."""
     SNAPSHOT = enum.auto()
-    """Fields are marked, so that another version of their class can tell which ones hold data."""
+    """Fields are marked, so that another version of their class can tell which fields hold data."""
     DIGEST = enum.auto()
     """Fields are sorted, as their order depends on the version that created an object."""
     CALL = enum.auto()
@@ -86,12 +94,12 @@ class Shape:
     """The class and the attribute names that some objects have in common.
 
     Attributes:
-        name: None for a built-in class.
-        marks: One for each field (recipes/fields.py); empty in version 3.
-        cls: The class of this program that takes these objects; None if there is none.
-        problem: Why there is none.
+        name: The name of the class, or None for a built-in class.
+        marks: One mark for each field (recipes/fields.py). Empty in version 3.
+        cls: The class of this program that takes these objects, or None.
+        problem: The reason why `cls` is None.
         dropped: The fields that `cls` lacks, and that hold no data.
-        is_simple: Whether the fields are all that the `__dict__` of such an object needs.
+        is_simple: Whether an object is complete once the fields are put into its `__dict__`.
     """
 
     kind: Kind
@@ -110,8 +118,8 @@ class Foreign:
     """An object of a class that this program lacks. It is written again as it was read.
 
     Attributes:
-        shape: The name alone, if this stands for a function or for a class itself.
-        parts: The values of its fields, then its contents.
+        shape: The object's shape, or only a name if the object is a function or a class.
+        parts: The values of the object's fields, followed by its contents.
     """
 
     shape: Shape | str
@@ -123,7 +131,7 @@ class Foreign:
 
 
 def is_plain(value: object) -> bool:
-    """Return whether msgpack keeps a value: lists, dicts and scalars, none of them in two places."""
+    """Return whether msgpack preserves a value: only lists, dicts and scalars, with no shared container."""
     level, seen = [value], set[int]()
     for _ in range(NESTING_MAX + 1):
         types = {*map(type, level)}
@@ -151,11 +159,17 @@ class Writer:
         self._weight = 0
         self._shapes: dict[tuple[Any, ...], int] = {}
         self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
-        """By address, in many small dicts: one large dict takes too long to grow and to free."""
+        """The number of each object by its address. One large dict would take too long to grow and
+        to free, so there are many small dicts.
+        """
         self._count = 0
 
     def write(self, value: object) -> None:
-        """Add a value. It must stay alive until `finish`. Raises: CannotKeep."""
+        """Add a value. The caller must keep the value alive until `finish`.
+
+        Raises:
+            CannotKeep: The value contains something that cannot be encoded.
+        """
         if self._purpose is Purpose.CALL and (type(value) in SCALARS or is_plain(value)):
             self._tokens.append(value if type(value) in SCALARS else (PLAIN, value))
             return
@@ -223,7 +237,9 @@ class Writer:
         return self._open(self._define((value.shape,), value.shape) if shape is None else shape, iter(value.parts))
 
     def _is_repeated(self, value: object) -> bool:
-        """Number an object. If it has a number already, add the token that refers to it."""
+        """Give an object a number. If the object already has one, add a token that refers to it and
+        return True.
+        """
         address = id(value)
         number = self._numbers[address >> 20].setdefault(address, self._count)
         if number == self._count:
@@ -257,7 +273,7 @@ class Writer:
         return True
 
     def _outside_runs(self, part: list[Any], rest: Iterator[Any]) -> Iterator[Any]:
-        """Add the slices that consist of scalars, and yield the items of the others."""
+        """Add the slices that hold only scalars, and yield the items of the other slices."""
         while part:
             if self._is_run(part):
                 self._tokens.append((RUN, part))
@@ -341,16 +357,17 @@ class Reader:
         depth_max: int = DEPTH_MAX,
         is_lenient: bool = False,
     ) -> None:
-        """
+        """Prepare to read.
+
         Args:
-            only_check: The writer of the data, if the values are not needed. Large containers are
-                then left incomplete, which saves their memory.
-            renamed: Returns the class that has replaced one which `names` lacks, or None.
-            is_lenient: For results, which are stored nowhere. A field that has no place is dropped,
+            only_check: The writer of the data, if the data is only verified. Large containers are
+                then left incomplete, which saves memory.
+            renamed: Returns the class that has replaced a class which `names` lacks, or None.
+            is_lenient: True for results, which are never stored. An unknown field is then dropped,
                 and a dict, tuple or enum value stands in for a `Foreign`.
         """
         self.foreign: list[tuple[Foreign, str]] = []
-        """Each `Foreign` that was read, and why it is one."""
+        """Each `Foreign` that was read, with the reason why no class could take it."""
         self.shapes: list[Shape] = []
         self._names = names
         self._renamed = renamed

@@ -1,5 +1,7 @@
-"""The fields that a class declares, with their types and defaults: of dataclasses, structs, and the
-classes of attrs and Pydantic. Two versions of a class are compared by them.
+"""Finds the declared fields of a class, with their types and defaults.
+
+Dataclasses, msgspec structs, attrs classes and Pydantic models declare fields. Two versions of a
+class are compared by their fields.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from raft_engine.recipes.hints import TWIN, hints_of, model_fields
 from raft_engine.recipes.kinds import rank
 
 NEEDED, DEFAULT, EXTRA = "-", "d", "x"
-"""The marks of an object's attributes: a field, a field that has its default, and no field."""
+"""The marks of an object's attributes: a field with data, a field at its default, and not a field."""
 NO_DEFAULT: Final = object()
 
 
@@ -25,8 +27,10 @@ class Field(NamedTuple):
     """A declared field.
 
     Attributes:
-        annotation: `...` if it is unknown, or if the class validates its fields itself, like Pydantic.
-        default: `NO_DEFAULT` if there is none, or if it differs from call to call, like a new UUID.
+        annotation: `...` if the type is unknown, or if the class validates its own fields, as
+            Pydantic does.
+        default: `NO_DEFAULT` if the field has no default, or if the default differs from call to
+            call, like a new UUID.
         make: Returns the default as a new object.
     """
 
@@ -77,7 +81,8 @@ def _field(annotation: Any, default: Any, factory: Any) -> Field:
         return Field(annotation, default, lambda: copy.deepcopy(default) if type(default) in (list, dict, set) else default)
     try:
         first = factory()
-        # A fixed number, text or time would need no function, so this one reads a clock or a counter.
+        # A constant number, string or time needs no factory, so such a factory probably reads a
+        # clock or a counter.
         may_vary = isinstance(first, int | float | str | date | time) and not isinstance(factory, type)
         is_constant = not may_vary and rank(first) == rank(factory())
     except Exception:  # noqa: BLE001 (it needs arguments, or something that this process lacks)
@@ -97,7 +102,7 @@ def marks_of(cls: type, fields: dict[str, Any]) -> str:
 
 
 def completed(cls: type, fields: dict[str, Any]) -> dict[str, Any]:
-    """Return `fields` with the defaults of those that the class has got since.
+    """Return `fields`, with defaults for the fields that were added to the class later.
 
     Raises:
         ValueError: A new field has no default that is the same on every node.

@@ -27,7 +27,7 @@ TWIN: Final = "__raft_twin__"
 
 
 def hints_of(owner: Any, *, with_extras: bool = False) -> dict[str, Any]:
-    """Return the annotations of a class or function, or none if they cannot be resolved."""
+    """Return the annotations of a class or function, or an empty dict if they cannot be resolved."""
     try:
         return get_type_hints(owner, include_extras=with_extras)
     except Exception:  # noqa: BLE001 (an annotation is any expression)
@@ -58,13 +58,14 @@ def classes_in(annotation: Any, depth: int = ANNOTATION_DEPTH) -> Iterator[type]
 
 
 def model_fields(cls: type) -> dict[str, Any]:
-    """Return the fields of a Pydantic model; none for any other class."""
+    """Return the fields of a Pydantic model, or an empty dict for any other class."""
     found = getattr(cls, "model_fields", None) if hasattr(cls, "__pydantic_fields_set__") else None
     return found if isinstance(found, dict) else {}
 
 
 def mentioned_by(cls: Any, *, with_constructor: bool = True) -> list[type]:
-    """Return the classes whose instances may stand in an instance of `cls`, or in its place.
+    """Return the classes of the values that an instance of `cls` may hold, and the subclasses of
+    `cls`.
 
     Args:
         with_constructor: Whether the parameters of an ordinary class count.
@@ -74,7 +75,7 @@ def mentioned_by(cls: Any, *, with_constructor: bool = True) -> list[type]:
         *(hints_of(cls.__init__).values() if with_constructor and not is_record(cls) else ()),
     ]
     subclasses: list[type] = type.__subclasses__(cls)
-    # `dataclass(slots=True)` replaces a class, and the first one stays until it is collected.
+    # `dataclass(slots=True)` replaces a class, and the original class stays until it is collected.
     latest = {(found.__module__, found.__qualname__): found for found in subclasses if TWIN not in vars(found)}
     held = [found for item in annotations if get_origin(item) is not ClassVar for found in classes_in(item)]
     return [*held, *latest.values()]

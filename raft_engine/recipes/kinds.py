@@ -30,7 +30,7 @@ import msgspec
 from raft_engine.service.state_machine import ServedMachine
 
 SLICE: Final = 1000
-"""The number of items for one call into C, which keeps the interpreter to itself. It is even."""
+"""The number of items for one call into C, which holds the GIL. The number must be even."""
 SCALARS: Final = frozenset({NoneType, bool, int, float, str, bytes})
 
 
@@ -50,7 +50,7 @@ class SortedSet(set[Any]):
         return first
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Make copies ordinary sets."""
+        """Make a copy of this set an ordinary set."""
         return set, ([*set.__iter__(self)],)
 
     def __repr__(self) -> str:
@@ -78,10 +78,11 @@ def in_order(items: set[Any] | frozenset[Any]) -> Iterator[Any]:
 
 
 def sorted_in_slices(items: Iterator[Any], key_for: Callable[[set[type]], Callable[[Any], Any] | None]) -> Iterator[Any]:
-    """Yield items in order. Many are first divided into ranges, so that no single sort takes long.
+    """Yield items in sorted order. Many items are first divided into ranges, so that no single sort
+    takes long.
 
     Args:
-        key_for: returns the key function for items of these types.
+        key_for: Returns the key function for items of these types.
     """
     unsorted: list[Any] = []
     types: set[type] = set()
@@ -118,9 +119,9 @@ class Kind(NamedTuple):
     """How the instances of a class are taken apart and put together.
 
     Attributes:
-        parts: returns the contents of a value.
-        build: returns a value of a class from its parts; None if the kind has `fill` instead.
-        fill: puts parts into an empty value. Such a value may contain itself.
+        parts: Returns the contents of a value.
+        build: Returns a value of a class from its parts; None if the kind has `fill` instead.
+        fill: Puts parts into an empty value. Such a value may contain itself.
     """
 
     name: str
@@ -154,7 +155,7 @@ def _fill_set(value: Any, parts: list[Any]) -> None:
 
 
 def _zone(value: datetime | time) -> Any:
-    """Return the time zone. One of another library becomes its fixed offset."""
+    """Return the time zone. A zone of a third-party library is replaced by its fixed offset."""
     if value.tzinfo is None or type(value.tzinfo) in (timezone, ZoneInfo):
         return value.tzinfo
     offset = value.utcoffset()
@@ -185,7 +186,9 @@ def _derived(base: Any, parts: Callable[[Any], Iterable[Any]]) -> Kind:
 
 
 def _only(cls: type, parts: list[Any]) -> Any:
-    """Return the one part, which must have this type: `bytes` would take a number as a length."""
+    """Return the only part, after checking its type. Without the check, `bytes` would take a number
+    as a length.
+    """
     if [*map(type, parts)] != [cls]:
         raise ValueError(f"expected one {cls.__name__}")
     return parts[0]
@@ -275,7 +278,7 @@ def kind_of(cls: type) -> Kind | None:
 
 @functools.lru_cache(maxsize=1024)
 def has_identity(cls: type) -> bool:
-    """Return whether it matters that two places hold the same instance, and not equal ones."""
+    """Return whether it matters if two places hold the same instance or only equal instances."""
     kind = kind_of(cls)
     config = getattr(cls, "__struct_config__" if kind is STRUCT else "__dataclass_params__", None)
     if config is not None:
@@ -285,7 +288,7 @@ def has_identity(cls: type) -> bool:
 
 @functools.lru_cache(maxsize=1024)
 def layout_of(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
-    """Return the slots of a class and its cached properties; None if it has no fields to keep."""
+    """Return the slots and the cached properties of a class, or None if the class has no fields to store."""
     if issubclass(cls, msgspec.Struct):
         return cls.__struct_fields__, frozenset()
     if (cls in KINDS and cls is not SimpleNamespace) or issubclass(cls, Enum):
@@ -296,7 +299,7 @@ def layout_of(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
 
 
 def fields_of(value: Any) -> dict[str, Any]:
-    """Return the attributes of an instance, without cached properties, which reads fill in."""
+    """Return the attributes of an instance. Cached properties are left out, because a mere read sets them."""
     layout = layout_of(type(value))  # type: ignore[arg-type]
     if layout is None:
         return {}

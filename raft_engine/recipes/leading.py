@@ -27,21 +27,23 @@ def while_leading(raft: SyncRaft, work: Callable[[int], object]) -> None: ...
 def while_leading(raft: Raft | SyncRaft, work: Callable[[int], Any]) -> Awaitable[None] | None:
     """Run `work(token)` in each term in which this node leads, until the engine is shut down.
 
-    The work begins when the node has applied all earlier writes. With asyncio it is cancelled when
-    the term ends. With `raft_engine.sync` this function blocks, and nothing interrupts the work: it
-    loops `while raft.leads(token)`. Work that returns is not run again in the same term.
+    The work begins when the node has applied all earlier writes. With asyncio, the work is
+    cancelled when the term ends. With `raft_engine.sync`, this function blocks and nothing
+    interrupts the work, so the work must loop `while raft.leads(token)`. Work that returns is not
+    run again in the same term.
 
-    The token grows with each leader. Pass it to the systems that the work writes to, and let them
-    refuse lower tokens: a node that was cut off or suspended may not know yet that another one
-    leads.
+    A leader that was cut off or suspended may not know yet that it has been replaced. The token
+    grows with each leader, so pass it to the systems that the work writes to, and let those systems
+    refuse lower tokens.
 
     Args:
         raft: The engine that `open_raft` has returned.
-        work: A coroutine function; with `raft_engine.sync`, an ordinary one, which runs in the
+        work: A coroutine function. With `raft_engine.sync`, an ordinary function, which runs in the
             calling thread.
 
     Returns:
-        With asyncio, an awaitable that does all this; otherwise None, after the shutdown.
+        With asyncio, an awaitable that runs until the shutdown. Without asyncio, None after the
+            shutdown.
 
     Raises:
         Exception: Whatever `work` raises.
@@ -50,7 +52,7 @@ def while_leading(raft: Raft | SyncRaft, work: Callable[[int], Any]) -> Awaitabl
     """
     if isinstance(raft, SyncRaft):
         if iscoroutinefunction(work):
-            raise TypeError("with raft_engine.sync, work is an ordinary function, without async")
+            raise TypeError("with raft_engine.sync, work must be an ordinary function, without async")
         _while_leading_here(raft, work)
         return None
     if not isinstance(raft, Raft):
@@ -63,7 +65,7 @@ def while_leading(raft: Raft | SyncRaft, work: Callable[[int], Any]) -> Awaitabl
 
 def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
     terms: SimpleQueue[int | None] = SimpleQueue()
-    """Those in which this node leads. None: the engine has ended."""
+    """The terms in which this node leads. None means that the engine has stopped."""
 
     async def watch_end(engine: ServiceRaft) -> None:
         try:

@@ -1,12 +1,16 @@
-"""The ages of locks, claims and places in the queue of a lock.
+"""Tracks the ages of leases: locks, claims, and places in the queue of a lock.
 
-A lease is known by `changed`, the index of the entry that made or renewed it. It must not end on a
-node before it ends for its holder, who counts from the moment it sent its request. A deadline on
-the wall clock would need clocks that agree, and a timer in memory begins again at each restart.
+**Problem.** A holder counts its lease from the moment it sent its request. No node may consider the
+lease expired before the holder does, yet the lease of a dead holder must expire, even if nodes
+restart.
 
-So a node counts on its monotonic clock from the moment it applied the entry, and the leader writes
-into the log from time to time how old the leases are at least. Both are lower bounds, whatever the
-clocks show, and a node takes the higher one. A restart loses only the time since the last note.
+**Why the simple answers fail.** A deadline on the wall clock needs clocks that agree. A timer in
+memory starts again at each restart.
+
+**Design.** A lease is identified by `changed`, the index of the entry that created or renewed it.
+Each node counts on its monotonic clock from the moment it applied that entry. From time to time the
+leader also writes a note with the ages into the log. Both figures are lower bounds, whatever the
+clocks show, and a node uses the higher one. A restart loses only the time since the last note.
 """
 
 from __future__ import annotations
@@ -20,10 +24,12 @@ import msgspec
 
 NOTES_PER_TTL: Final = 8
 NOTE_MS_MIN: Final = 3000
-"""More than the time between two renewals of a lock with the default `ttl_s`, which so needs no notes."""
+"""This exceeds the time between two renewals of a lock with the default `ttl_s`, so such a lock
+needs no notes.
+"""
 NOTE_MS_MAX: Final = 30_000
 AGES_MAX: Final = 1000
-"""Of the leases that one note names."""
+"""The most leases that one note names."""
 
 Lease = tuple[int, int]
 """`changed` and the time to live in milliseconds."""
@@ -58,13 +64,15 @@ class Recorded(msgspec.Struct):
 
 
 class Leases:
-    """The ages of the leases, as one node knows them. Used while no entry is applied, or by one."""
+    """The ages of the leases, as one node knows them. It is used by `apply`, or while `apply` does
+    not run.
+    """
 
     def __init__(self) -> None:
         self.now: Callable[[], float] = time.monotonic
         self.recorded = Recorded()
         self._born: dict[int, float] = {}
-        """`changed` -> the latest moment at which the lease can have begun."""
+        """For each `changed`, the latest moment at which the lease can have begun."""
         self._noted_at = 0.0
 
     def replace(self, recorded: Recorded) -> None:
@@ -73,7 +81,7 @@ class Leases:
         self._count_from_now()
 
     def age_ms(self, changed: int) -> int:
-        """Return the least age of a lease. The first call for a new lease starts its time."""
+        """Return a lower bound of a lease's age. The first call for a new lease starts the count."""
         now = self.now()
         return int((now - self._born.setdefault(changed, now)) * 1000)
 
@@ -81,7 +89,9 @@ class Leases:
         return self.age_ms(changed) >= ttl_ms
 
     def due_note(self, leases: Iterable[Lease]) -> TimeNote | None:
-        """Return the note that should be written now, if any. Forget all but these leases."""
+        """Return the note that should be written now, if any. Leases that are not in `leases` are
+        forgotten.
+        """
         due, born = {}, {}
         for changed, ttl_ms in leases:
             age_ms, recorded_ms = self.age_ms(changed), self.recorded.ages.get(changed, 0)

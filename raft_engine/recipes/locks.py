@@ -1,16 +1,16 @@
 """A lock that all processes of a cluster share, for `async with`, or for `with` without asyncio.
 
-Holders get it in the order in which they asked. It expires when its holder has not renewed it for
-`ttl_s`. The holder counts that time from when it sent its request, and a node from when it applied
-it, so the holder's time ends first, and the clocks need not agree.
+Callers get the lock in the order in which they asked. The lock expires when its holder has not
+renewed it for `ttl_s`. The holder counts that time from when it sent its request, and a node counts
+from when it applied the request. So the lock expires for the holder first, and the clocks need not
+agree.
 
-The waiters of one process share a lease on their places, which the first of them renews. So all
-waiters of dead processes are gone after one `ttl_s`, and not one after the other.
+The waiters of one process share a lease on their places in the queue, which the first waiter
+renews. So the waiters of dead processes all disappear after one `ttl_s`, not one after the other.
 
-A holder that was suspended may not know that its lock has expired. So pass `token` to the systems
-that the lock protects: it grows with each holder.
-Source: Gray and Cheriton 1989 (leases); Kleppmann 2016, "How to do distributed locking" (fencing
-tokens).
+A holder that was suspended may not know that its lock has expired. `token` grows with each holder,
+so that the systems which the lock protects can refuse a former holder. Source: Gray and Cheriton
+1989 (leases); Kleppmann 2016, "How to do distributed locking" (fencing tokens).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from raft_engine.recipes.waiting import RETRY_S, Place, deadline_after, ttl_in_m
 RENEWALS: Final = 4
 """The number of renewals within the time after which the lock expires."""
 LATE_GRANTS_MAX: Final = 3
-"""How often a lock may have expired by the time its holder learns that it has it."""
+"""How often `acquire` accepts that the lock has expired before the grant arrives, until it gives up."""
 _PROCESS: Final = PerProcess(lambda: secrets.token_hex(4))
 
 
@@ -61,7 +61,7 @@ class Holder:
         self._name = name
         self._ttl_ms = ttl_ms
         self._has_lease = True
-        """Whether the members know leases on places in the queue."""
+        """Whether the members support leases on places in the queue."""
 
     def now(self) -> float:
         """Return the time on which `held_until` is counted. A class in memory has a clock of its own."""
@@ -77,7 +77,7 @@ class Holder:
         return not (self.is_over or self.is_inherited) and self.now() < self.held_until
 
     async def acquire(self, deadline: float) -> bool:
-        """Return whether the lock was taken before `deadline`. If not, leave its queue."""
+        """Return whether the lock was taken before `deadline`. If not, leave the lock's queue."""
         try:
             with Place((id(self._shared), "lock", self._name, self._ttl_ms), self._style, self.owner) as place:
                 if await self._acquire(place, deadline):
@@ -122,7 +122,9 @@ class Holder:
         return False
 
     async def _ask(self, expired: int) -> int:
-        """Take the lock or wait in its queue, as well as the members can. Return the token, or 0."""
+        """Take the lock or join its queue, with the newest command that all members have. Return
+        the token, or 0.
+        """
         shared, client, arguments = self._shared, self._shared.raft_client, (self._name, self.owner, self._ttl_ms, expired)
         if self._has_lease:
             try:
@@ -134,7 +136,7 @@ class Holder:
         return state.token if state.owner == self.owner else 0
 
     async def _until_turn(self, place: Place, deadline: float) -> int | None:
-        """Wait for a reason to ask again, and return `Turn.expired`. None: the time is up."""
+        """Wait for a reason to ask again. Return `Turn.expired`, or None if the deadline has passed."""
         if not place.is_first:
             is_woken = await place.signal.wait(deadline - time.monotonic())
             if not place.is_first:
@@ -182,7 +184,7 @@ class Holder:
             self._style.start(self.leave(), f"lock-{self._name}")  # a renewal takes a lock that is free by now
 
     async def leave(self) -> bool:
-        """Release the lock, or stop waiting for it. Return False if it was gone before its time was up."""
+        """Release the lock, or stop waiting for it. Return False if the lock was lost before it expired."""
         self.is_over = True
         with contextlib.suppress(RaftError):  # the lock, or the place in the queue, expires then
             was_held = await self._style.result(self._shared.lock_release(self._name, self.owner))
@@ -221,12 +223,14 @@ class _Interruption:
 
 
 class SharedLock(Recipe[Owner_co]):
-    """A lock of the whole cluster, created by `Shared.lock`.
+    """A lock for the whole cluster, created by `Shared.lock`.
 
-    Several tasks or threads may use the same object; each waits for its turn. It is not reentrant.
-    With asyncio, a holder that loses the lock is interrupted with `LockLost`. Without, nothing
-    interrupts it, and it checks `is_held`. In both styles, leaving the block of a lost lock raises
-    `LockLost`, unless another exception is leaving it.
+    Several tasks or threads may use the same object, and each waits for its turn. The lock is not
+    reentrant.
+
+    With asyncio, a holder that loses the lock is interrupted with `LockLost`. Without asyncio
+    nothing interrupts the holder, which must check `is_held`. In both styles, leaving the block of
+    a lost lock raises `LockLost`, unless the block has already raised another exception.
     """
 
     def __init__(self, shared: SharedState, name: str, ttl_s: float, wait_s: float | None = None) -> None:
@@ -253,7 +257,8 @@ class SharedLock(Recipe[Owner_co]):
 
     @styled
     def acquire(self) -> bool:
-        """Take the lock without a `with` block, and renew it until `release`. Nothing interrupts its holder.
+        """Take the lock without a `with` block. The lock is renewed until `release`, and nothing
+        interrupts the holder.
 
         Returns:
             False if the lock did not become free within `wait_s`.
@@ -273,7 +278,7 @@ class SharedLock(Recipe[Owner_co]):
 
     @styled
     def inspect(self) -> LockInfo:
-        """Return the holder and the waiters of the lock, in whichever process they are."""
+        """Return the holder and the waiters of the lock, from all processes."""
         return self._shared._lock_info(self.name)
 
     @styled
@@ -292,7 +297,7 @@ class SharedLock(Recipe[Owner_co]):
         if self._shared.raft_is_inside:
             raise RuntimeError(f"a command or query cannot wait for the lock {self.name!r}")
         if self._shared.raft_client.style is not style:
-            right = "`with`, as its calls block" if style is AWAITED else "`async with`, as it belongs to asyncio"
+            right = "`with`, because its calls block" if style is AWAITED else "`async with`, because its calls are awaited"
             raise TypeError(f"use the lock {self.name!r} with {right}")
         deadline = deadline_after(self._wait_s)
         holder = Holder(self._shared, self.name, self._ttl_ms)

@@ -1,4 +1,4 @@
-"""Carries out calls on a member: those of its own process, and those that arrive from `connect`."""
+"""Carries out calls on a member, both from its own process and from clients of `connect`."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Handle(Protocol):
 
 
 async def _admitted(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s: float) -> bytes:
-    """Return `entry_for` a command."""
+    """Wait until the members' programs are known, and return the data of the entry for a command."""
 
     def entry() -> bytes:
         return entry_for(machine.raft_codec, data, members_of(raft), time.time_ns() // 1_000_000)
@@ -65,7 +65,9 @@ async def _admitted(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s:
 
 
 async def _decoding(data: bytes, work: Callable[[], T]) -> T:
-    """Return the result of work that decodes `data`. With large data it runs in a thread, so heartbeats go on."""
+    """Return the result of work that decodes `data`. Large data is decoded in a thread, so that
+    heartbeats continue.
+    """
     return await asyncio.to_thread(work) if len(data) > LARGE_BYTES else work()
 
 
@@ -82,7 +84,9 @@ def _may_take_long(machine: Machine, data: bytes) -> bool:
 
 
 async def _outcome(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s: float = 10) -> Reply | Failure:
-    """Run an encoded query linearizably. That of an application runs in a thread, so heartbeats go on."""
+    """Run an encoded query linearizably. An application's query runs in a thread, so that
+    heartbeats continue.
+    """
 
     def run(_machine: object) -> Reply | Failure:
         return machine.raft_outcome(data, members_of(raft))
@@ -138,7 +142,9 @@ class MemberClient:
             return await self._writer.write(lambda left_s: raft.session(timeout_s=left_s), data, deadline, once.WITHIN_S)
 
     def _plain(self, request: Request) -> bytes:
-        """Return the plain form. It may change the arguments only if a member is known to need it."""
+        """Return the call in the plain form. That form may alter the arguments only if a member is
+        known to need it.
+        """
         data, machine = request.plain(), self._machine
         if self.all_know_sessions:
             return data
@@ -148,7 +154,7 @@ class MemberClient:
                 == request.data
             ):
                 return data
-        raise NotYetSupported(f"the arguments of {request.method.name} can be kept exactly once every member has run")
+        raise NotYetSupported(f"the arguments of {request.method.name} cannot be stored exactly until every member has started at least once")
 
     def query(self, request: Request) -> Any:
         async def read(raft: ServiceRaft) -> Any:

@@ -1,7 +1,7 @@
 """The names by which snapshots and results refer to classes and functions.
 
-Decoding imports nothing, and finds only what `Names` offers. A name has no module where that is
-possible, as the module is `__main__` in some processes, and a class may move.
+Decoding imports nothing, and finds only what `Names` offers. A name omits the module where
+possible, because the module is `__main__` in some processes, and because a class may move.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _ENGINES_IN_VERSION_3: Final = frozenset(
     {"Call", "Claim", "Claimed", "Client", "Command", "Entry", "Failure", "LockState", "LogId", "Method", "Query"}
     | {"Reply", "Report", "Turn", "Waiter", "Watch"}
 )
-"""The classes of the engine that take a short name in version 3, even from a class of the application."""
+"""The engine's classes that have no prefix in version 3, even if the application has a class of that name."""
 
 
 def _is_engines(found: Any) -> bool:
@@ -27,11 +27,11 @@ def _is_engines(found: Any) -> bool:
 
 
 class Names:
-    """The classes and functions that the state of one class may refer to, by name.
+    """The classes and functions that the state of one replicated class may refer to, by name.
 
-    The classes in its annotations and in its modules have their own names, and those of the engine
-    begin with `raft.`. Any other dataclass, struct, enum or named tuple is
-    `module:name`, and is found if that module is imported.
+    Classes that appear in the annotations or modules of the replicated class go by their own names.
+    The names of the engine's classes begin with `raft.`. Any other dataclass, struct, enum or named
+    tuple is called `module:name`, and is found only if that module is imported.
 
     Attributes:
         modules: The modules of the class and of its base classes.
@@ -39,10 +39,11 @@ class Names:
     """
 
     def __init__(self, owner: type, *, is_version_3: bool = False) -> None:
-        """
+        """Collect the names for the replicated class `owner`.
+
         Args:
-            is_version_3: Give the names of that version, in which some classes of the engine have
-                names without a prefix.
+            is_version_3: Use the names of version 3, in which some classes of the engine have no
+                prefix.
         """
         self._is_version_3 = is_version_3
         self._by_name: dict[str, Any] = {**BUILT_IN, "bool": bool}

@@ -1,9 +1,9 @@
-"""Writes the commands of one process so that each is carried out once, although it is repeated
-until its result arrives.
+"""Writes the commands of one process exactly once, although each is retried until its result
+arrives.
 
-The commands are the numbered writes of a session (api/session.py). A member of an earlier
-version cannot apply these, so there is a session only when every member has reported that it knows
-them. Until then a command is written once, and its outcome may remain unknown.
+Each command is a numbered write of a session (api/session.py). A member of an earlier version
+cannot apply numbered writes, so a session is opened only when every member has reported that it
+supports sessions. Until then a command is not retried, and its outcome may remain unknown.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raft_engine.recipes.waiting import Place
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
 WITHIN_S: Final = 10.0
-"""How long a command is repeated."""
+"""How long a command is retried."""
 
 
 class SessionWriter:
@@ -36,12 +36,14 @@ class SessionWriter:
         """Write a command and return its result.
 
         Args:
-            open_session: Opens a session within so many seconds.
-            deadline: The end of all waiting, on the style's clock.
-            within_s: How long after the call that is, for error messages.
+            open_session: Opens a session within the given number of seconds.
+            deadline: When to stop waiting, on the style's clock.
+            within_s: The time from the call until `deadline`, for error messages.
 
-        Raises: ForwardToLeader, Overloaded, Rejected: it was not carried out. OutcomeUnknown: it
-        may have been. Fatal.
+        Raises:
+            ForwardToLeader, Overloaded, Rejected: The command was not carried out.
+            OutcomeUnknown: The command may have been carried out.
+            Fatal: The engine has stopped.
         """
         while True:
             session = self._session or await self._opened(open_session, deadline)
@@ -51,7 +53,8 @@ class SessionWriter:
             try:
                 return (await session.write(data, timeout_s=left_s)).result
             except SessionExpired:
-                # Nothing was done: many others have opened sessions while this one was unused.
+                # Nothing was written. The session was dropped while it was unused, to make room for
+                # newer sessions.
                 if self._session is session:
                     self._session = None
 

@@ -1,14 +1,18 @@
-"""A description of one version of a replicated class, which its members announce in the log.
+"""Describes one version of a replicated class, which each member announces in the log.
 
-Members run different versions during an upgrade, and each one applies every entry. If a member
-checked a call only against its own class, another member could stop at the entry, or skip a part of
-it. So the cluster records each member's `Program`, and a call is written only if it fits them all.
+**Problem.** During an upgrade the members run different versions of the class, and every member
+applies every entry.
 
-A call is checked in a neutral form, in which every object of the application is a `Foreign`. That
-needs none of the other version's code, and nothing is built from a client's bytes before the check.
+**Why the simple answer fails.** If a member checked a call only against its own class, another
+member could stop at the entry, or silently skip a part of it.
 
-A class whose name is gone was renamed if a new class stands in the same place, and is more like it
-than any other new one.
+**Design.** The cluster records each member's `Program`, and a call is written only if it fits all
+programs. The check uses a neutral form of the call, in which every object of the application is a
+`Foreign`. That form needs none of the other version's code, and nothing is built from a client's
+bytes before the check.
+
+A class whose name has disappeared counts as renamed if a new class appears in the same annotations,
+and resembles the old class more than any other new class does.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ Type = list[Any] | None
 below, followed by the arguments."""
 _ONE_OF, _LITERAL, _COLLECTION = "|", "=", "*"
 _UNNAMED: Final = ""
-"""The place of a class that only the module defines. A snapshot may hold it, but no call."""
+"""The place of a class that no annotation leads to. A snapshot may hold such a class, but a call may not."""
 _encode: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
@@ -71,10 +75,10 @@ class Record(msgspec.Struct, frozen=True):
 
 
 class Program(msgspec.Struct, frozen=True, dict=True):
-    """All that decides whether a version of a class can apply a call or hold a state.
+    """Everything that decides whether a version of a class can apply a call or hold a state.
 
     Attributes:
-        attributes: The annotated ones, and any other that commands use.
+        attributes: The annotated attributes, and any others that commands use.
         changes: For each command of the application, the attributes that it may change.
     """
 
@@ -112,7 +116,7 @@ class Program(msgspec.Struct, frozen=True, dict=True):
         return best[0] if len(best) == 1 else None
 
     def successor_of_shape(self, shape: Shape, place: str, old_names: Collection[str]) -> str | None:
-        """Do the same if the other program is not recorded, and only an object at `place` is known."""
+        """Like `successor`, for an unrecorded program of which only one object at `place` is known."""
         old = Record(_kind_name(shape.kind), Signature(dict.fromkeys(shape.fields), []), places=[place])
         return self.successor(old, old_names)
 
@@ -222,7 +226,8 @@ class Check:
     """Decides whether one program can apply arguments in their neutral form exactly."""
 
     def __init__(self, program: Program, own_name: Callable[[str], str | None]) -> None:
-        """
+        """Prepare to check calls against `program`.
+
         Args:
             own_name: Returns this program's name for a class that a call names.
         """

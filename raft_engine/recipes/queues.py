@@ -1,7 +1,8 @@
 """A queue that all processes of a cluster share, with waiting and acknowledgement.
 
 A claimed item stays in the state until it is acknowledged. Like a lock, a claim is a lease
-(recipes/leases.py), and the entry that takes it over names the state that has expired.
+(recipes/leases.py). The entry that takes over a claim names the renewal that has expired, so it
+cannot take a claim that was renewed meanwhile.
 """
 
 from __future__ import annotations
@@ -45,13 +46,13 @@ class SharedQueue(Recipe[Owner_co]):
 
     @styled
     def take(self, *, wait_s: float | None = 0) -> Any:
-        """Remove and return the oldest item. It is lost if the caller dies or is cancelled.
+        """Remove and return the oldest item. The item is lost if the caller dies or is cancelled.
 
         Args:
-            wait_s: How long to wait for an item; None: without a limit.
+            wait_s: How long to wait for an item. None waits without a limit.
 
         Returns:
-            The item, or None if there is none. An item that is None looks the same.
+            The item, or None if the queue is empty. An item that is None gives the same result.
         """
         if wait_s == 0:
             return self._shared.queue_take(self.name)
@@ -96,8 +97,8 @@ class SharedQueue(Recipe[Owner_co]):
         return self._shared.raft_client.style
 
     async def _next(self, get: Callable[[int, int], Awaitable[Any]], deadline: float, *, with_claims: bool) -> Any:
-        """Return the first result of `get` that is not None. It writes an entry, so it is called
-        only when there seems to be an item.
+        """Return the first result of `get` that is not None. `get` writes an entry, so it is called
+        only when the queue seems to have an item.
         """
         watch = self._shared.raft_watch_queue(self.name, with_claims=with_claims)
         while (ready := await watch.now()) is not None:
@@ -113,14 +114,14 @@ class SharedQueue(Recipe[Owner_co]):
 
     @styled
     def ack(self, token: int) -> bool:
-        """Remove a claimed item for good.
+        """Remove a claimed item permanently.
 
         Args:
             token: The `token` of the claim.
 
         Returns:
-            False if the claim has ended: it was acknowledged or released, or another caller has
-            claimed the item. So for each item, one call returns True.
+            False if the claim was already acknowledged or released, or if another caller has
+                claimed the item. So at most one call returns True for each item.
         """
         return self._shared._queue_ack(self.name, _checked(token))
 
@@ -159,7 +160,7 @@ class SharedQueue(Recipe[Owner_co]):
         """Remove the queue with its items and claims.
 
         Returns:
-            Whether there was any.
+            Whether the queue had any item or claim.
 
         Raises:
             NotYetSupported: A member runs a version before 0.3.0.

@@ -1,7 +1,8 @@
 """`connect`: a replicated class in a process that is not a member.
 
-The client has no directory, no copy of the state and no vote. It owns a session and repeats the
-same numbered write at the next member until one answers, so a member may die at any moment.
+The client has no directory, no copy of the state and no vote. It opens a session, and sends the
+same numbered write to one member after the other until a member answers. So any member may die at
+any moment.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ _SENDING: Final[ContextVar[Request]] = ContextVar("sending")
 
 
 class _Process:
-    """What a client must not share with a forked child."""
+    """The objects that a client must not share with a forked child."""
 
     def __init__(self, urls: Sequence[str], access: Access, style: Style) -> None:
         self.endpoints = Endpoints(urls, access, style)
@@ -75,7 +76,7 @@ class RemoteClient:
         return self.style.run(self._ask(request, self._timeout_s, unless, 0 if unless is None else min(wait_s, WATCH_S)))
 
     def read(self, function: Callable[[Any], Any]) -> Any:  # noqa: ARG002 (it cannot be sent)
-        raise TypeError("look needs the state, which a process that uses connect does not have; call a @query method")
+        raise TypeError("look() needs a local copy of the state, which a client of connect() does not have; call a @query method")
 
     async def _call(self, request: Request) -> Any:
         deadline = self.style.now() + self._timeout_s
@@ -98,7 +99,9 @@ class RemoteClient:
             return finish(await self._ask(request, left_s, None, 0))
 
     def _gate(self) -> AbstractAsyncContextManager[object]:
-        """Return what limits the calls in progress. Threads limit themselves."""
+        """Return the semaphore that limits the calls in progress. Threads need none, as each makes
+        one call at a time.
+        """
         if self.style is BLOCKING:
             return contextlib.nullcontext()
         gates, loop = self._process.get().gates, asyncio.get_running_loop()
@@ -123,7 +126,7 @@ class RemoteClient:
         except NotYetSupported as error:
             if data != OPEN:
                 raise
-            detail = f"{error}; a new cluster serves clients once each of its members has run"
+            detail = f"{error}; clients can write after every initial member has started at least once"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
         return WriteOutcome(BEFORE_LOG, msgspec.msgpack.decode(reply.value) if data == OPEN else reply)
 
@@ -154,7 +157,7 @@ def _checked(request: Request) -> Request:
 
 
 def _without_state(kind: type[Machine], machine: Machine) -> type[Machine]:
-    """Return a subclass that warns if the empty state is read, and hides the engine's methods from completion."""
+    """Return a subclass that warns if the empty state is read, and hides the engine's methods from `dir`."""
     built_in = {name for name, method in machine.raft_state.commands.items() if method.is_built_in}
     hidden = {*RESERVED, *dir(Replicated), *vars(machine), *built_in}
 
@@ -189,7 +192,7 @@ def connected(
     timeout_s: float,
     insecure_allow_plaintext: bool,
 ) -> Machine:
-    """Do what `connect` does, for either style of calls."""
+    """Implement `connect` for either style of calls."""
     if not (isinstance(kind, type) and issubclass(kind, Replicated)):
         raise TypeError(f"connect takes a class derived from Replicated, such as Shared, not {type(kind).__name__} {kind!r}")
     if style is BLOCKING and issubclass(kind, Awaited):
@@ -246,21 +249,22 @@ def connect(
 
     This function does no I/O and is not awaited, so it may be called at import and before a fork.
     The object's calls are awaited, on any event loop. Each command is carried out exactly once. The
-    object needs no closing, and its attributes stay empty: read the state with `@query` methods.
+    object does not need to be closed. Its attributes stay empty, so read the state with `@query`
+    methods.
 
     Args:
-        kind: The class that the members run, or a base class of it, such as `Shared`. A type
+        kind: The class that the members run, or one of its base classes, such as `Shared`. A type
             checker knows the types of the calls if the class is also derived from `Awaited`.
         endpoints: The URLs of the members' management endpoints, as a list or separated by commas.
             They are tried in this order.
-        token: A token with the role `write`, or `read` for queries alone.
-        token_file: A file with such a token. Files are read at the first call, and again after a
-            failure if they have changed.
-        ca_file: The authority of the members' certificates; None: those of the system.
+        token: A token with the role `write`. The role `read` is enough for queries.
+        token_file: A file with such a token. All files are read at the first call, and again after
+            a failure if they have changed.
+        ca_file: The CA that signed the members' certificates. None uses the CAs of the system.
         cert_file: This client's certificate, if the members ask for one.
-        key_file: Its key, unless that is in `cert_file`.
-        timeout_s: How long a call is repeated while no member answers.
-        insecure_allow_plaintext: Send the token to other machines without encryption.
+        key_file: The key of that certificate, unless the key is in `cert_file`.
+        timeout_s: How long a call is retried while no member answers.
+        insecure_allow_plaintext: Allow sending the token to other machines without encryption.
 
     Returns:
         An instance of `kind`.

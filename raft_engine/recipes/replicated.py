@@ -13,11 +13,11 @@
     raft = await open_raft(…, state_machine=stock)
     await stock.add("apples", 5)
 
-If a command raises an exception, its caller gets it, and the engine continues: the result is the
-same on every node. What the command has changed before it raised stays changed.
+If a command raises an exception, the caller gets the exception and the engine continues, because
+every node has the same result. Changes that the command made before the exception are kept.
 
-Each call is carried out once, also if the leader ends before it has replied: `recipes/once.py`
-repeats it, and the sessions in the replicated state have the results of earlier attempts.
+Each call is carried out once, even if the leader dies before it replies. `recipes/once.py` retries
+the call, and the sessions in the replicated state hold the results of earlier attempts.
 """
 
 from __future__ import annotations
@@ -78,16 +78,17 @@ T = TypeVar("T")
 
 
 class Client(Protocol):
-    """Carries the calls of a `Replicated` object to the cluster. With asyncio the methods return
-    awaitables; without, they block.
+    """Carries the calls of a `Replicated` object to the cluster.
+
+    With asyncio the methods return awaitables. Without asyncio they block.
     """
 
     @property
     def style(self) -> Style: ...
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
-        """Run a query. Return its `Reply` when the encoded result is not `unless`, or at the latest
-        after `wait_s`. It may return earlier.
+        """Run a query. Return its `Reply` once the encoded result differs from `unless`, or after
+        at most `wait_s`. The method may also return earlier.
         """
 
     def call(self, request: Request) -> Any:
@@ -103,18 +104,21 @@ class Client(Protocol):
 class Replicated(ServedMachine):
     """The base class of a state machine whose attributes are its state.
 
-    Annotated attributes begin with a copy of the class attribute, or else empty, or else as None.
-    A subclass with its own `__init__` calls `super().__init__()` first.
+    An annotated attribute begins with a copy of the class attribute, or else with the empty value
+    of its type, or else with None. A subclass with its own `__init__` must call
+    `super().__init__()` first.
 
     Attributes:
-        now_ms: the time of the current command, from the clock of the member that took the call. It
-            never goes back. Commands must not use any other clock. A query sees the time of the
-            latest command.
-        index: the index of the current entry.
-        raft_local: the names of attributes that belong to this process and are in no snapshot.
+        now_ms: The time of the current command, from the clock of the member that received the
+            call. It never goes back. Commands must not use any other clock. A query sees the time
+            of the latest command.
+        index: The index of the current entry.
+        raft_local: The names of attributes that belong to this process and are left out of
+            snapshots.
 
     Raises:
-        TypeError: an attribute or a command has a reserved name, or a type that cannot be kept.
+        TypeError: An attribute or a command has a reserved name, or an attribute has a type that
+            cannot be stored.
     """
 
     now_ms: int
@@ -124,7 +128,7 @@ class Replicated(ServedMachine):
     _raft_queries: ClassVar[dict[str, Query[..., Any]]] = {}
     _raft_plain_names: ClassVar[dict[str, Command[..., Any]]] = {}
     _raft_definition: ClassVar[tuple[int, contextvars.Context]] = (0, contextvars.Context())
-    """The thread that has defined the class, and its context."""
+    """The thread that defined the class, and the context variables of that thread."""
     _raft_sets: Collection[str] = ()
     _raft_has_run_plain = False
 
@@ -145,18 +149,21 @@ class Replicated(ServedMachine):
         self.index = 0
         self._raft_client: Client | None = None
         self._raft_failures: dict[tuple[int, int], Failure] = {}
-        """The latest ones by session and number. They are no part of the state, as their texts may
-        differ between versions of Python."""
+        """The latest failures, by session and number. They are not part of the state, because their
+        texts may differ between versions of Python.
+        """
         thread, context = self._raft_definition
         self._raft_context = contextvars.copy_context() if thread == get_ident() else context.copy()
-        """Commands and queries run in copies of it, on whichever thread."""
+        """Commands and queries run in copies of this context, on whichever thread."""
         self.raft_state = State(self, self._raft_commands, self._raft_queries)
         self._raft_sets = frozenset(self.raft_state.sets)
         self.raft_codec = Codec(self.raft_state)
         self.raft_announcer = Announcer(self.raft_state, self.raft_leases)
         self.raft_versions = self.raft_state.versions
-        """Node -> the latest version of the application's commands that it knows, if that is not 1.
-        -Node -> the same for `RECIPES_VERSION`. It is also `versions`, unless the class has its own."""
+        """For each node id, the latest version of the application's commands that the node knows,
+        unless that is 1. The negative id holds the node's `RECIPES_VERSION`. The attribute
+        `versions` is the same dict, unless the class defines its own `versions`.
+        """
 
     if not TYPE_CHECKING:  # a type checker would accept any attribute
 
@@ -178,17 +185,21 @@ class Replicated(ServedMachine):
 
     @property
     def raft_client(self) -> Client:
-        """The client that carries the calls. Raises: RuntimeError: there is none."""
+        """The client that carries the calls.
+
+        Raises:
+            RuntimeError: The object was passed to neither `open_raft` nor `connect`.
+        """
         if self._raft_client is None:
             name = type(self).__name__
             detail = f"{name} has no engine yet: pass it to open_raft as state_machine"
-            raise RuntimeError(f"{detail}, and not inside ExactlyOnce, as each call of {name} is carried out once anyway")
+            raise RuntimeError(f"{detail}, and not inside ExactlyOnce, because {name} already applies each call once")
         return self._raft_client
 
     @property
     def has_sessions(self) -> bool:
-        """Whether every member knows version 2 of the entries: sessions exist only then, and from
-        then on.
+        """Whether a session has been opened, which proves that every member knows version 2 of the
+        entries.
         """
         return len(self.raft_state.sessions) > 0
 
@@ -203,7 +214,7 @@ class Replicated(ServedMachine):
     call = raft_send
 
     def raft_ask(self, what: Query[..., Any], args: tuple[Any, ...], then: Callable[[Any], Any]) -> Any:
-        """Run a query, and return `then` of its result: awaitable with asyncio, else immediate."""
+        """Run a query, and return `then(result)`. With asyncio, the return value must be awaited."""
         if self.raft_is_inside:
             return then(what.method(self, *args))
         return self._raft_send(what, what.arguments(self, args, {}), then)
@@ -250,7 +261,7 @@ class Replicated(ServedMachine):
     # -- the engine's side -------------------------------------------------------------------------
 
     async def announce(self, raft: Any) -> None:
-        """Write what the cluster needs to know of this node. Runs on the engine's loop."""
+        """Write this node's versions and program to the log. This runs on the engine's loop."""
         await self.raft_announcer.run(raft)
 
     def raft_application(self, raft: Any) -> Application:
@@ -261,11 +272,13 @@ class Replicated(ServedMachine):
         return ()
 
     def raft_time_noted(self) -> None:
-        """Act on the recorded ages of the leases, as part of the entry that has changed them."""
+        """React to newly recorded ages of the leases, while the entry that records them is applied."""
 
     @functools.cached_property
     def _raft_decimal(self) -> decimal.Context:
-        """The context of `decimal` at the start of the engine. Unlike other variables, it is changed in place."""
+        """The context of `decimal` when the engine started. Unlike other context variables, it is
+        changed in place.
+        """
         return self._raft_context.copy().run(decimal.getcontext).copy()
 
     def _raft_in_context(self, function: Callable[..., T], *args: Any) -> T:
@@ -278,7 +291,7 @@ class Replicated(ServedMachine):
         return self._raft_context.copy().run(run)
 
     def raft_reading(self, function: Callable[[Any], Any]) -> Any:
-        """Return `function` of this object. The queries that it calls run directly."""
+        """Return `function(self)`. Queries that the function calls run directly."""
         self.raft_readers.add(get_ident())
         try:
             return function(self)
@@ -290,7 +303,7 @@ class Replicated(ServedMachine):
 
         Raises:
             Rejected: The query is not valid.
-            NotYetSupported: Only others of `members` can run it.
+            NotYetSupported: Only other members can run the query.
         """
         call = decoded(data)
         if isinstance(call, ExactCall):
@@ -313,7 +326,7 @@ class Replicated(ServedMachine):
             return self._raft_failure(error) or Failure(cast("Exception", error))
 
     def _raft_encoded(self, result: object, *, is_plain: bool) -> bytes:
-        """Encode a result. What the exact form cannot hold may still be plain data to msgspec."""
+        """Encode a result. If the exact form cannot hold the result, try the plain form."""
         if not is_plain:
             with contextlib.suppress(TypeError):
                 return self.raft_codec.encode_result(result)
@@ -396,7 +409,7 @@ class Replicated(ServedMachine):
         )
 
     def _raft_run(self, call: Call | ExactCall, index: int) -> object:
-        """Apply a call. The result of an exact one is a `Reply` if it can be encoded."""
+        """Apply a call. An exact call returns a `Reply` if its result can be encoded."""
         state = self.raft_state
         if isinstance(call, Call) and call.name in _OWN_ENTRIES:
             self._raft_note(msgspec.convert(call.arguments, _OWN_ENTRIES[call.name]), index)
@@ -438,7 +451,9 @@ class Replicated(ServedMachine):
         return self.raft_codec.arguments(call)
 
     def _raft_failure(self, error: BaseException) -> Failure | None:
-        """Return `failure_of` an error, which then has no reference into the state."""
+        """Detach an error from the state by copying its arguments and attributes, and return
+        `failure_of` the error.
+        """
         with contextlib.suppress(AttributeError):  # it is frozen
             error.args = tuple(detached(argument, self) for argument in error.args)
         vars(error).update({name: detached(value, self) for name, value in vars(error).items()})
@@ -475,12 +490,13 @@ async def _raise(error: Exception) -> None:
 
 
 def _plain_arguments(what: Command[..., Any], call: Call) -> dict[str, Any]:
-    """Convert the arguments of a plain entry, as the release that wrote it did.
+    """Convert the arguments of a plain entry, as the release that wrote the entry did.
 
-    A validator may refuse today what it accepted then, so the second attempt calls none.
+    A validator may now refuse a value that it once accepted, so the second attempt calls no
+    validator.
 
     Raises:
-        UnknownCall: They do not fit the command.
+        UnknownCall: The arguments do not fit the command.
     """
     what.must_fit(call.arguments)
     try:
@@ -494,8 +510,8 @@ def _plain_arguments(what: Command[..., Any], call: Call) -> dict[str, Any]:
 
 
 def _kept(result: object, *, is_exact: bool) -> bytes | str | None:
-    """Return what the sessions keep of a result: its encoding, or the type of an error. None: it
-    cannot be encoded.
+    """Return what the sessions keep of a result: its encoding, the type of an error, or None if the
+    result cannot be encoded.
     """
     if isinstance(result, Failure):
         return origin_of(result.error) if is_exact else type(result.error).__name__

@@ -20,17 +20,18 @@ from raft_engine.recipes.styles import Awaited, Owner_co, Recipe, styled
 class Shared(SharedState):
     """A state machine with named counters, dicts, sets, queues and locks.
 
-    Every call on them works on any node and is applied exactly once. With asyncio, await it. Values
-    can be anything that msgpack can encode. A call raises `ForwardToLeader` if no leader took it in
-    time, so that nothing was done, and `OutcomeUnknown` if it may have been applied.
+    Every call works on any node and is applied exactly once. With asyncio, await the call. Values
+    can be anything that msgpack can encode. A call raises `ForwardToLeader` if no leader accepted
+    it in time, in which case nothing was done. A call raises `OutcomeUnknown` if it may have been
+    applied.
 
     Attributes:
-        counters: This node's copy of the counters. Like the others, read it only in `look`, a
-            command or a query.
-        dicts: Its copy of the dicts.
-        sets: Its copy of the sets.
-        queues: Its copy of the queues.
-        locks: Its copy of the locks.
+        counters: This node's copy of the counters. Read this attribute and the following ones only
+            in `look`, a command or a query.
+        dicts: This node's copy of the dicts.
+        sets: This node's copy of the sets.
+        queues: This node's copy of the queues.
+        locks: This node's copy of the locks.
     """
 
     def counter(self, name: str) -> SharedCounter[Self]:
@@ -54,13 +55,13 @@ class Shared(SharedState):
 
         Args:
             name: The name of the lock in the cluster.
-            ttl_s: The lock expires if its holder has not renewed it for this time. It is renewed in
+            ttl_s: The lock expires if its holder has not renewed it for this time. Renewals run in
                 the background.
-            wait_s: How long to wait for other holders before entering raises `LockBusy`; 0: not at
-                all; None: without a limit.
+            wait_s: How long to wait for other holders before `LockBusy` is raised. 0 does not wait,
+                and None waits without a limit.
 
         Returns:
-            The lock, which is not taken before its block is entered.
+            The lock, which is taken only when its block is entered.
 
         Raises:
             ValueError: `ttl_s` is not positive, or `wait_s` is negative.
@@ -83,7 +84,7 @@ class _Named(Recipe[Owner_co]):
 
     @styled
     def delete(self) -> bool:
-        """Remove the name with everything in it.
+        """Delete this counter, dict or set with all its contents.
 
         Returns:
             Whether the name existed.
@@ -118,7 +119,7 @@ class SharedCounter(_Named[Owner_co]):
 
 
 class SharedDict(_Named[Owner_co]):
-    """A dict with string keys. What it returns is a copy."""
+    """A dict with string keys. Its methods return copies."""
 
     _kind = "dicts"
 
@@ -184,7 +185,7 @@ class SharedSet(_Named[Owner_co]):
         """Add `item` to the set.
 
         Returns:
-            Whether it is new.
+            True if the item was not in the set before.
         """
         return self._shared.set_add(self.name, item)
 

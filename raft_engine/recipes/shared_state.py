@@ -18,8 +18,9 @@ from raft_engine.recipes.replicated import Replicated, command, query
 from raft_engine.recipes.waiting import Watch
 
 CLAIMS: Final = "\0claims/"
-"""The claims of a queue are in `Shared.dicts`, under this prefix and the queue's name, so they need
-no attribute that the snapshots of earlier versions lack."""
+"""The claims of a queue are stored in `Shared.dicts`, under this prefix and the queue's name. A
+separate attribute would be missing from the snapshots of earlier versions.
+"""
 
 
 class Claim(msgspec.Struct, frozen=True):
@@ -38,7 +39,7 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 class Claimed(NamedTuple):
-    """A claim in the state. `changed`: index of the entry that made or renewed it."""
+    """A claim in the state. `changed` is the index of the entry that created or renewed the claim."""
 
     item: Any
     attempt: int
@@ -54,8 +55,11 @@ class Waiter(msgspec.Struct, frozen=True):
 
 
 class LockState(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`changed`: index of the entry that took or renewed the lock. `waiting`: the next one
-    first.
+    """The state of a lock.
+
+    Attributes:
+        changed: The index of the entry that took or renewed the lock.
+        waiting: The waiters, in the order in which they will get the lock.
     """
 
     owner: str
@@ -65,15 +69,19 @@ class LockState(msgspec.Struct, frozen=True, omit_defaults=True):
     waiting: tuple[Waiter, ...] = ()
 
     def __deepcopy__(self, _memo: object) -> Self:
-        """Return this immutable state. It is the result of each renewal, with all waiters."""
+        """Return this immutable state itself. Each renewal returns the state, and copying all
+        waiters would be slow.
+        """
         return self
 
 
 class Turn(msgspec.Struct, frozen=True):
-    """What a waiter needs to know. Renewals, and the turns of other processes, do not change it.
+    """What a waiter needs to know. Renewals and the turns of other processes do not change this
+    value.
 
     Attributes:
-        must_ask: The lock is free, expired or the waiter's, or the waiter has lost its place.
+        must_ask: Whether the lock is free, has expired or was passed to the waiter, or the waiter
+            has lost its place.
         expired: `changed` of a lock that has expired, else 0.
         holder: The holder, if it is in the waiter's process.
     """
@@ -143,7 +151,7 @@ class SharedState(Replicated):
                     yield claim[2], claim[3]
 
     def raft_time_noted(self) -> None:
-        """Remove the waiters whose lease is recorded as over."""
+        """Remove the waiters whose lease is recorded as expired."""
         recorded = self.raft_state.leases.recorded
         for name, places in [*recorded.waiters.items()]:
             over = {key for key, changed in places.items() if recorded.ages.get(changed, 0) >= _ttl_of(key)}
@@ -153,7 +161,7 @@ class SharedState(Replicated):
                 self._raft_keep_waiters(name, [waiter for waiter in self.locks[name].waiting if _key_of(waiter) not in over])
 
     def may_take_long(self) -> bool:
-        """Return False: each of its commands is short."""
+        """Return False, because every command of `Shared` is short."""
         return False
 
     # -- reads. Their names are private, as a subclass may have any public one ----------------------
@@ -186,7 +194,9 @@ class SharedState(Replicated):
 
     @query
     def _queue_next(self, name: str, with_claims: bool) -> tuple[int, int] | None:
-        """Return token and `changed` of an expired claim, else (0, 0) if there are items."""
+        """Return the token and `changed` of an expired claim. Without such a claim, return (0, 0)
+        if the queue has items.
+        """
         for token, (_, _, changed, ttl_ms) in self.dicts.get(CLAIMS + name, {}).items() if with_claims else ():
             if self.raft_state.leases.is_over(changed, ttl_ms):
                 return int(token), changed
@@ -314,7 +324,9 @@ class SharedState(Replicated):
 
     @recipe_command(since=3)
     def _queue_release(self, name: str, token: int, delay_ms: int) -> bool:
-        """Turn a claim into one of nobody, under the negative token, that lasts for `delay_ms`."""
+        """Replace a claim by an ownerless claim that lasts for `delay_ms`, stored under the
+        negative token.
+        """
         claimed = self._raft_claim(name, token)
         if claimed is None:
             return False
@@ -340,8 +352,10 @@ class SharedState(Replicated):
 
     @recipe_command(is_renewal=True)
     def lock_take(self, name: str, owner: str, ttl_ms: int, expired: int) -> LockState:
-        """Take a lock that is free or has not changed since `expired`. Return its state afterwards.
-        It renews a lock, and takes one as long as a member does not know `lock_queue`.
+        """Take a lock that is free or has not changed since `expired`, and return the lock's state.
+
+        This command also renews a lock. It is used to take a lock only while some member lacks
+        `lock_queue`.
         """
         held = self.locks.get(name)
         if held is None or held.changed == expired or held.owner == owner:
@@ -352,12 +366,12 @@ class SharedState(Replicated):
 
     @command
     def lock_queue(self, name: str, owner: str, ttl_ms: int, expired: int) -> LockState:
-        """Take a free lock, renew one's own, or wait behind the others. Return its state
-        afterwards.
+        """Take a free lock, renew the caller's lock, or join the queue. Return the lock's state.
 
         Args:
-            expired: the holder has not renewed the lock since this entry. It is replaced, and its
-                process is taken for dead, so nothing else of it waits any longer.
+            expired: The holder has not renewed the lock since this entry. The holder is replaced
+                and its process is considered dead, so the other waiters of that process are removed
+                too.
         """
         held = self.locks.get(name)
         if held is not None and held.changed == expired and held.owner != owner:
@@ -375,7 +389,7 @@ class SharedState(Replicated):
 
     @recipe_command(since=4)
     def _lock_wait(self, name: str, owner: str, ttl_ms: int, expired: int) -> int:
-        """Do `lock_queue`, with a lease on the place in the queue. Return the token, or 0."""
+        """Run `lock_queue`, with a lease on the place in the queue. Return the token, or 0."""
         held = SharedState.lock_queue(self, name, owner, ttl_ms, expired)
         if held.owner == owner:
             return held.token
@@ -407,10 +421,10 @@ class SharedState(Replicated):
         return False
 
     def _pass_on(self, name: str, waiting: Sequence[Waiter]) -> LockState | None:
-        """Give a lock to the first in the queue. Return its state; None: it is free.
+        """Give a lock to the first waiter. Return the lock's state, or None if the lock is free.
 
-        The new holder has the lease of its place until it asks for the lock, so a dead one gets no
-        further time.
+        The new holder keeps the lease of its place in the queue until it asks for the lock. So a
+        dead waiter gets no extra time.
         """
         leases = self.raft_state.leases
         if not waiting:
@@ -433,7 +447,7 @@ class SharedState(Replicated):
 
 
 def _key_of(waiter: Waiter) -> str:
-    """Return the name of the lease that a waiter shares with those of its process and `ttl_ms`."""
+    """Return the name of the lease that all waiters with the same process and `ttl_ms` share."""
     return f"{process_of(waiter.owner)}/{waiter.ttl_ms}"
 
 

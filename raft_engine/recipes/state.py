@@ -39,7 +39,7 @@ from raft_engine.recipes.names import Names
 from raft_engine.recipes.program import Program, Programs, describe
 
 SESSIONS_MAX: Final = 1000
-"""Each process has one. Beyond this, the one unused for longest is dropped."""
+"""Each process has one session. Beyond this number, the least recently used session is dropped."""
 FIRST_VALUES_BYTES_MAX: Final = 8 * 1024 * 1024
 CLUSTER: Final = 0
 """The key in `versions` for the state itself. Its value is `SORTED`, `EXACT`, `RECORDED`, or absent."""
@@ -50,7 +50,9 @@ EXACT: Final = 3
 RECORDED: Final = 4
 """All members know version 4: they announce their programs, and calls are exact."""
 MARK: Final = b"\xc1"
-"""Begins a snapshot of version 3 or later, before the version. No msgpack begins with it."""
+"""The first byte of a snapshot of version 3 or later, followed by the version. No msgpack value
+begins with this byte.
+"""
 _SESSIONS: Final = "-sessions"
 _VERSIONS: Final = "-versions"
 _PROGRAMS: Final = "-programs"
@@ -70,8 +72,8 @@ logger = logging.getLogger("raft_engine.recipes")
 
 @contextlib.contextmanager
 def _without_collections() -> Iterator[None]:
-    """Pause the collector of cycles. The many short-lived objects of an encoding would make it
-    visit the whole state, and no other thread runs meanwhile.
+    """Pause the garbage collector. The many short-lived objects of an encoding would make the
+    collector visit the whole state, and no other thread could run meanwhile.
     """
     was_enabled = gc.isenabled()
     gc.disable()
@@ -86,8 +88,10 @@ class Announcement(msgspec.Struct, frozen=True):
     """The arguments of the entry with which a member announces its program.
 
     Attributes:
-        members: The members that it knows. The programs of other nodes are dropped.
-        first_values: Those that the cluster has not settled yet, encoded as in a snapshot.
+        members: The members that the announcing node knows. The programs of other nodes are
+            dropped.
+        first_values: The first values that the cluster has not settled yet, encoded as in a
+            snapshot.
     """
 
     node: int
@@ -112,8 +116,10 @@ class State:
         self.commands, self.queries = commands, queries
         self.owner = type(machine).__name__
         self.wants_snapshot = False
-        """Whether this node has applied commands before version 4, and should not do so again. Their
-        effects depend on first values and constructors, which the next program may change."""
+        """Whether this node has applied commands before version 4, and needs a snapshot so that it
+        never replays them. Their effects depend on first values and constructors, which the next
+        program may change.
+        """
         self._machine = machine
         self._types = attributes.declared(type(machine))
         if self._types.get("versions", dict[int, int]) == dict[int, int]:
@@ -129,7 +135,9 @@ class State:
         self._foreign: dict[str, tuple[str, Any]] = {}
         """Annotation and value of the attributes that only other versions of the class have."""
         self._first: dict[str, list[bytes] | None] = {}
-        """The encoded first value of each attribute, also of undeclared ones. None: it had none."""
+        """The encoded first value of each attribute, declared or not. None means that the attribute
+        did not exist.
+        """
         self._warned: set[str] = set()
 
     @property
@@ -209,10 +217,11 @@ class State:
         return names
 
     def _leave_out(self, name: str, error: Exception) -> None:
-        """Warn that an undeclared attribute cannot be kept.
+        """Warn that an undeclared attribute cannot be stored.
 
         Raises:
-            CannotKeep: It holds data, so a node that restarts would differ from the others.
+            CannotKeep: The attribute holds data, so a node that restarts would differ from the
+                others.
         """
         owner = self.owner
         if isinstance(error, CannotKeep) and attributes.holds_data(error.value):
@@ -237,7 +246,11 @@ class State:
                 setattr(self._machine, name, SortedSet(value))
 
     def become_exact(self) -> None:
-        """Begin version 3. If some member has restored version 2, do here what that did to it."""
+        """Begin version 3.
+
+        Restoring a snapshot of version 2 sorts dicts and converts types. If some member has such a
+        snapshot, apply the same changes here, so that all states are equal.
+        """
         if self.versions.get(CLUSTER) == SORTED:
             for name in self._types:
                 try:
@@ -253,8 +266,8 @@ class State:
         """Return the attributes that some member lacked when an entry was written.
 
         Args:
-            program_id: That of the member which wrote the entry.
-            without: Its attributes that other members lacked.
+            program_id: The program of the member that wrote the entry.
+            without: The attributes of that program which other members lacked.
         """
         writer = self.programs.by_id.get(program_id, self.program)
         return [
@@ -265,10 +278,11 @@ class State:
 
     @contextlib.contextmanager
     def set_aside(self, names: Iterable[str]) -> Iterator[None]:
-        """Give attributes their first values for one command, and undo what it does to them.
+        """Give attributes their first values during one command, and undo the command's changes to
+        them.
 
-        A command may maintain an attribute that the previous version lacks. Without this, a node that
-        applies earlier entries again would differ from one that restores a snapshot.
+        A command may maintain an attribute that the previous version lacks. Without this step, a
+        node that replays earlier entries would differ from a node that restores a snapshot.
         """
         kept = {name: getattr(self._machine, name, _ABSENT) for name in names}
         self._assign({name: self._first_value(name) for name in kept})
@@ -294,19 +308,23 @@ class State:
             return False
 
     def unsettled_values(self) -> bytes:
-        """Return `Announcement.first_values`. An attribute that has changed already has its name alone."""
+        """Return `Announcement.first_values`. For an attribute that has already changed, only the
+        name is included.
+        """
         self.prepare()
         unsettled = sorted({*self._types, *self._assigned} - {*self.programs.attributes})
         writer, untouched = Writer(self.names, Purpose.SNAPSHOT), [*filter(self._is_untouched, unsettled)]
         self._write(writer, {name: getattr(self._machine, name) for name in untouched}, with_types=True)
         data = b"".join(writer.finish())
         if len(data) > FIRST_VALUES_BYTES_MAX:
-            logger.warning("the first values of %s are too large to be recorded; do not change them", self.owner)
+            logger.warning("the first values of %s are too large to be recorded, so later versions of the class must not change them", self.owner)
         return msgspec.msgpack.encode((unsettled, data if len(data) <= FIRST_VALUES_BYTES_MAX else b""))
 
     def record(self, announcement: Announcement) -> None:
-        """Apply an announcement. The first one that names an attribute settles its first value, so a
-        later version with another one does not change what the earlier entries did.
+        """Apply an announcement.
+
+        The first announcement that names an attribute settles the attribute's first value. So a
+        later version with another first value does not change what earlier entries did.
         """
         unsettled, data = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
         settled = {*self.programs.attributes}
@@ -324,7 +342,9 @@ class State:
 
     @_without_collections()
     def snapshot(self) -> Iterator[bytes]:
-        """Encode the state now. The iterator reads it back first, and raises if that fails."""
+        """Encode the state now. The iterator first decodes the snapshot as a check, and raises if
+        that fails.
+        """
         writer = self._writer(Purpose.SNAPSHOT)
         values = {**self._own(self.sessions.to_bytes()), **self.values()}
         self._write(writer, values | {name: value for name, (_, value) in self._foreign.items()}, with_types=True)
@@ -361,7 +381,7 @@ class State:
         return iter(writer.finish())
 
     def _own(self, sessions: bytes) -> dict[str, Any]:
-        """Return the parts of the state that are no attributes."""
+        """Return the parts of the state that are not attributes."""
         own = {_VERSIONS: tuple(sorted(self.versions.items())), _SESSIONS: sessions}
         recorded = {_PROGRAMS: self.programs, _LEASES: self.leases.recorded} if self.is_recorded else {}
         return own | {name: msgspec.msgpack.encode(value) for name, value in recorded.items()}
@@ -374,8 +394,8 @@ class State:
         return {name: getattr(self._machine, name) for name in sorted(self._types) if hasattr(self._machine, name)}
 
     def _undeclared(self) -> dict[str, Any]:
-        """Return the attributes without an annotation that commands use, if they have changed or
-        their first value is settled.
+        """Return the unannotated attributes that commands use, if they have changed or their first
+        value is settled.
         """
         names, changed = self.prepare(), {}
         for name, first in self._first.items():
@@ -453,12 +473,15 @@ class State:
     def _read_values(
         self, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None
     ) -> tuple[dict[str, Any], dict[str, tuple[str, Any]]]:
-        """Return the values that this class has a place for, and the others with their annotations.
+        """Return the values of this class's attributes, and separately the other values with their
+        annotations.
 
         Args:
-            programs: Those that may have written the data, unless it has them itself.
-            renames: For version 3, the classes that an earlier pass has found. That version records no
-                program, so a renamed class is recognised only in an attribute whose annotation leads to it.
+            programs: The programs that may have written the data, unless the data records them
+                itself.
+            renames: For version 3, the renamed classes that an earlier pass has found. That version
+                records no program, so a renamed class is recognised only in an attribute whose
+                annotation leads to the class.
         """
         name = described = ""
 
@@ -508,7 +531,8 @@ class State:
         return self._converted(name, value)
 
     def _read_version_2(self, state: dict[str, Any]) -> tuple[dict[str, Any], dict[str, tuple[str, Any]]]:
-        # An attribute of the application with this name got the members' reports mixed in.
+        # In version 2, an application's attribute called `versions` was merged with the members'
+        # reports.
         mixed = state.pop("versions", {})
         versions = {key: item for key, item in mixed.items() if type(key) is int and type(item) is int}
         state["versions"] = {key: item for key, item in mixed.items() if key not in versions}

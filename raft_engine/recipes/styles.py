@@ -25,7 +25,8 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class Awaited:
-    """A further base class that tells type checkers that the calls of a replicated class are awaited.
+    """An additional base class, which tells type checkers that the calls of a replicated class are
+    awaited.
 
     Write `class AsyncShop(Shop, Awaited): ...`, and pass that class to `connect` or `open_raft`. It
     changes nothing at run time, so other processes may use `Shop` itself.
@@ -33,7 +34,9 @@ class Awaited:
 
     @property
     def backup_kind(self) -> str:
-        """The name of the state in backups. A class that only adds `Awaited` has that of its base class."""
+        """The name of the state in backups. A class that only adds `Awaited` uses the name of its
+        base class.
+        """
         cls = type(self)
         has_own = inspect.get_annotations(cls) or any(not name.startswith(("__", "_raft_")) for name in vars(cls))
         if cls.__bases__[1:] == (Awaited,) and not has_own and cls.__bases__[0].__name__ != "Replicated":

@@ -1,7 +1,7 @@
-"""How callers wait for a lock, an item or a session without polling.
+"""Lets callers wait for a lock, an item or a session without polling.
 
-The callers of one process that wait for the same thing form a line. Only the first one watches the
-cluster, and the others sleep until it wakes them.
+The callers of one process that wait for the same thing form a line. Only the first caller watches
+the cluster, and the others sleep until the first caller wakes them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,11 @@ SECONDS_MAX: Final = 10 * 365 * 86400
 
 
 def deadline_after(wait_s: float | None) -> float:
-    """Return the end of a wait on `time.monotonic`. Raises: ValueError: `wait_s` is invalid."""
+    """Return the end of a wait on `time.monotonic`.
+
+    Raises:
+        ValueError: `wait_s` is negative or NaN.
+    """
     if wait_s is None:
         return math.inf
     if not wait_s >= 0:
@@ -34,7 +38,11 @@ def deadline_after(wait_s: float | None) -> float:
 
 
 def ttl_in_ms(ttl_s: float) -> int:
-    """Return a time to live in milliseconds. Raises: ValueError: it is invalid."""
+    """Return a time to live in milliseconds.
+
+    Raises:
+        ValueError: `ttl_s` is not positive, or is more than ten years.
+    """
     if not 0 < ttl_s <= SECONDS_MAX:
         raise ValueError(f"ttl_s is {ttl_s:g}; it must be positive, and at most ten years")
     return math.ceil(ttl_s * 1000)
@@ -53,9 +61,10 @@ class Place:
     """A caller's place in the line for `topic`, from its creation until `leave`."""
 
     def __init__(self, topic: Hashable, style: Style, name: Hashable | None = None) -> None:
-        """
+        """Join the end of the line.
+
         Args:
-            name: The name by which others in the line can wake this caller.
+            name: The name by which other callers in the line can wake this caller.
         """
         self.signal = style.signal()
         """Set when this caller has become the first, or is woken by name."""
@@ -109,8 +118,8 @@ class Watcher(Protocol):
     def style(self) -> Style: ...
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
-        """Run a query. Return its reply when the encoded result is not `unless`, or at the latest
-        after `wait_s`. It may return earlier.
+        """Run a query. Return its reply once the encoded result differs from `unless`, or after at
+        most `wait_s`. The method may also return earlier.
         """
 
 
@@ -123,15 +132,23 @@ class Watch:
         self._last: bytes | None = None
 
     async def now(self) -> Any:
-        """Return the present result. Raises: Refused: there is no quorum. Fatal."""
+        """Return the current result.
+
+        Raises:
+            Refused: There is no quorum.
+            Fatal: The engine has stopped.
+        """
         self.forget()
         return await self._result(0)
 
     async def next(self, deadline: float) -> Any:
-        """Return the result when it differs from the last one, or the time is up, or earlier. The
-        wait outlasts the loss of a quorum.
+        """Return the result once it differs from the last result, or at `deadline`.
 
-        Raises: Refused: there was no quorum at `deadline`. Fatal.
+        The method may also return earlier. It keeps waiting while the cluster has no quorum.
+
+        Raises:
+            Refused: There was no quorum at `deadline`.
+            Fatal: The engine has stopped.
         """
         while True:
             try:
