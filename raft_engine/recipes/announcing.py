@@ -121,7 +121,9 @@ class Announcer:
             except WaitTimeout:
                 continue
             except Rejected:
-                logger.exception("the leader rejected the description of the replicated class that node %s sent", raft.node_id)
+                logger.exception(
+                    "the leader rejected the description of the replicated class that node %s sent", raft.node_id
+                )
             except RaftError:
                 pass
             await asyncio.sleep(pause_s)
@@ -172,7 +174,9 @@ class Announcer:
         try:
             await raft.wait(max(0.0, deadline - now())).metrics(lambda _: not self._is_due(raft), "this node's program")
         except WaitTimeout as error:
-            raise raft.no_leader("no leader recorded this node's version of the class in time; the call was not carried out") from error
+            raise raft.no_leader(
+                "no leader recorded this node's version of the class in time; the call was not carried out"
+            ) from error
 
     def _has_heard_all(self, raft: ServiceRaft) -> bool:
         state, members = self._state, members_of(raft)

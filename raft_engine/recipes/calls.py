@@ -344,7 +344,9 @@ class Command(Method[P, R]):
         if isinstance(kept, str):
             name = kept.rpartition(":")[2].rpartition(".")[2]
             reply = Reply(
-                error=name, text=f"{self.name} raised {name}; the text is lost, because the call was retried", origin=kept if ":" in kept else ""
+                error=name,
+                text=f"{self.name} raised {name}; the text is lost, because the call was retried",
+                origin=kept if ":" in kept else "",
             )
             return Failure(self.error_of(reply))
         if kept is None:

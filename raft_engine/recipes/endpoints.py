@@ -102,7 +102,9 @@ class Access(msgspec.Struct, frozen=True):
             return headers
         token = token.strip()
         if not (token and token.isascii() and token.isprintable()) or " " in token:
-            raise ConfigError(f"{self.token_file or 'token'} must hold one token, in the form that `raftctl token create` prints")
+            raise ConfigError(
+                f"{self.token_file or 'token'} must hold one token, in the form that `raftctl token create` prints"
+            )
         return headers | {"authorization": f"Bearer {token}"}
 
     def tls(self) -> ssl.SSLContext:
@@ -132,7 +134,9 @@ def checked_urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[st
         raise ConfigError("endpoints is empty; name the management endpoints of the members")
     for url in urls:
         if "@" in url or "?" in url or "#" in url:
-            raise ConfigError("an endpoint must not contain a user, a query or a fragment; pass a token as token or token_file")
+            raise ConfigError(
+                "an endpoint must not contain a user, a query or a fragment; pass a token as token or token_file"
+            )
         scheme, host = _scheme_and_host(url)
         if scheme not in {"http", "https"} or not host:
             raise ConfigError(f"the endpoint {url!r} is not a URL such as https://10.0.0.1:9101")
@@ -211,6 +215,8 @@ class Endpoints:
     """Sends requests to the member that answered last. One object serves one process."""
 
     def __init__(self, urls: Sequence[str], access: Access, style: Style) -> None:
+        self.last_failure = ""
+        """Which member last failed to give a result, and how, without any claim about the outcome."""
         self._urls = urls
         self._access = access
         self._style = style
@@ -281,7 +287,7 @@ class Endpoints:
             if is_lasting:
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
             raise
-        self._failed = {}
+        self._failed, self.last_failure = {}, ""
         return reply
 
     def _raise_if_refused(self) -> None:
@@ -311,11 +317,12 @@ class Endpoints:
                 hint = "ca_file must name the cluster's CA, and cert_file and key_file must name this client's certificate and key"
                 raise TransportError(f"{why.detail}; {hint}") from error
             cause = str(error) or type(error).__name__
+            self.last_failure = f"{url} did not reply: {cause}"
             if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout):
                 self._failed[url] = None
                 detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {cause}"
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-            raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, f"{url} did not reply: {cause}")) from error
+            raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure)) from error
         return response
 
     def _reply(self, url: str, response: httpx.Response) -> Reply:
@@ -324,7 +331,9 @@ class Endpoints:
                 reply = msgspec.json.decode(response.content, type=Reply)
                 self._cluster = self._cluster or response.headers.get("x-raft-cluster", "")
                 return reply
-            raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, f"the reply of {url} cannot be read"))
+            self.last_failure = f"the reply of {url} cannot be read"
+            raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure))
+        self.last_failure = f"{url} replied with HTTP {response.status_code} {_problem(response).code}".rstrip()
         raise _error(url, response)
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol, TypeVar
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.api.engine_view import check_in_service
 from raft_engine.api.exactly_once import RESULTS_MAX, Expired
+from raft_engine.api.pending_write import missing_quorum
 from raft_engine.errors import SessionExpired
 from raft_engine.management.problems import ProblemError
 from raft_engine.recipes import once
@@ -112,7 +113,7 @@ class MemberClient:
         self.handle = handle
         self.style: Style = AWAITED if inspect.iscoroutinefunction(handle.run) else BLOCKING
         self._machine = machine
-        self._writer = once.SessionWriter(AWAITED)
+        self._writer = once.SessionWriter(AWAITED, lambda: missing_quorum(handle.metrics()))
         self._in_progress = asyncio.Semaphore(RESULTS_MAX // 2)
 
     @property
@@ -154,7 +155,9 @@ class MemberClient:
                 == request.data
             ):
                 return data
-        raise NotYetSupported(f"the arguments of {request.method.name} cannot be stored exactly until every member has started at least once")
+        raise NotYetSupported(
+            f"the arguments of {request.method.name} cannot be stored exactly until every member has started at least once"
+        )
 
     def query(self, request: Request) -> Any:
         async def read(raft: ServiceRaft) -> Any:

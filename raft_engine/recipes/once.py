@@ -8,6 +8,7 @@ supports sessions. Until then a command is not retried, and its outcome may rema
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -26,8 +27,14 @@ WITHIN_S: Final = 10.0
 class SessionWriter:
     """The session of a member or a client. It is opened when needed, and again when it has expired."""
 
-    def __init__(self, style: Style) -> None:
+    def __init__(self, style: Style, cause: Callable[[], str] = str) -> None:
+        """Create the writer without opening a session.
+
+        Args:
+            cause: Returns why the cluster does not answer, or an empty string, for error messages.
+        """
         self._style = style
+        self._cause = cause
         self._session: Session | None = None
 
     async def write(
@@ -64,11 +71,9 @@ class SessionWriter:
             left_s = deadline - self._style.now()
             if self._session is not None:
                 return self._session
-            cause = "no leader took the write in time"
-            try:
+            with contextlib.suppress(OutcomeUnknown):  # the outcome of opening the session, not of the command
                 if left_s > 0:
                     session = self._session = await open_session(left_s)
                     return session
-            except OutcomeUnknown as error:  # of the session, not of the command
-                cause = error.refusal.detail.partition(";")[0]
+            cause = self._cause() or "no leader accepted the write in time"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, f"{cause}; the command was not carried out"))

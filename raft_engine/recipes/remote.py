@@ -52,7 +52,7 @@ class _Process:
 
     def __init__(self, urls: Sequence[str], access: Access, style: Style) -> None:
         self.endpoints = Endpoints(urls, access, style)
-        self.writer = SessionWriter(style)
+        self.writer = SessionWriter(style, lambda: self.endpoints.last_failure)
         self.gates: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
 
 
@@ -76,7 +76,9 @@ class RemoteClient:
         return self.style.run(self._ask(request, self._timeout_s, unless, 0 if unless is None else min(wait_s, WATCH_S)))
 
     def read(self, function: Callable[[Any], Any]) -> Any:  # noqa: ARG002 (it cannot be sent)
-        raise TypeError("look() needs a local copy of the state, which a client of connect() does not have; call a @query method")
+        raise TypeError(
+            "look() needs a local copy of the state, which a client of connect() does not have; call a @query method"
+        )
 
     async def _call(self, request: Request) -> Any:
         deadline = self.style.now() + self._timeout_s
@@ -146,7 +148,7 @@ class RemoteClient:
         try:
             return (await until_answered(send, request.data, timeout_s + watch_s, lambda: "", self.style))[0]
         except OutcomeUnknown as error:  # a query has no effect
-            detail = f"no member answered the query in time: {error.refusal.detail.partition(';')[0]}"
+            detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
 
 

@@ -317,7 +317,10 @@ class State:
         self._write(writer, {name: getattr(self._machine, name) for name in untouched}, with_types=True)
         data = b"".join(writer.finish())
         if len(data) > FIRST_VALUES_BYTES_MAX:
-            logger.warning("the first values of %s are too large to be recorded, so later versions of the class must not change them", self.owner)
+            logger.warning(
+                "the first values of %s are too large to be recorded, so no later version may change them",
+                self.owner,
+            )
         return msgspec.msgpack.encode((unsettled, data if len(data) <= FIRST_VALUES_BYTES_MAX else b""))
 
     def record(self, announcement: Announcement) -> None:

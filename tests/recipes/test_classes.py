@@ -281,7 +281,7 @@ async def test_names_go_when_they_are_empty_or_deleted(raft):
 def test_deleting_waits_for_every_member():
     node = Node(Shared, is_exact=False)
     node.call("", node=-1, version=3, members=[1, 2])
-    with pytest.raises(NotYetSupported, match=r"not yet on \[2\]"):
+    with pytest.raises(NotYetSupported, match=r"yet on node 2"):
         entry_for(node.machine.raft_codec, Shared.encode("_delete_name", {"kind": "sets", "name": "a"}, now_ms=1), [1, 2], 1)
 
 

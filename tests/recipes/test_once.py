@@ -183,7 +183,7 @@ async def test_thousands_of_calls_at_once_are_all_carried_out(started, monkeypat
 async def test_a_command_inside_exactly_once_fails_with_a_hint(started):
     shared = Shared()
     await started(1, machine=lambda: ExactlyOnce(shared))
-    with pytest.raises(RuntimeError, match="carried out once anyway"):
+    with pytest.raises(RuntimeError, match="already applies each call once"):
         await shared.counter("hits").add()
 
 
@@ -215,3 +215,13 @@ def test_the_state_of_each_version_is_read_and_written_unchanged(version):
     make_states.fill(made, version)
     assert [golden] == [*read.raft_content()] == [*made.raft_content()]
     assert (version == 2) == read.has_sessions
+
+
+async def test_a_session_that_cannot_be_opened_reports_its_cause_and_no_unknown_outcome():
+    async def unanswered(_left_s: float):
+        raise OutcomeUnknown(Refusal(RefusalCode.TIMED_OUT, "the request may still take effect"))
+
+    writer = once.SessionWriter(AWAITED, lambda: "http://a;b did not reply")
+    with pytest.raises(ForwardToLeader) as caught:
+        await writer.write(unanswered, b"", AWAITED.now() + 60, 60)
+    assert "http://a;b did not reply; the command was not carried out" == caught.value.refusal.detail

@@ -102,7 +102,7 @@ async def test_claims_wait_until_every_member_knows_them(tmp_path, monkeypatch):
     try:
         for shared in (connect(Shared, services.url(1, "")), services.rafts[1].state_machine):
             await shared.queue("jobs").put("a")
-            with pytest.raises(NotYetSupported, match=r"not yet on \[2\]"):
+            with pytest.raises(NotYetSupported, match=r"yet on node 2"):
                 await shared.queue("jobs").claim()
             assert "a" == await shared.queue("jobs").take(wait_s=None)
     finally:

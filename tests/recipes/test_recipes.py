@@ -165,7 +165,7 @@ async def test_a_new_command_is_refused_until_every_member_knows_it(tmp_path):
     await asyncio.gather(services.start(1, 2, state_machine=Stock), services.start(3, state_machine=NewStock))
     new = services.rafts[3].state_machine
     await new.add("apples", 5)
-    with pytest.raises(NotYetSupported, match=r"not yet on \[1, 2"):
+    with pytest.raises(NotYetSupported, match=r"not yet on nodes 1(,| and) 2"):
         await new.double("apples")
     for node_id in (1, 2):
         await services.stop(node_id)

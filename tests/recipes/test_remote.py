@@ -107,7 +107,7 @@ async def test_a_query_goes_to_a_member_that_has_it_and_a_command_waits_for_all(
     try:
         for first in (1, 2):
             shop = connect(NewerShop, [services.url(node, "") for node in (first, 3 - first)], timeout_s=120)
-            with pytest.raises(NotYetSupported, match=r"no command 'close'; not yet on \[1\]"):
+            with pytest.raises(NotYetSupported, match=r"no command 'close'; not yet on node 1"):
                 await shop.close()
             assert await shop.is_open()
     finally:
@@ -247,7 +247,7 @@ async def test_roles_are_checked_and_a_new_token_is_read(start, tmp_path):
         ([], {}, "is empty"),
         ("10.0.0.1:9101", {}, "not a URL"),
         ("https://node:port", {}, "not a URL"),
-        ("https://me:secret@node", {}, "has a user"),
+        ("https://me:secret@node", {}, "must not contain a user"),
         ("http://10.0.0.1:9101", {"token": "secret"}, "without encryption"),
         ("https://node", {"token": "secret", "token_file": "token"}, "either"),
         ("https://node", {"timeout_s": 0}, "timeout_s is 0"),

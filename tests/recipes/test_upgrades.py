@@ -79,7 +79,7 @@ def test_a_call_waits_until_every_member_can_apply_it(row, call, message):
     cluster.client(new.Served, 2).book(new.Booking(seat="1A"))
     written = len(cluster.log)
     for node in (1, 2):
-        with pytest.raises(NotYetSupported, match=rf"{message}.*not yet on \[2\]"):
+        with pytest.raises(NotYetSupported, match=rf"{message}.*yet on node 2"):
             call(cluster.client(new.Served, node), new)
     assert written == len(cluster.log)
     cluster.restart(2, new.Served, None)
@@ -101,7 +101,7 @@ def test_a_command_that_also_changes_a_new_attribute_waits_and_counts_only_calls
     for _ in range(2):  # node 1 replays the log, and node 2 restores snapshots
         cluster.restart(1, new.Served, None)
         for node in (1, 2):
-            with pytest.raises(NotYetSupported, match=r"book changes the attribute log; not yet on \[2\]"):
+            with pytest.raises(NotYetSupported, match=r"book changes the attribute log.* yet on node 2"):
                 book(node)
         cluster.restart(2, new.Served, cluster.snapshot(2))
         book(1)
