@@ -52,7 +52,7 @@ def defragment(
     node: Annotated[int | None, node_option("Only this member; default: all.")] = None,
     threshold: Annotated[
         str | None,
-        typer.Option("--threshold", metavar="SHARE|SIZE", help="Only members with this much unused: 30% or 200MiB."),
+        typer.Option("--threshold", metavar="SHARE|SIZE", help="Only members with this much unused space: 30% or 200MiB."),
     ] = None,
 ) -> None:
     """Shrink etcd's database files member by member.
@@ -63,11 +63,13 @@ def defragment(
     least = None if threshold is None else etcd_space.Threshold.parse(threshold)
     observed = session.observe_with_leader(full_timeout_for=ALL_NODES)
     if node is None and observed.membership.learners:
-        session.output.note(f"{node_list(observed.membership.learners, 'is', 'are')} left out: etcd defragments no learner")
+        session.output.note(
+            f"{node_list(observed.membership.learners, 'is', 'are')} skipped, because etcd does not defragment learners"
+        )
     if actions := etcd_space.defragment(client, observed, node, least):
         perform(session, actions)
     else:
-        text = f"nothing to do: no member that answers has {printable(threshold or '')} unused"
+        text = f"nothing to do: no member that answers has {printable(threshold or '')} of unused space"
         session.output.show("actions", {"items": []}, [text], items=[], names=[])
 
 
@@ -76,7 +78,7 @@ def clear_alarms(session: Session) -> None:
 
     If the database was full, run compact and defragment first.
     """
-    client = client_of(session, Advice("alarms end with their cause", see("doctor")))
+    client = client_of(session, Advice("an alarm of raft_engine clears by itself when its cause is fixed", see("doctor")))
     perform(session, [etcd_space.clear_alarms(client, session.observe_with_leader())])
 
 
@@ -84,19 +86,19 @@ def clear_alarms(session: Session) -> None:
 def save_snapshot(
     session: Session,
     file: Annotated[str, typer.Argument(metavar="FILE", help="File to write.")],
-    node: Annotated[int | None, node_option("Member that makes it; default: a follower.")] = None,
+    node: Annotated[int | None, node_option("Member to take it from; default: a follower.")] = None,
 ) -> None:
     """Save and verify an etcd snapshot, by default from a follower."""
     client = client_of(session, Command("backup save", FILE))
     path = snapshot_path(file)
     observed = session.observe_with_leader()
     chosen = source_of(observed, node).node_id
-    what, details = f"save a snapshot by node {chosen} to {printable(file)}", {"path": str(path)}
+    what, details = f"save a snapshot of node {chosen} to {printable(file)}", {"path": str(path)}
     plan = Plan(name="save_snapshot", what=what, cluster=observed.cluster, tier=Tier.MILD, node=chosen, details=details)
     if not approve(session, plan):
         return
     size, sha256 = save(client.snapshot_pieces(chosen), path)
-    text = f"saved by node {chosen}: {printable(str(path))} ({human_bytes(size)}, sha256 {sha256})"
+    text = f"saved a snapshot of node {chosen}: {printable(str(path))} ({human_bytes(size)}, sha256 {sha256})"
     data = {"node": chosen, "path": str(path), "size_bytes": size, "sha256": sha256}
     session.output.show("snapshot", data, [text], names=[path])
     session.output.note(Advice("to restore all members from it", Command("backup restore", path)))

@@ -53,7 +53,9 @@ def restore_etcd(
         hint = Advice(
             Command("context add", NAME, from_kubeadm=True), "or", Command("context add", NAME, engine="etcd", endpoint=URL)
         )
-        raise CtlError("config", "restoring etcd needs a context, which keeps the numbers of its members", hint=hint)
+        raise CtlError(
+            "config", "a restore of etcd needs a context, in which raftctl keeps the numbers of the members", hint=hint
+        )
     etcdutl = find_etcdutl(program)
     snapshot = None if file is None else _snapshot(file, etcdutl)
     client = session.etcd
@@ -66,7 +68,11 @@ def restore_etcd(
         if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:  # the new cluster could not be seen either
             raise error
         if snapshot is None:
-            error = CtlError(error.code, f"there is no survivor to save: {error.message}", hint=FROM_A_DATABASE)
+            error = CtlError(
+                error.code,
+                f"no member answers, so there is no survivor to restore from: {error.message}",
+                hint=FROM_A_DATABASE,
+            )
             raise naming_unfinished(error, unfinished_runs(session.settings.context_name or "", ""))
     numbers = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
     listed = client.listed_members()
@@ -123,7 +129,9 @@ def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
         path = Path(name).absolute()
         if not is_snapshot(stream):
             raise CtlError(
-                "damaged", f"{name} is no snapshot of etcd", hint=Advice("name a file of", Command("snapshot save", FILE))
+                "damaged",
+                f"{name} is not a snapshot of etcd",
+                hint=Advice("name a file that was written by", Command("snapshot save", FILE)),
             )
         try:
             fcntl.flock(stream, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -192,10 +200,13 @@ def _member(text: str, known: Mapping[int, Member], new_id: int) -> Member:
 def _check_members(members: Sequence[Member]) -> None:
     """Names and URLs may come from a file, and reach the shells of other machines."""
     if not members:
-        raise usage("the members are not known", "name each: --member NAME=PEER-URL,CLIENT-URL")
+        raise usage("the members are not known", "name each member with --member NAME=PEER-URL,CLIENT-URL")
     words = [word for member in members for word in (member.name, *member.peer_urls, member.client_urls[0])]
     for word in words:
         if _PLAIN.fullmatch(word) is None:
-            raise usage(f"{word!r} cannot be the name or a URL of a member", "name each: --member NAME=PEER-URL,CLIENT-URL")
+            raise usage(
+                f"{word!r} cannot be the name or a URL of a member",
+                "name each member with --member NAME=PEER-URL,CLIENT-URL",
+            )
         if words.count(word) > 1:
             raise usage(f"two members have {word}", "name each member once, with addresses of its own")

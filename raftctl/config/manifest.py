@@ -104,7 +104,7 @@ class Manifest:
         """
         for option in ("config-file", "discovery", "discovery-srv"):
             if self.options.get(option):
-                raise self._refusal(f"it has --{option}, which takes the place of --initial-cluster")
+                raise self._refusal(f"it has --{option}, which replaces --initial-cluster")
         wanted = {"initial-cluster": initial_cluster, "initial-cluster-state": "existing"}
         data = self._with(wanted).encode()
         try:
@@ -139,7 +139,7 @@ class Manifest:
         return before if before.strip() == "-" else None
 
     def _refusal(self, why: str) -> CtlError:
-        hint = "write the options of etcd as kubeadm does, one list item each; or use --driver manual"
+        hint = "write the options of etcd as kubeadm does, one list item each, or use --driver manual"
         return CtlError("refused", f"an empty member could not join with {self.where}: {why}", hint=hint)
 
 

@@ -1,4 +1,4 @@
-"""What fills the database of etcd, how its disks do, and when its certificates end, as tables."""
+"""What fills the database of etcd, how its disks do, and when its certificates expire, as tables."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ def vitals_view(observed: Observation, vitals: Vitals, *, wide: bool) -> list[Ta
     """Return tables with an empty line after each."""
     view: list[Table | str] = []
     if vitals.usage_error:
-        view += [f"What fills the database is unknown: {printable(vitals.usage_error)}", ""] if observed.statuses else []
+        view += [f"The size of each prefix is unknown: {printable(vitals.usage_error)}", ""] if observed.statuses else []
     elif vitals.usage:
         columns = [Column("PREFIX"), Column("KEYS", right=True), Column("SIZE", right=True)]
         view += [Table(columns, list(_usage_rows(observed, vitals.usage, wide=wide))), ""]
-    titles = ("NODE", "UP", "NEW LEADERS", "SYNC P99", "COMMIT P99")
+    titles = ("NODE", "UPTIME", "LEADER CHANGES", "SYNC P99", "COMMIT P99")
     rows = [_member_row(vitals, node) for node in sorted(observed.membership.nodes)]
     if vitals.metrics:
         view += [Table([Column(title, right=True) for title in titles], rows), ""]
@@ -29,7 +29,7 @@ def vitals_view(observed: Observation, vitals: Vitals, *, wide: bool) -> list[Ta
         why = printable(vitals.metrics_error) or "the client URLs serve no /metrics"
         view += [f"Disks and elections were not checked: {why}.", ""]
     if vitals.certificates:
-        view += [Table([Column("CERTIFICATE"), Column("ENDS")], _certificate_rows(vitals.certificates)), ""]
+        view += [Table([Column("CERTIFICATE"), Column("EXPIRES")], _certificate_rows(vitals.certificates)), ""]
     return view
 
 
@@ -62,11 +62,11 @@ def _member_row(vitals: Vitals, node: int) -> list[str]:
 
 
 def _certificate_rows(certificates: Sequence[CertificateInUse]) -> list[list[str]]:
-    """Certificates of one use that end on the same day share a row."""
+    """Certificates of one use that expire on the same day share a row."""
     groups: dict[tuple[str, str], list[CertificateInUse]] = {}
     for one in certificates:
         groups.setdefault((one.use, one.not_after[:10] or "unknown: no handshake"), []).append(one)
-    return [[f"{use} {_whose(some)}", day] for (use, day), some in groups.items()]
+    return [[f"{'CA' if use == 'authority' else use} {_whose(some)}", day] for (use, day), some in groups.items()]
 
 
 def _whose(certificates: Sequence[CertificateInUse]) -> str:

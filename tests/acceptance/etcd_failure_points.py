@@ -42,7 +42,7 @@ from tests.acceptance.cluster import wait_until
 from tests.acceptance.etcd_cluster import YES
 from tests.acceptance.etcd_control_plane import ControlPlane
 
-forked.preload("grpc", "yaml", __spec__.name)
+forked.preload("grpc", "yaml", etcd_faults.__name__, ControlPlane.__module__)
 
 RUNS = {
     "rejoin-cp1": "rejoin-node cp1",
@@ -233,7 +233,7 @@ class Lab(ControlPlane):
             (self.folder / "raftctl.pid").write_text(str(run.pid), "utf-8")
             for text in run.lines:
                 printed += text
-                if text.startswith(("undoing", "please stop node")):
+                if text.startswith(("undoing", "rolling back", "please stop node")):
                     types = True
                 elif text.startswith("  $ ") and types:
                     done = subprocess.run(text[4:], shell=True, env=env, capture_output=True, text=True, check=False)

@@ -174,7 +174,7 @@ def test_a_member_is_added_promoted_and_removed(tmp_path: Path):
         cluster.wait_for_health()
         for words in (["defragment", "--yes"], ["verify", "digest"]):
             result = cluster.raftctl(*words)
-            assert (result.returncode, "node 4 is left out" in result.stdout + result.stderr) == (0, True)
+            assert (result.returncode, "node 4 is skipped" in result.stdout + result.stderr) == (0, True)
         wait_until(lambda: cluster.raftctl("member", "promote", "4", "--yes").returncode == 0, "node 4 is a voter")
         assert cluster.data("status")["voters"] == 4
         leader = leader_of(cluster)
@@ -266,7 +266,7 @@ def test_client_certificates(tmp_path: Path):
         bare = cluster.raftctl(*words, "status")
         assert (bare.returncode, "asks for a client certificate" in bare.stderr) == (12, True)
         wrong = cluster.raftctl(*words, "--cert", str(cert), "--key", str(key), "status")
-        assert (wrong.returncode, "for client authentication" in wrong.stderr) == (12, True)
+        assert (wrong.returncode, "--trusted-ca-file" in wrong.stderr) == (12, True)
         for url, hint in (
             (cluster.clients[1].replace("https", "http"), "need https"),
             (cluster.clients[1], "--cacert FILE"),

@@ -18,7 +18,7 @@ pytestmark = [needs_etcdutl, pytest.mark.exhaustive]
 def test_the_undo_of_a_restore_goes_on_past_a_machine_that_is_off(tmp_path: Path):
     lab = play(tmp_path, Case("restore", "command", "load-cp2-1", "machine-off", "nothing", "abort"))
     assert (lab.codes[:2], lab.up_after_fault) == ([9, 9], [1, 3])
-    assert "node 2 is not as before" in lab.log
+    assert "node 2 was not rolled back" in lab.log
 
 
 @pytest.mark.parametrize("place", ["start-cp1-1", "step-stop"])
@@ -36,7 +36,7 @@ def test_a_member_that_starts_as_another_cluster_is_stopped_and_emptied_again(tm
         right = script.read_text("utf-8")
         script.write_text(right.replace('"$3" --initial-cluster-state existing', '"$2=$peer"'), "utf-8")
         failed = cluster.raftctl("rejoin-node", "2", *YES)
-        assert (failed.returncode, "it is stopped" in failed.stderr) == (9, True)
+        assert (failed.returncode, "It is stopped now" in failed.stderr) == (9, True)
         assert not accepts_connections(cluster.clients[2], 5)
         script.write_text(right, "utf-8")
         cluster.done("runs", "resume", re.search(r"runs resume (\S*\w)", failed.stderr)[1])

@@ -219,7 +219,7 @@ def test_the_timeout_limits_the_start_of_a_member(tmp_path: Path):
         node = cluster.data("status")["leader"] % 3 + 1
         cluster.add_commands({"stop": f"kill -9 {cluster.running[node].pid}", "start": "true"})
         result = cluster.raftctl("rolling-restart", "--only", str(node), "--timeout", "5s", "--yes")
-        assert "not observed within 5" in result.stdout + result.stderr
+        assert "did not happen within 5" in result.stdout + result.stderr
 
 
 @pytest.mark.exhaustive

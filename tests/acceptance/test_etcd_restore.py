@@ -100,8 +100,7 @@ def test_a_survivor_goes_on_alone_and_a_replaced_run_changes_nothing(tmp_path: P
         cluster.data(*again, "--override", "no-other-restore", *YES)
         cluster.etcdctl("put", "key-2", "x")
         assert (
-            "has taken the place"
-            in cluster.raftctl("runs", "resume", re.search(r"runs resume (\S+)", waiting.stderr)[1]).stderr
+            "latest-restore" in cluster.raftctl("runs", "resume", re.search(r"runs resume (\S+)", waiting.stderr)[1]).stderr
         )
         assert keys(cluster) == ["key-1", "key-2"]
 

@@ -180,7 +180,7 @@ def test_resources_of_kubernetes_are_counted_and_estimated_when_time_is_short():
 def test_a_threshold_is_a_share_or_a_size(count, noise):
     assert Threshold.parse(f"{count}%") == (count / 100, 0)
     assert [Threshold.parse(f"{count}{unit}").size_bytes for unit in ("MiB", " GB")] == [count << 20, count * 10**9]
-    with pytest.raises(CtlError, match="neither a share nor a size"):
+    with pytest.raises(CtlError, match="neither a percentage nor a size"):
         Threshold.parse(f"{noise}x")
 
 

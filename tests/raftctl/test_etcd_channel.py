@@ -88,4 +88,4 @@ def test_a_failure_in_the_middle_of_a_change_is_no_refusal(answer, code):
 def test_status_of_a_member_that_hangs_does_not_advise_status(raftctl):
     with socket.create_server(("127.0.0.1", 0)) as server:
         line = f"status --engine etcd -e 127.0.0.1:{server.getsockname()[1]} --request-timeout 200ms"
-        assert "hint: it may hang, or was started without a quorum" in raftctl(line, code=4).err
+        assert "may have been started without a quorum" in raftctl(line, code=4).err

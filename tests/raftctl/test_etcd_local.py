@@ -64,7 +64,7 @@ def test_a_member_joins_with_the_present_members_and_its_own_settings():
     [
         ("http://192.0.2.1:2379", None, "does not run on this machine"),
         ("http://127.0.0.1:1", None, "its command line is unknown"),
-        ("http://127.0.0.1:1", "etcd --name m2", "start in the context is not the command line of the member m1"),
+        ("http://127.0.0.1:1", "etcd --name m2", "`start` in the context is not the command line of the member m1"),
         ("http://127.0.0.1:1", "etcd --name m1 --config-file etcd.yaml", "reads its options from a file"),
     ],
 )
@@ -93,6 +93,6 @@ def test_the_command_line_in_the_context_outweighs_that_of_the_running_process(r
 
 @pytest.mark.parametrize("other", ["--data-dir /srv/m1", "--data-dir default.etcd --wal-dir /srv/wal"])
 def test_a_member_is_not_restarted_without_its_data(running, other):
-    with pytest.raises(CtlError, match="it would come back without its data") as refused:
+    with pytest.raises(CtlError, match="it would lose its data") as refused:
         process_of("m1", running, f"etcd --name m1 {other}")
     assert refused.value.code == "refused"

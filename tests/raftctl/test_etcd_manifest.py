@@ -146,5 +146,5 @@ def test_the_check_finds_a_full_disk_another_machine_and_a_directory_that_the_sc
         with pytest.raises(CtlError, match=message):
             machine.report("check").check(name, needs, finds_directories=True)
     machine.manifest.write_text(json.dumps(pod(machine.folder)), "utf-8")
-    with pytest.raises(CtlError, match="does not find the --data-dir"):
+    with pytest.raises(CtlError, match="cannot find the --data-dir"):
         machine.report("check").check("cp1", Needs(), finds_directories=True)

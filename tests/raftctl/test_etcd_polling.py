@@ -195,7 +195,7 @@ def test_a_leader_that_is_out_of_reach_is_no_lost_quorum():
     ("advice", "obstacle"),
     [
         (Command("rejoin-node", 2), "; that is refused at present: 1 other voter up"),
-        (Advice(Command("compact", upto=40), "then", Command("defragment")), "; that is refused at present: silent: 3"),
+        (Advice(Command("compact", upto=40), "then", Command("defragment")), "; that is refused at present: unreachable: 3"),
         (Command("member remove", 3), ""),
     ],
 )

@@ -84,8 +84,8 @@ class SnapshotSaver(Saver):
             stored = target.backups(about.cluster).get(about.cluster_id, []) if target.is_directory else []
             if about.current and stored and (highest := stored[-1].about.last_log_id.index) > about.last_log_id.index:
                 self._session.output.warn(
-                    f"the revision went back: {stored[-1].path.name} has {highest}, and this backup {about.last_log_id.index}; "
-                    "the backups with the highest revisions are kept besides the latest ones"
+                    f"the revision went back from {highest} in {stored[-1].path.name} to {about.last_log_id.index}",
+                    "both the latest backups and those with the highest revisions are kept",
                 )
 
     def to_stdout(self) -> tuple[int, BackupDescription, str]:

@@ -25,7 +25,7 @@ def parse_member(member: str) -> tuple[str, str]:
     """Return name and peer URL of `NAME=PEER-URL`. Raises: CtlError: usage."""
     found = _MEMBER.fullmatch(member)
     if found is None:
-        raise usage(f"{member!r} is not a member of etcd", "write NAME=PEER-URL, as in cp4=https://10.0.0.4:2380")
+        raise usage(f"{member!r} is not a valid name and peer URL", "write NAME=PEER-URL, as in cp4=https://10.0.0.4:2380")
     return found["name"], found["url"]
 
 
@@ -37,7 +37,7 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
     same = [status.node_id for status in observed.statuses if status.etcd and status.etcd.name == name]
     return Action(
         name="add_learner",
-        what=f"adding {name} to cluster {observed.cluster} as a learner",
+        what=f"add {name} to cluster {observed.cluster} as a learner",
         node=observed.leader.node_id if observed.leader is not None else None,
         requested=requests.AddEtcdLearner(name, url),
         tier=Tier.MODERATE,
@@ -46,11 +46,16 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
         seen=lambda after: f"{url} is a learner" if has_peer_url(after, url) else None,
         findings=[
             has_leader(observed),
-            finding("not-a-member", not has_peer_url(observed, url), f"peer URLs: {listed(places)}", "another peer URL"),
+            finding(
+                "not-a-member",
+                not has_peer_url(observed, url),
+                f"peer URLs: {listed(places)}",
+                "no member has this peer URL",
+            ),
             finding(
                 "name-free",
                 not same,
-                node_list(same, "has it", "have it") if same else "free",
+                node_list(same, "has this name", "have this name") if same else "the name is free",
                 f"no member is called {name}",
             ),
             finding(
@@ -58,19 +63,25 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
                 not membership.learners,
                 f"learners: {listed(membership.learners)}",
                 "no other learner",
-                hint=Advice("promote or remove it first", Command("member promote", N)),
+                hint=Advice("first remove that learner, or promote it", Command("member promote", N)),
                 overridable=True,  # etcd 3.6 has --max-learners
             ),
             finding(
                 "all-answer",
                 not observed.down,
-                f"silent: {listed(observed.down)}",
+                f"unreachable: {listed(observed.down)}",
                 "every member answers",
-                hint="start it or remove it first; etcd accepts a new member meanwhile only from 3.5.30 and 3.6.11 on",
+                hint=Advice(
+                    "first start or remove the unreachable member",
+                    "etcd adds a member while another is down only from 3.5.30 and 3.6.11 on",
+                ),
                 overridable=True,
             ),
         ],
-        steps=[Advice("no quorum changes; start it with the options that are printed, then", Command("member promote", N))],
+        steps=[
+            "the quorum does not change",
+            Advice("start the member with the options that are printed, then", Command("member promote", N)),
+        ],
     )
 
 

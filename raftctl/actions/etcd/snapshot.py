@@ -92,7 +92,7 @@ def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
 
     Raises: CtlError: damaged.
     """
-    hint = "use another snapshot; a database copied from a data directory has no hash to check"
+    hint = "use another snapshot (a database that was copied from a data directory has no hash to check)"
     try:
         return checked(iter(lambda: stream.read(_PIECE_BYTES), b""), len, name, hint)
     except OSError as error:
@@ -110,5 +110,5 @@ def checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str
         digest.update(tail[:-_HASH_BYTES])
         tail = tail[-_HASH_BYTES:]
     if size % _BLOCK_BYTES != _HASH_BYTES or digest.digest() != tail:
-        raise CtlError("damaged", f"{name} is cut short or damaged ({size} bytes)", hint=hint)
+        raise CtlError("damaged", f"{name} is truncated or damaged ({size} bytes)", hint=hint)
     return size, whole.hexdigest()

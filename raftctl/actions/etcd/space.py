@@ -33,7 +33,7 @@ def compact(client: EtcdClient, observed: Observation, upto: int) -> Action:
     revision = _etcd(leader).revision if leader is not None else 0
     return Action(
         name="compact",
-        what=f"deleting the history of cluster {observed.cluster} before revision {upto}",
+        what=f"delete the history of cluster {observed.cluster} before revision {upto}",
         node=leader.node_id if leader is not None else None,
         requested=requests.Compact(upto),
         tier=Tier.MODERATE,
@@ -45,8 +45,8 @@ def compact(client: EtcdClient, observed: Observation, upto: int) -> Action:
             finding("revision-exists", upto <= revision, f"the latest revision is {revision}", "a revision that exists"),
         ],
         steps=[
-            f"the latest revision is {revision}; every key keeps its latest value",
-            Advice("watches and reads of older revisions fail afterwards; to shrink the file", Command("defragment")),
+            f"the latest revision is {revision}, and every key keeps its latest value",
+            Advice("watches and reads of older revisions fail afterwards", "to shrink the file", Command("defragment")),
         ],
     )
 
@@ -62,7 +62,7 @@ class Threshold(NamedTuple):
         """Return the threshold `30%` or `200MiB`. Raises: CtlError: usage."""
         found = _THRESHOLD.fullmatch(text.strip())
         if found is None or (found["percent"] and float(found["number"]) > 100):
-            raise usage(f"--threshold {printable(text)} is neither a share nor a size", "write 30% or 200MiB")
+            raise usage(f"--threshold {printable(text)} is neither a percentage nor a size", "write 30% or 200MiB")
         number = float(found["number"])
         if found["percent"]:
             return cls(share=number / 100)
@@ -85,14 +85,14 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
     voters = [status for status in observed.of_members if status.node_id not in learners]
     chosen = sorted((status for status in voters if node in {None, status.node_id}), key=lambda one: one.leads)
     if not chosen:
-        raise CtlError("node_not_found", f"no member {node} answers", hint=see("nodes"))
+        raise CtlError("node_not_found", f"node {node} is not a member, or does not answer", hint=see("nodes"))
 
     def action(status: NodeStatus) -> Action:
         size = human_bytes(_etcd(status).size_bytes)
-        first = f"node {leader} hands over leadership; then " if status.node_id == leader and len(voters) > 1 else ""
+        first = f"node {leader} transfers leadership, then " if status.node_id == leader and len(voters) > 1 else ""
         return Action(
             name="defragment",
-            what=f"defragmenting node {status.node_id} of cluster {observed.cluster}",
+            what=f"defragment node {status.node_id} of cluster {observed.cluster}",
             node=status.node_id,
             requested=requests.Request(),
             tier=Tier.MODERATE,
@@ -101,7 +101,7 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
             seen=lambda _after: None,
             findings=defragment_rules(observed),
             steps=[
-                f"{first}node {status.node_id} serves nothing while it rewrites its database of {size}",
+                f"{first}node {status.node_id} answers no requests while it rewrites its database of {size}",
                 f"its disk must have {human_bytes(_etcd(status).in_use_bytes)} free for the copy",
             ],
         )
@@ -121,7 +121,7 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
     revision = _etcd(observed.leader).revision if observed.leader is not None else Placeholder("REVISION")
     return Action(
         name="clear_alarms",
-        what=f"clearing the alarms of cluster {observed.cluster}",
+        what=f"clear the alarms of cluster {observed.cluster}",
         node=observed.leader.node_id if observed.leader is not None else None,
         requested=requests.ClearAlarms([{"node": node, "alarm": code} for node, code in alarms]),
         tier=Tier.MODERATE if alarms else Tier.MILD,
@@ -133,13 +133,14 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
             finding(
                 "space-free",
                 not full,
-                listed(full) if full else "enough",
+                listed(full) if full else "every member has enough free quota",
                 f"less than {QUOTA_SHARE_MAX:.0%} of the quota in use",
                 hint=Advice(
                     Command("compact", upto=revision),
                     "then",
                     Command("defragment"),
-                    "if that frees too little, delete keys and repeat both, or start the members with a larger --quota-backend-bytes",
+                    "if that frees too little, delete keys and repeat both commands",
+                    "or restart the members with a larger --quota-backend-bytes",
                 ),
             ),
             _has_equal_data(client, observed, is_doubted=any(code == "corrupt" for _node, code in alarms)),
@@ -149,9 +150,9 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
 
 
 def _has_equal_data(client: EtcdClient, observed: Observation, *, is_doubted: bool) -> Finding:
-    threshold = "no member has other data than the rest"
+    threshold = "all members have the same data"
     if not is_doubted:
-        return finding("data-agrees", True, "corrupt: none", threshold, overridable=True)
+        return finding("data-agrees", True, "there is no alarm of corruption", threshold, overridable=True)
     voters = [status.node_id for status in observed.of_members if status.node_id in observed.membership.voters]
     silent = {node: CtlError("unreachable", "it does not answer") for node in observed.down}
     return data_agrees({**client.digests(voters, None, wait_s=WAIT_S_MAX), **silent}, threshold, overridable=True)

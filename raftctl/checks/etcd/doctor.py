@@ -49,13 +49,15 @@ _KNOWN_FAULTS: Final[tuple[tuple[list[tuple[_Version, _Version]], Severity, str,
         [((3, 4, 0), (3, 4, 38)), ((3, 5, 0), (3, 5, 23)), ((3, 6, 0), (3, 6, 5))],
         Severity.INFO,
         "in which defragmenting a member that is catching up can corrupt data",
-        Advice(_UPDATE, "until then, use the command that checks for such a member", Command("defragment")),
+        Advice(
+            _UPDATE, "until then, defragment only with this command, which checks for lagging members", Command("defragment")
+        ),
     ),
     (
         [((3, 4, 0), (3, 4, 35)), ((3, 5, 0), (3, 5, 17))],
         Severity.INFO,
         "that crashes if its disk fills up during a defragmentation",
-        Advice(_UPDATE, "until then, keep as much disk space free as the database has"),
+        Advice(_UPDATE, "until then, keep free disk space of at least the database's size"),
     ),
     (
         [((3, 5, 0), (3, 5, 26))],
@@ -97,7 +99,7 @@ def _to_rebuild(node: int | None) -> Advice:
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
         if node.error is not None and not node.is_misplaced and not is_retired(facts.now, node):
-            rebuild = Advice("if that is lost", Command("rejoin-node", node.node_id))
+            rebuild = Advice("if that directory is lost", Command("rejoin-node", node.node_id))
             start = Advice("start it with its old data directory", None if facts.now.quorum.is_lost else rebuild)
             yield Diagnosis(
                 severity=Severity.WARN if node.is_unknown else Severity.BAD,
@@ -127,14 +129,14 @@ def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
             continue
         wanted = own.get("initial-advertise-peer-urls") if own.get("name") == status.etcd.name else None
         update = OtherCommand("etcdctl member update", status.incarnation, peer_urls=wanted or URL)
-        fix = Advice("register its real one", update)
+        fix = Advice("register its real peer URL", update)
         evidence = f"is registered with the peer URL {peer.url}"
         if wanted and peer.url not in wanted.split(","):
-            evidence += f", but its manifest has {wanted}: other members do not reach it"
+            evidence += f", but its manifest has {wanted}, so the other members cannot reach it"
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=printable(evidence), fix=fix)
         elif not peer.is_open:
             is_wrong = is_loopback(peer.url) and not is_loopback(status.advertised.management)
-            evidence += ", which no other machine reaches" if is_wrong else ", which accepts no connection from here"
+            evidence += ", which no other machine can reach" if is_wrong else ", which accepts no connection from here"
             severity, fix = (
                 (Severity.WARN, fix) if is_wrong else (Severity.INFO, fix.under("unless a firewall is the cause"))
             )
@@ -146,7 +148,7 @@ def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
     is_first = own.get("initial-cluster-state") != "existing" and "," not in own.get("initial-cluster", "")
     if own and is_first and len(facts.now.membership.nodes) > 1:
         evidence = "if the member of this machine loses its data, its manifest starts an empty cluster of its own"
-        fix = "add --initial-cluster-state=existing to the manifest; the kubelet then restarts the member"
+        fix = "add --initial-cluster-state=existing to the manifest (the kubelet then restarts the member)"
         yield Diagnosis(severity=Severity.INFO, evidence=evidence, fix=fix)
 
 
@@ -159,7 +161,7 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     yield from doctor_cluster_rules.RULES["quorum"](facts)
     if facts.now.nodes and all(node.error is not None and node.error.code == "unreachable" for node in facts.now.nodes):
-        evidence = "no member answers; one that was started without a quorum does not until there is one"
+        evidence = "no member answers (a member that was started without a quorum answers only once there is a quorum)"
         yield Diagnosis(severity=Severity.BAD, evidence=evidence, fix=FROM_A_DATABASE)
 
 
@@ -187,13 +189,11 @@ def _space(facts: DoctorInput) -> Iterator[Diagnosis]:
         if etcd is None:
             continue
         if etcd.quota_bytes and is_nearly_full(status):
-            evidence = (
-                f"its database has {human_bytes(etcd.size_bytes)} of {human_bytes(etcd.quota_bytes)}; when full, writes stop"
-            )
+            evidence = f"its database takes {human_bytes(etcd.size_bytes)} of the quota of {human_bytes(etcd.quota_bytes)}, at which writes stop"
             yield Diagnosis(severity=Severity.WARN, node=status.node_id, evidence=evidence, fix=_to_free_space(facts))
         if etcd.size_bytes >= FRAGMENTED_BYTES_MIN and etcd.in_use_bytes * 2 < etcd.size_bytes:
-            evidence = f"uses {human_bytes(etcd.in_use_bytes)} of the {human_bytes(etcd.size_bytes)} of its database"
-            fix = Advice(Command("defragment", node=status.node_id), "it serves nothing meanwhile")
+            evidence = f"uses only {human_bytes(etcd.in_use_bytes)} of its database file of {human_bytes(etcd.size_bytes)}"
+            fix = Advice(Command("defragment", node=status.node_id), "the member answers no requests meanwhile")
             yield Diagnosis(severity=Severity.INFO, node=status.node_id, evidence=evidence, fix=fix)
 
 
@@ -213,7 +213,7 @@ def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
         )
         if min(gaps) > (0 if is_idle else _DIVERGED_REVISIONS):
             apart[status.node_id] = (
-                f"is {gaps[1]} revisions apart from node {leader.node_id} at the same log entry: their data differs"
+                f"is {gaps[1]} revisions apart from node {leader.node_id} at the same log entry, so their data differs"
             )
     voters = facts.now.membership.voters
     for node, evidence in apart.items():  # rejoin-node compares the hashes of the others before it acts
@@ -261,9 +261,16 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
             continue
         ends_at = seconds(one.not_after)
         if min(renewal_due(seconds(one.not_before), ends_at), ends_at - _LAST_DAY_S) < time.time():
-            fix = f"replace its {'--peer-cert-file' if one.use == 'peer' else '--cert-file'} and key; etcd needs no restart"
+            fix: Hint = (
+                f"replace its {'--peer-cert-file' if one.use == 'peer' else '--cert-file'} and key (etcd needs no restart)"
+            )
             if one.issuer == "CN=etcd-ca":
-                fix = f"on its machine: kubeadm certs renew etcd-{one.use}; then: kubeadm certs check-expiration"
+                fix = Advice(
+                    "on its machine",
+                    OtherCommand("kubeadm certs renew", f"etcd-{one.use}"),
+                    "then",
+                    OtherCommand("kubeadm certs check-expiration"),
+                )
             severity = Severity.BAD if ends_at < time.time() else Severity.WARN
             evidence = f"the {one.use} certificate at {one.where} {expiry(ends_at)}"
             yield Diagnosis(severity=severity, node=one.node, evidence=evidence, fix=fix)
@@ -288,8 +295,8 @@ def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
         up_s, changes = min(often)
         evidence = f"the leader changed {changes} times in {human_seconds(up_s)}; etcd alerts at {most} in 15 minutes"
         fix = Advice(
-            "unless they were planned, look for a slow disk, a starved processor or lost packets",
-            "to see each one",
+            "unless these changes were planned, look for a slow disk, a lack of CPU time or lost packets",
+            "to see each change",
             Command("watch"),
         )
         yield Diagnosis(severity=Severity.WARN, evidence=evidence, fix=fix)
@@ -299,7 +306,7 @@ def _members(facts: DoctorInput) -> Iterator[Diagnosis]:
     membership = facts.now.membership
     for node in membership.learners:
         fix = Advice("once it has caught up", Command("member promote", node), "or", Command("member remove", node))
-        evidence = "is a learner: it does not vote, and no other one can be added"
+        evidence = "is a learner, so it does not vote, and no other learner can be added"
         yield Diagnosis(severity=Severity.INFO, node=node, evidence=evidence, fix=fix)
     places = Counter(address.raft for address in membership.nodes.values())
     for place in [place for place, count in places.items() if count > 1]:

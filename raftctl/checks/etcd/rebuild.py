@@ -38,18 +38,18 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
         finding(
             "members-settled",
             not membership.learners and not twice,
-            f"learners: {listed(membership.learners)}; peer URLs twice: {listed(twice)}",
-            "no learner, and every peer URL once",
-            hint=Advice("for what is left over", Command("doctor")),
+            f"learners: {listed(membership.learners)}; duplicate peer URLs: {listed(twice)}",
+            "there is no learner, and no two members share a peer URL",
+            hint=Advice("to see what to promote or remove", Command("doctor")),
         ),
         finding(
             "others-healthy",
             not behind and not alarms,
-            f"behind: {listed(behind)}; alarms: {alarm_names(alarms)}",
-            f"the others are at most {LAG_MAX} entries behind and have no alarm",
+            f"lagging members: {listed(behind)}; alarms: {alarm_names(alarms)}",
+            f"the other members are at most {LAG_MAX} entries behind and have no alarm",
             hint=see("doctor"),
         ),
-        data_agrees(digests, "the others have the same data: otherwise it is unknown which is right"),
+        data_agrees(digests, "the other members have the same data"),
         no_lock(observed, target, lock_holder),
     ]
 
@@ -58,7 +58,7 @@ def removal_rules(observed: Observation, target: int) -> list[Finding]:
     """Return the rules that must still hold when a member is removed."""
     up, needed = observed.up_without(target), observed.quorum.needed
     hint = Advice("start the other members first", Advice(TO_RESTORE_ETCD).under("if they are lost"))
-    wanted = f"at least {needed}: etcd removes a member only with a quorum"
+    wanted = f"at least {needed}, because etcd needs a quorum to remove a member"
     quorum = finding("quorum-without-target", len(up) >= needed, f"{counted(len(up), 'other voter')} up", wanted, hint=hint)
     return [quorum, revision_kept(observed)]
 
@@ -77,5 +77,5 @@ def data_agrees(digests: Digests, threshold: str, *, overridable: bool = False) 
         return finding(
             "data-agrees", len(hashes) == 1, measured, threshold, hint=Advice(hint, IF_ALL_CORRUPT), overridable=overridable
         )
-    why = f"no hash of {listed(missing) if missing else 'any member'}"
+    why = f"no hash was received from {listed(missing) if missing else 'any member'}"
     return unknown("data-agrees", why, threshold, hint=hint, overridable=overridable)

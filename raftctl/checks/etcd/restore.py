@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
 
-from raftctl.advice import Advice, Command, see
+from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, Verdict, finding, unknown
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -26,7 +26,9 @@ def quorum_lost(observed: Observation) -> Finding:
     quorum, wanted = observed.quorum, "too few voters answer to elect a leader"
     measured = f"{quorum.reachable} of {quorum.voters} voters answer"
     if quorum.reached:
-        return finding("quorum-lost", False, measured, wanted, hint=Advice("for the members to rebuild", Command("doctor")))
+        return finding(
+            "quorum-lost", False, measured, wanted, hint=Advice("to see which members need a rebuild", Command("doctor"))
+        )
     if observed.doubt_of_lost_quorum or not quorum.is_lost:
         return unknown("quorum-lost", observed.doubt_of_lost_quorum or measured, wanted, hint=see("status"))
     return finding("quorum-lost", True, measured, wanted)
@@ -35,13 +37,18 @@ def quorum_lost(observed: Observation) -> Finding:
 def old_cluster_stopped(returned: Sequence[int], run_id: str, *, can_undo: bool) -> Finding:
     """Return the rule that the old cluster is not back. `returned`: the members that have answered for it."""
     keep = Advice("to keep the old cluster", Command("runs abort", run_id)) if can_undo else None
-    hint = Advice(keep, "to discard its writes", Command("runs resume", run_id, override="old-cluster-stopped"))
-    back = (
-        f"the old cluster is back: {node_list(returned, 'has', 'have')} answered for it, and it may have acknowledged writes"
+    hint = Advice(
+        keep, "to discard the writes of the old cluster", Command("runs resume", run_id, override="old-cluster-stopped")
     )
-    wanted = "no member answers for the old cluster after the stop"
+    back = f"the old cluster came back on {node_list(returned)}, and may have acknowledged writes"
+    wanted = "the old cluster stays stopped"
     return finding(
-        "old-cluster-stopped", not returned, back if returned else "none has", wanted, hint=hint, overridable=True
+        "old-cluster-stopped",
+        not returned,
+        back if returned else "the old cluster has not answered since the stop",
+        wanted,
+        hint=hint,
+        overridable=True,
     )
 
 
@@ -60,14 +67,17 @@ def members_known(observed: Observation, listening: Mapping[int, str], moved: Co
         moved: The members whose status is that of another address.
     """
     mute = [url for node, url in listening.items() if observed.status(node) is None or node in moved]
-    wanted = "every member answers, or accepts no connection"
-    hint = (
-        "it may have newer data, or belong to another cluster; a member that was started without a quorum does not answer "
-        "either; to replace its data: --override members-known"
+    wanted = "every member either answers or is stopped"
+    hint = Advice(
+        "check that process: it may have newer data, or belong to another cluster",
+        "a member that was started without a quorum does not answer either",
+        "to replace its data, add --override members-known",
     )
     if mute:
-        return unknown("members-known", f"something runs at {listed(mute)}", wanted, hint=hint, overridable=True)
-    return finding("members-known", True, f"running: {listed(listening)}", wanted, overridable=True)
+        return unknown(
+            "members-known", f"a process listens at {listed(mute)}, but does not answer", wanted, hint=hint, overridable=True
+        )
+    return finding("members-known", True, f"running members: {listed(listening)}", wanted, overridable=True)
 
 
 def left_out_stopped(listening: Mapping[int, str]) -> Finding:
@@ -75,9 +85,9 @@ def left_out_stopped(listening: Mapping[int, str]) -> Finding:
     measured = (
         listed(f"node {node} runs at {url}" for node, url in listening.items())
         if listening
-        else "none that is left out runs"
+        else "no member that is left out runs"
     )
-    wanted, hint = "members are stopped where they are not restored", "stop them, or name them with --member"
+    wanted, hint = "every member that is left out or moved is stopped", "stop that member, or include it with --member"
     return finding("left-out-stopped", not listening, measured, wanted, hint=hint)
 
 
@@ -90,14 +100,16 @@ def same_cluster(in_snapshot: Sequence[str], known: Sequence[str], own: Sequence
             `--member` name. One of their hosts must be in the snapshot.
     """
     others = [url for url in in_snapshot if url not in known]
-    wanted = "its members are members of this cluster"
-    hint = "is it the right file? if it is, and its members that are no longer listed are stopped: --override same-cluster"
+    wanted = "the snapshot lists only members of this cluster"
+    hint = Advice(
+        "check that this is the right file, and that the other members in it are stopped", "then add --override same-cluster"
+    )
     if not in_snapshot:
-        return unknown("same-cluster", "it lists no members", wanted, hint=hint, overridable=True)
+        return unknown("same-cluster", "the snapshot lists no members", wanted, hint=hint, overridable=True)
     if own is not None and not _hosts(own) & _hosts(in_snapshot):
-        why = f"no member is known, and it lists {listed(in_snapshot)}, but no host of {listed(own)}"
+        why = f"the snapshot lists {listed(in_snapshot)}, but this cluster is known only at {listed(own)}"
         return unknown("same-cluster", why, wanted, hint=hint, overridable=True)
-    measured = f"it also lists {listed(others)}" if others else "it lists no other member"
+    measured = f"the snapshot also lists {listed(others)}" if others else "the snapshot lists no other member"
     return finding("same-cluster", not others, measured, wanted, hint=hint, overridable=True)
 
 
@@ -105,15 +117,15 @@ def _hosts(urls: Sequence[str]) -> set[str]:
     return {place[0] for url in urls if (place := host_and_port(url)) is not None}
 
 
-def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: str) -> list[Finding]:
+def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: Hint) -> list[Finding]:
     """Return the rules for the program that restores. `hint`: how to get another one."""
     theirs = sorted({status.version for status in observed.statuses})
     own = version.split(".")[:2]
     fits = all(other.split(".")[:2] == own or (other.startswith("3.4.") and own == ["3", "5"]) for other in theirs)
-    goes_back = "the revision would go back, so clients that are not restarted keep keys that no longer exist"
+    goes_back = "clients that are not restarted would keep keys that no longer exist"
     measured, wanted = (
         f"etcdutl {version}; members: {listed(theirs) if theirs else 'unknown'}",
-        "the same minor version, or 3.5 for 3.4",
+        "etcdutl has the members' minor version, or 3.5 for members of 3.4",
     )
     verdict = Verdict.WARN if not theirs else Verdict.OK if fits else Verdict.FAIL  # no member need answer
     return [
@@ -123,7 +135,9 @@ def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: str
         finding(
             "revision-bumped",
             bumps,
-            f"version {version} can" if bumps else f"version {version} cannot: {goes_back}",
+            f"etcdutl {version} can raise the revision"
+            if bumps
+            else f"etcdutl {version} cannot raise the revision, so {goes_back}",
             "etcdutl has --bump-revision",
             hint=Advice(hint, "or restart every client afterwards, and add --override revision-bumped"),
             overridable=True,

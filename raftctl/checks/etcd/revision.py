@@ -10,12 +10,17 @@ from raftctl.cluster.observation import Observation
 def went_back(observed: Observation) -> str:
     """Return the evidence that the revision has gone back."""
     now = max((status.etcd.revision for status in observed.statuses if status.etcd), default=0)
-    return f"the revision went back from {observed.went_back_from}, and is {now}: members started empty, or were restored"
+    return f"the revision went back from {observed.went_back_from} to {now}, so members have started empty or were restored"
 
 
 def revision_kept(observed: Observation) -> Finding:
     """Return the rule for a step that trusts the data of the members that answer."""
-    holds, wanted = not observed.went_back_from, "the cluster has the highest revision that was seen"
+    holds, wanted = not observed.went_back_from, "the revision is not below the highest one seen"
     return finding(
-        "revision-kept", holds, "it has" if holds else went_back(observed), wanted, hint=see("doctor"), overridable=True
+        "revision-kept",
+        holds,
+        "the revision has not gone back" if holds else went_back(observed),
+        wanted,
+        hint=see("doctor"),
+        overridable=True,
     )

@@ -19,6 +19,6 @@ def defragment_rules(observed: Observation) -> list[Finding]:
     slow = [status.node_id for status in observed.statuses if (observed.lag(status.node_id) or 0) > CAUGHT_UP_LAG]
     return [
         has_leader(observed),
-        finding("all-answer", not observed.down, f"silent: {listed(observed.down)}", "every member answers"),
-        finding("all-caught-up", not slow, f"behind: {listed(slow)}", f"at most {CAUGHT_UP_LAG} entries behind"),
+        finding("all-answer", not observed.down, f"unreachable: {listed(observed.down)}", "every member answers"),
+        finding("all-caught-up", not slow, f"lagging members: {listed(slow)}", f"at most {CAUGHT_UP_LAG} entries behind"),
     ]

@@ -19,7 +19,7 @@ _ABOUT: Final[Mapping[str, tuple[str, HintStep]]] = {
     "nospace": ("the quota is used up: the cluster refuses writes", HintStep("for the steps", Command("doctor").argv)),
     "corrupt": ("its data differs from that of the other members", HintStep("", Command("verify digest").argv)),
 }
-_OTHER: Final = ("etcd raised it", HintStep("etcdctl alarm list"))
+_OTHER: Final = ("etcd has raised this alarm", HintStep("etcdctl alarm list"))
 
 
 def code_of(member: int, name: str, numbers: Mapping[int, int]) -> tuple[int | None, str]:
@@ -43,10 +43,10 @@ def alarms_of(
             yield Alarm(code, detail, node, hint=hint.text or " ".join(hint.command), hint_steps=[hint])
         elif include_absent and member not in answering:
             if node is not None:
-                detail = f"of node {node}, which does not answer: {detail}"
+                detail = f"raised for node {node}, which does not answer: {detail}"
             elif code == LEFTOVER_ALARM:
                 detail, hint = (
-                    f"{name.lower()} of the removed member {member:x}: writes are refused",
+                    f"{name.lower()} of the removed member {member:x} is still raised, so writes are refused",
                     HintStep("", Command("alarm clear").argv),
                 )
             elif code == "corrupt":

@@ -35,14 +35,16 @@ _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNOREC
 _PROBE_TIMEOUT_S: Final = 2.0
 _LOG_IN_S: Final = 3.0
 _MAY_BE_DONE: Final = Advice("it may have been carried out", see("status"))
-_SILENT: Final = "it may hang, or was started without a quorum: check its log, and start the other members"
-_LOGIN: Final = "see --user with --password-file, and --cert with --key"
+_SILENT: Final = Advice(
+    "the member may hang, or may have been started without a quorum", "check its log, and start the other members"
+)
+_LOGIN: Final = "log in with --user and --password-file, or with --cert and --key"
 _NO_LEADER: Final = (
     "no_leader",
-    "runs, but the login timed out: it needs a leader, so the quorum may be lost",
-    "start the members that are down; a client certificate needs no login: --cert FILE --key FILE",
+    "runs, but the login timed out. A login needs a leader, so the quorum may be lost",
+    Advice("start the members that are down", "or use a client certificate, which needs no login: --cert FILE --key FILE"),
 )
-_NO_VOTER: Final = ("not_an_endpoint", "needs a login, which a learner cannot give", "name a voter: --endpoint URL")
+_NO_VOTER: Final = ("not_an_endpoint", "is a learner, which cannot handle a login", "name a voter: --endpoint URL")
 _BY_TEXT: Final[tuple[tuple[str, str, Hint], ...]] = (
     ("no leader", "no_leader", see("doctor")),
     ("leader changed", "no_leader", "run the command again"),
@@ -75,7 +77,7 @@ class Login:
         self.token = ""
         self.not_before = 0.0
         """When it is worth trying to log in again."""
-        self.obstacle: tuple[str, str, str] | None = None
+        self.obstacle: tuple[str, str, Hint] | None = None
         """Why the last login gave no token: error code, what to say of the member, and a hint."""
 
 
@@ -148,7 +150,7 @@ class Channels:
                     raise CtlError(code, f"{url} {text}", hint=hint) from None
                 if failed.code != "unauthorized" or self._login is None or not used or is_last:
                     raise failed from None
-                with self._lock:  # a token ends after some idle minutes
+                with self._lock:  # a token expires after some idle minutes
                     if self._login.token == used:
                         self._login.token = ""
         raise AssertionError("the second try returns or raises")
@@ -156,7 +158,7 @@ class Channels:
     def _limit_s(self, url: str, within_s: float) -> float:
         left_s = self._deadline.left_s
         if left_s <= 0.0:
-            raise CtlError("no_time", f"{url} was not asked: --timeout is over", hint="use a longer --timeout")
+            raise CtlError("no_time", f"{url} was not asked, because --timeout has expired", hint="use a longer --timeout")
         return min(within_s, left_s)
 
     def _metadata(self, url: str) -> tuple[tuple[str, str], ...]:
@@ -207,7 +209,7 @@ class Channels:
             if url.startswith("https:"):
                 self._open[url] = self._grpc.secure_channel(target, self._credentials, options)
             elif self._tls.always:
-                message = f"{url} would be asked without TLS, unlike the other endpoints"
+                message = f"{url} does not use TLS, unlike the other endpoints"
                 raise CtlError("tls_required", message, hint="let the member advertise an https client URL")
             else:
                 self._open[url] = self._grpc.insecure_channel(target, options)
@@ -229,12 +231,15 @@ class Channels:
     def _error(self, error: Any, url: str, within_s: float, *, is_change: bool) -> CtlError:
         code = error.code().name
         message = _PLACE.sub("", printable(str(error.details() or code)).rpartition("last error: ")[2])[:_TEXT_MAX]
+        hint: Hint
         kind, hint = ("outcome_unknown", _MAY_BE_DONE) if is_change else ("unreachable", _SILENT)
         if code == "DEADLINE_EXCEEDED":
             return CtlError(kind, f"{url} did not reply within {within_s:.3g} s", hint=hint)
         if code == "UNIMPLEMENTED":
             return CtlError(
-                "not_an_endpoint", f"{url} has no such call: {message}", hint="is it a client URL of etcd 3.4 or later?"
+                "not_an_endpoint",
+                f"{url} does not support this request: {message}",
+                hint="check that it is a client URL of etcd 3.4 or later",
             )
         if "etcdserver" not in message and code == "UNAVAILABLE":
             if is_change and not _NOT_SENT.search(error.details() or ""):
@@ -244,7 +249,9 @@ class Channels:
                 return CtlError("unreachable", f"{url} closed the connection", hint=f"it may need {other} in its URL")
             if url.startswith("https:") and _OF_TLS.search(message) and (why := self._why_no_tls(url)) is not None:
                 return why
-            hint = "is it running, and a client URL of etcd? with certificates: --cacert, --cert, --key"
+            hint = Advice(
+                "check that etcd runs, and that this is its client URL", "for TLS, pass --cacert, --cert and --key"
+            )
             return CtlError("unreachable", f"{url}: {message}", hint=hint, measured={"cause": message})
         for part, known, advice in (("timed out", kind, hint), ("server stopped", kind, hint), *_BY_TEXT):
             if part in message:
@@ -275,7 +282,7 @@ class Channels:
                 return error
             if self._tls.cert is None:
                 return CtlError(error.code, f"{url} asks for a client certificate", hint="name it: --cert FILE --key FILE")
-            hint = "it must be valid now, for client authentication, and from an authority in etcd's --trusted-ca-file"
+            hint = "use an unexpired client certificate from a CA in etcd's --trusted-ca-file"
             return CtlError(error.code, f"{url} refuses the certificate {self._tls.cert}", hint=hint)
         return None
 

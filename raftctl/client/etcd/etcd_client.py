@@ -83,7 +83,7 @@ class EtcdClient:
         observed = self.observe(full_timeout_for=(node,))
         report = observed.report(node)
         if report is None or report.status is None:
-            raise CtlError("unreachable", f"node {node} {report.silence if report else 'is no member'}")
+            raise CtlError("unreachable", f"node {node} {report.silence if report else 'is not a member'}")
         return report.status
 
     def heartbeat(self, *, wait_s: float) -> ActionReply:
@@ -187,7 +187,8 @@ class EtcdClient:
             members = self.members()
         initial = initial_cluster_of(members, {added.id: name})
         text = (
-            f"added {name} with the id {added.id:x}; start it with an empty directory and: {options_to_join(name, initial)}"
+            f"added {name} with the id {added.id:x}. Start it with an empty data directory and these options: "
+            + options_to_join(name, initial)
         )
         return _done("add_learner", leader, text, effective={"id": f"{added.id:x}", "initial_cluster": initial})
 
@@ -300,7 +301,7 @@ class EtcdClient:
         again = poll(_ELECTED_S)
         while (now := self.observe().leader) is None or now.node_id == node:
             if not again():
-                raise CtlError("not_observed", f"no other member leads within {_ELECTED_S:g} s", hint=see("status"))
+                raise CtlError("not_observed", f"no other member became leader within {_ELECTED_S:g} s", hint=see("status"))
         return now
 
     # -- space -------------------------------------------------------------------------------------
@@ -329,7 +330,7 @@ class EtcdClient:
                     raise
             else:
                 break
-        return _done("compact", leader, f"deleted the history before revision {upto}; the other members follow")
+        return _done("compact", leader, f"deleted the history before revision {upto}")
 
     def defragment(self, node: int) -> ActionReply:
         """Rewrite the database of a member; a leader hands over first.
@@ -350,11 +351,12 @@ class EtcdClient:
                 else "answers"
             )
             hint = Advice(
-                "read its log; if its disk is full, free space, delete member/snap/db.tmp* there, and restart it",
-                "defragment no other member until it accepts writes",
+                "read the member's log",
+                "if its disk is full, free some space, delete member/snap/db.tmp* and restart the member",
+                "do not defragment another member until this one accepts writes",
                 see("status"),
             )
-            message = f"the defragmentation of node {node} has not finished: {error.message}; the member {state}"
+            message = f"the defragmentation of node {node} has not finished: {error.message}. The member {state}"
             raise CtlError("not_observed", message, hint=hint) from error
         again = poll(_ELECTED_S)
         while (lag := self.observe().lag(node)) is None or lag > CAUGHT_UP_LAG:
@@ -362,7 +364,7 @@ class EtcdClient:
                 raise CtlError("not_observed", f"node {node} is defragmented, but has not caught up", hint=see("status"))
         after = self._status(node).size_bytes
         leader = self._leader()
-        message = f"its database had {human_bytes(before)}, and has {human_bytes(after)}"
+        message = f"its database went from {human_bytes(before)} to {human_bytes(after)}"
         return _done("defragment", leader, message, node=node, effective={"size_bytes": after, "size_bytes_before": before})
 
     def clear_alarms(self, alarms: Container[tuple[int | None, str]]) -> ActionReply:
@@ -407,7 +409,7 @@ class EtcdClient:
         """Return the leader, as last seen or polled again. Raises: CtlError: no_leader."""
         leader = (self._seen or self.observe()).leader or self.observe(full_timeout_for=ALL_NODES).leader
         if leader is None:
-            raise CtlError("no_leader", "no member of etcd leads", hint=see("doctor"))
+            raise CtlError("no_leader", "etcd has no leader", hint=see("doctor"))
         return leader
 
     def _leader_as_planned(self, expect: Expect | None) -> NodeStatus:
@@ -453,7 +455,7 @@ def _comparable(found: Mapping[int, DigestReply | CtlError]) -> dict[int, Digest
     return dict(found) | {
         node: CtlError(
             "digest_not_available",
-            f"its hash of revision {place[0]}, compacted at {place[1]}, cannot be compared with the others",
+            f"its hash (revision {place[0]}, compacted at {place[1]}) cannot be compared with those of the other members",
             hint="run the command again",
         )
         for node, place in places.items()

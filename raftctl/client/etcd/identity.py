@@ -1,6 +1,6 @@
 """Which etcd cluster a command is meant for, and where its members were last seen.
 
-The id of a cluster is no proof of identity. etcd derives it from the first members, so a first member that
+The id of a cluster is no proof of identity. etcd derives it from the initial members, so a first member that
 starts empty, and a cluster that etcdutl has restored, have the old id. Their revision has gone back,
 however. So the highest revision is remembered too, and the members of before are kept while it is missing.
 """
@@ -97,7 +97,7 @@ class Identity:
     def hint(self) -> Hint:
         """What to do if the endpoints belong to another cluster."""
         if self._is_named:
-            return "correct the endpoints or the cluster-id of the context; a restore changes the id"
+            return "correct the endpoints or the cluster-id of the context (a restore changes the id)"
         if self._context is None:
             return "name endpoints of one cluster only"
         return Advice(

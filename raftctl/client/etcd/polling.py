@@ -32,7 +32,7 @@ _REPORTED: Final = (
 )
 """Fields of a status that have a meaning here."""
 _RESTORED_APART: Final = (
-    "members that were restored one by one are clusters of their own: restore all of them from one snapshot"
+    "if the members were restored one by one, each is a cluster of its own: restore all of them from one snapshot"
 )
 
 
@@ -199,7 +199,7 @@ class Poller:
             error = next((silent[place] for url in member.client_urls if (place := host_and_port(url)) in silent), None)
             start_it = Advice("start it with the options that were printed, or", Command("member remove", number))
             never = NodeError("not_started", "was added, but has never started", Advice(start_it))
-            error = error or (never if not member.name else NodeError("unreachable", "is not the member that answers there"))
+            error = error or (never if not member.name else NodeError("unreachable", "another member answers at its URL"))
             return NodeReport(
                 node_id=number, management=address.management, raft=address.raft, name=member.name, error=error
             )
@@ -285,7 +285,7 @@ def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int
 
 
 def _foreign(reply: Reply, meant: str, hint: Hint) -> NodeReport:
-    message = f"answers as a member of the cluster {reply.cluster_id}; the expected cluster has the id {meant}"
+    message = f"answers as a member of the cluster {reply.cluster_id}, not of the expected cluster {meant}"
     return NodeReport(node_id=None, management=reply.url, error=NodeError("other_cluster", message, Advice(hint)))
 
 
@@ -296,7 +296,7 @@ def _alone(reply: Reply, member: Member, view: _View) -> NodeReport:
     advice = Advice("rebuild it at once", rebuild.automatic() if is_empty else rebuild)
     lost = "" if is_empty else "what clients have written to it is not in the cluster"
     error = NodeError(
-        "other_cluster", "answers as a cluster of its own: it has started without its data", Advice(advice, lost)
+        "other_cluster", "has started without its data, and answers as a cluster of its own", Advice(advice, lost)
     )
     return NodeReport(
         node_id=node, management=reply.url, raft=view.membership.nodes[node].raft, name=member.name, error=error

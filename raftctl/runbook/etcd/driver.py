@@ -1,7 +1,7 @@
 """Stops, wipes, loads and starts a member of etcd: with commands from the context, as a process or static
 pod of this machine, or by asking a person.
 
-Every command may be repeated. Nothing is believed because a command has succeeded or was printed: a stop
+Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop
 and a start are observed at the member's addresses, and a member that answers as another one is stopped.
 """
 
@@ -36,7 +36,7 @@ _EXAMPLES: Final = {
 """The scripts in `examples/etcd/` take these words."""
 POLLS_UNTIL_DOWN: Final = 3
 """A single reply may get lost."""
-TYPE_THEM: Final = "type the commands above; a resumed run prints them again"
+TYPE_THEM: Final = "run the commands above (a resumed run prints them again)"
 
 
 def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool, loads: bool = False) -> str:
@@ -97,7 +97,7 @@ class MemberDriver:
             return
         path = runs_path() / f"{run.run_id}.{machine.node}.check"
         path.unlink(missing_ok=True)
-        run.output.say(printable(f"please check {machine}; this changes nothing"))
+        run.output.say(printable(f"please check {machine} with these commands, which change nothing"))
         self._print("check", {}, f" > {for_shell(str(path))}")
         again, text = run.poll(self._limit_s), ""
         while "raftctl: manifest=" not in text or not text.endswith("\n"):
@@ -166,10 +166,10 @@ class MemberDriver:
         self._run.save()
         try:
             self._stop(f"stop {machine} AT ONCE: it answers {how}", guarded=False)
-            result = "it is stopped, and what clients wrote to it is not in the cluster"
+            result = "It is stopped now, and anything that clients wrote to it is not in the cluster"
         except CtlError as error:
-            result = f"it could not be stopped, so STOP IT NOW ({error.message})"
-        message = f"{machine} answered at {machine.place.client_url} {how}; {result}"
+            result = f"It could not be stopped, so STOP IT NOW ({error.message})"
+        message = f"{machine} answered at {machine.place.client_url} {how}. {result}"
         hint = "check its data directory, and its options --initial-cluster and --initial-cluster-state"
         raise CtlError("needs_attention", printable(message), hint=hint)
 
@@ -199,7 +199,7 @@ class MemberDriver:
     def join(self, new_id: str) -> None:
         """Start the empty member with the new member list, and wait until it answers; see `answers`."""
         machine, members, values = self.machine, self._state.initial_cluster, {"member_id": new_id}
-        request = f"start node {machine.node} with an empty directory and: {options_to_join(machine.place.name, members)}"
+        request = f"start node {machine.node} with an empty data directory and these options: {options_to_join(machine.place.name, members)}"
         if machine.driver == "manual":
             self._say(request)
         elif machine.pod is not None and not machine.is_typed:
@@ -246,7 +246,7 @@ class MemberDriver:
         while (count := count + 1 if seen() else 0) < polls:
             self.check_runs()
             if not again():
-                raise CtlError("not_observed", f"not observed within {human_seconds(self._limit_s)}: {request}")
+                raise CtlError("not_observed", f"this did not happen within {human_seconds(self._limit_s)}: {request}")
 
     def _do(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}

@@ -6,7 +6,6 @@ Source: etcd's etcdutl/snapshot/v3_snapshot.go; its guide to disaster recovery (
 from __future__ import annotations
 
 import re
-import shlex
 import shutil
 import tarfile
 from collections.abc import Sequence
@@ -15,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import Advice, OtherCommand
 from raftctl.config.paths import path_of
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
@@ -22,8 +22,9 @@ from raftctl.runbook.drivers.command import run_words
 from raftctl.runbook.drivers.interface import Poll
 
 _LIMIT_S: Final = 3600.0
-TO_GET_ETCDUTL: Final = (
-    "etcd's release archives and images have etcdutl; put that of the members' version on PATH, or name it: --etcdutl FILE"
+TO_GET_ETCDUTL: Final = Advice(
+    "take etcdutl from the release archive or image of the members' version of etcd",
+    "put it on PATH, or name it with --etcdutl FILE",
 )
 
 
@@ -39,8 +40,8 @@ class Etcdutl(msgspec.Struct, frozen=True):
         try:
             found = re.search(r'"revision":(\d+)', _run(self.program, ["snapshot", "status", "-w", "json", snapshot], again))
         except CtlError as error:
-            hint = (
-                f"use another snapshot; for the details: {shlex.join([self.program, 'snapshot', 'status', str(snapshot)])}"
+            hint = Advice(
+                "use another snapshot", "for the details", OtherCommand("", self.program, "snapshot", "status", snapshot)
             )
             raise CtlError("damaged", f"etcdutl cannot read {snapshot}", hint=hint) from error
         return int(found[1]) if found is not None else 0
@@ -71,7 +72,7 @@ def find_etcdutl(named: Path | None) -> Etcdutl:
             continue
         if version is not None and "--initial-cluster-token" in options:
             return Etcdutl(str(Path(program).absolute()), version[1], "--bump-revision" in options)
-    what = "there is no etcdutl on PATH" if named is None else f"{names[0]} is no etcdutl"
+    what = "there is no etcdutl on PATH" if named is None else f"{names[0]} is not etcdutl"
     raise CtlError("config", f"a restore needs etcdutl on this machine, and {what}", hint=TO_GET_ETCDUTL)
 
 

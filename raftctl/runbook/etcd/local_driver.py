@@ -20,6 +20,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import Advice
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.manifest import options_of
 from raftctl.config.paths import state_path
@@ -69,7 +70,7 @@ def _variable(option: str) -> str:
 
 
 def joining(process: MemberProcess, initial_cluster: str) -> MemberProcess:
-    """Return the same process with the current members as its first ones.
+    """Return the same process with the current members as its initial members.
 
     Args:
         initial_cluster: `NAME=PEER-URL` of all members, separated by commas.
@@ -105,14 +106,14 @@ def process_of(name: str, client_url: str, start: str | None) -> MemberProcess:
     elif start is not None:
         process = MemberProcess(shlex.split(start), str(Path.home()))
     else:
-        hint = f"name its command line in the context: start = 'etcd --name {name} …'; or {_INSTEAD}"
+        hint = Advice(f"write its command line into the context: start = 'etcd --name {name} …'", f"or {_INSTEAD}")
         raise CtlError("refused", f"{name} is not a running process of yours, so its command line is unknown", hint=hint)
     if process.option("config-file"):
         raise CtlError(
             "refused", f"{name} reads its options from a file, which the driver local does not change", hint=_INSTEAD
         )
     if (process.option("name") or "default") != name:
-        place = f"the process at {printable(client_url)}" if pid is not None else "start in the context"
+        place = f"the process at {printable(client_url)}" if pid is not None else "`start` in the context"
         message = f"{place} is not the command line of the member {name}: {printable(shlex.join(process.words))}"
         raise CtlError("refused", message, hint=_INSTEAD)
     return process
@@ -126,10 +127,8 @@ def _restarted(name: str, running: MemberProcess, start: str) -> MemberProcess:
         ("wal-dir", running.path("wal-dir"), process.path("wal-dir")),
     ):
         if (old and old.resolve()) != (new and new.resolve()):
-            message = (
-                f"{name} runs with {option} {old}, but start in the context has {new}: it would come back without its data"
-            )
-            raise CtlError("refused", printable(message), hint="correct start in the context")
+            message = f"{name} runs with {option} {old}, but `start` in the context has {new}, so it would lose its data"
+            raise CtlError("refused", printable(message), hint="correct `start` in the context")
     return process
 
 
@@ -176,7 +175,7 @@ def _read(pid: int) -> MemberProcess:
             log=str(output) if output.is_file() else None,
         )
     except OSError as error:
-        raise CtlError("unreachable", f"process {pid} has ended: {error.strerror}", hint="run the command again") from error
+        raise CtlError("unreachable", f"process {pid} has exited: {error.strerror}", hint="run the command again") from error
 
 
 class LocalMember:
@@ -256,7 +255,7 @@ class LocalMember:
             lines = self._log.read_text("utf-8", "replace").strip().splitlines()[-_TAIL_LINES:]
             message = " | ".join(map(printable, lines))
             raise CtlError(
-                "command_failed", f"etcd ended with {self._started.returncode}: {message}", hint=f"log: {self._log}"
+                "command_failed", f"etcd exited with status {self._started.returncode}: {message}", hint=f"log: {self._log}"
             )
 
     @property

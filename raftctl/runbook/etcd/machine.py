@@ -89,7 +89,9 @@ class Machine(msgspec.Struct, frozen=True):
         """For a plan: who acts on the member, and where."""
         if (known := self.process or self.pod) is not None and known.data_dir is not None:
             return f"in {known.data_dir}"
-        return {"command": "by the context's commands", "kubeadm": "by commands that you type"}.get(self.driver, "by hand")
+        return {"command": "with the commands of the context", "kubeadm": "with commands that you run"}.get(
+            self.driver, "by hand"
+        )
 
     def listens(self) -> bool:
         """Return whether anything runs at its addresses. Without a quorum, a member may answer no request."""
@@ -142,7 +144,7 @@ def drivers_work(session: Session, machines: Sequence[Machine], needs: Needs) ->
         output = run_words(words, f"check of node {machine.node}", _CHECK_S, poll, lambda _line: None)
         MachineReport(output, machine.node).check(machine.place.name, needs, finds_directories=machine.driver == "command")
 
-    wanted = "each machine is reached, and has the tools and the space"
+    wanted = "each machine is reachable, and has the needed tools and disk space"
     lacking = [one.node for one in machines if one.driver == "command" and session.settings.node(one.node).check is None]
     checked = {one.node: one for one in machines if not one.asks and one.node not in lacking}
     found = ask_each(lambda node: check(checked[node]), [*checked])
@@ -151,10 +153,10 @@ def drivers_work(session: Session, machines: Sequence[Machine], needs: Needs) ->
         measured = "; ".join(error.message for error in errors)
         return finding(DRIVERS_WORK, False, measured, wanted, hint=Advice(*hints), overridable=True)
     asked = [one.node for one in machines if one.asks]
-    parts = [f"the context has no command `check` for {node_list(lacking)}"] if lacking else []
-    parts += [f"a person acts on {node_list(asked)}"] if asked else []
+    parts = [f"{node_list(lacking, 'has', 'have')} no `check` command in the context"] if lacking else []
+    parts += [f"you operate {node_list(asked)} by hand"] if asked else []
     if parts:
-        measured = f"not checked, as {' and '.join(parts)}"
+        measured = f"not checked, because {' and '.join(parts)}"
         return Finding(rule=DRIVERS_WORK, verdict=Verdict.WARN, measured=measured, threshold=wanted, overridable=True)
     return finding(DRIVERS_WORK, True, f"checked for {node_list([*checked])}", wanted, overridable=True)
 
@@ -165,5 +167,7 @@ def try_drivers(run: Run, machines: Sequence[Machine], needs: Needs) -> None:
     Raises:
         CtlError: refused.
     """
-    if DRIVERS_WORK not in run.overrides and (error := refusal([drivers_work(run.session, machines, needs)], "the stop")):
+    if DRIVERS_WORK not in run.overrides and (
+        error := refusal([drivers_work(run.session, machines, needs)], "stop the member")
+    ):
         raise error

@@ -35,8 +35,10 @@ class Needs(msgspec.Struct, frozen=True):
     @property
     def if_unreachable(self) -> Advice:
         """What to do about a command that fails on a machine."""
-        without = "to go on without a machine that is off, name the others with --member NAME"
-        return Advice("mend that machine, or its commands in the context", None if self.load_bytes is None else without)
+        without = "to restore without a machine that is off, name the other members with --member NAME"
+        return Advice(
+            "repair that machine, or correct its commands in the context", None if self.load_bytes is None else without
+        )
 
 
 class MachineReport:
@@ -53,7 +55,7 @@ class MachineReport:
             try:
                 self.manifest = Manifest(base64.b64decode(self._values["manifest"]), f"the manifest of node {node}")
             except ValueError as error:
-                raise CtlError("command_failed", f"the manifest of node {node} did not arrive whole") from error
+                raise CtlError("command_failed", f"the manifest of node {node} arrived incomplete") from error
 
     def check(self, name: str, needs: Needs, *, finds_directories: bool) -> None:
         """Check that the machine of the member `name` can do what a run needs.
@@ -85,4 +87,4 @@ class MachineReport:
             if found is not None and PurePosixPath(found) != PurePosixPath(mounted):
                 variable = option.upper().replace("-", "_")
                 hint = f"set {variable} in the commands of this node, as in: env {variable}=DIRECTORY etcd-member stop"
-                raise CtlError("refused", f"the script does not find the --{option} of {manifest.where}", hint=hint)
+                raise CtlError("refused", f"the script cannot find the --{option} of {manifest.where}", hint=hint)

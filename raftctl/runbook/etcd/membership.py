@@ -88,7 +88,7 @@ def why_removed_for_good(run: Run, state: ExchangeState, what: str) -> str | Non
     is_removed = "remove" in run.progress.done or (
         run.has_begun("remove") and not any(map(state.is_old, run.session.etcd.members()))
     )
-    return f"{what} is removed, and etcd refuses its old directory for ever" if is_removed else None
+    return f"{what} has been removed, and etcd never accepts its old data again" if is_removed else None
 
 
 def remove(run: Run, is_meant: Callable[[Member], bool], what: str) -> None:
@@ -102,7 +102,7 @@ def remove(run: Run, is_meant: Callable[[Member], bool], what: str) -> None:
     def is_gone(observed: Observation) -> bool:
         return observed.leader is not None and not number_of(run, is_meant)
 
-    reach(run, is_gone, act, f"{what} is not seen to be removed", within_s=_SETTLED_S, passing=_PASSING)
+    reach(run, is_gone, act, f"the removal of {what} is not confirmed", within_s=_SETTLED_S, passing=_PASSING)
 
 
 def clear_alarms(run: Run, is_meant: Callable[[int, str], bool]) -> None:
@@ -127,17 +127,23 @@ def add_new(run: Run, state: ExchangeState) -> str:
         run,
         lambda observed: observed.leader is not None and bool(number_of(run, state.has_url)),
         lambda _observed: client.add_urls(state.peer_urls or [state.peer_url], as_learner=state.as_learner),
-        f"{state.name} is not seen to be added",
+        f"the addition of {state.name} is not confirmed",
         within_s=_SETTLED_S,
         passing=_PASSING,
     )
     members = client.listed_members()
     member = members[number_of(run, state.has_url)]
     if member.name and "wipe" in run.progress.done:
-        message = f"{member.name} was started as {member.id:x} outside this run, which has emptied its directory since"
+        message = (
+            f"{member.name} was started as {member.id:x} outside this run, and this run has emptied its directory since"
+        )
         raise CtlError("needs_attention", message, hint=Command("member remove", member.name, yes=True))
     if state.is_old(member):
-        raise CtlError("needs_attention", f"the id {state.old_id} was given again", hint="remove it, then resume")
+        raise CtlError(
+            "needs_attention",
+            f"etcd gave the new member the old id {state.old_id}",
+            hint="remove that member, then resume the run",
+        )
     state.new_id, state.initial_cluster = f"{member.id:x}", initial_cluster_of(members.values(), {member.id: state.name})
     return f"its new id is {state.new_id}"
 
@@ -168,8 +174,10 @@ def prove_equal(run: Run, needed: Iterable[int]) -> tuple[str, str]:
     found = run.client.digests([status.node_id for status in observed.of_members], None, wait_s=WAIT_S_MAX)
     hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
     if not hashes or not {*needed} <= {*hashes} or len(hashes) < min(2, len(observed.membership.voters)):
-        raise CtlError("needs_attention", "too few members returned a hash, so nothing is proved", hint=see("status"))
+        raise CtlError(
+            "needs_attention", "too few members returned a hash, so the data could not be compared", hint=see("status")
+        )
     digest, *others = {*hashes.values()}
     if others:
         raise CtlError("digest_mismatch", f"the members have different data: {hashes}", hint=Command("verify digest"))
-    return digest, f"equal on {counted(len(hashes), 'member')}: {digest}"
+    return digest, f"the data is equal on {counted(len(hashes), 'member')} (hash {digest})"

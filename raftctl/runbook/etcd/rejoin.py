@@ -105,7 +105,9 @@ class EtcdRejoin(Runbook):
             place = f"contexts.{session.settings.context_name}.nodes"
             raise CtlError(
                 "refused",
-                printable(f"an unfinished run rebuilds {state.name} as node {self.node}, but here that is {name}"),
+                printable(
+                    f"an unfinished run rebuilds {state.name} as node {self.node}, but in this context node {self.node} is {name}"
+                ),
                 hint=printable(f'number the members as that run did: member = "{state.name}" in [{place}.{self.node}]'),
             )
         locate(session, state, self.node, self.params.driver, state.place)
@@ -115,7 +117,7 @@ class EtcdRejoin(Runbook):
         return {"members-settled"} if "add" in progress.begun else ()
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        node, how = self.node, "by its driver"
+        node, how = self.node, "with its driver"
         findings = membership.rules_before_removal(session, observed, node, lock_holder)
         state = EtcdRejoinState(cluster=observed.cluster, as_learner=len(observed.membership.voters) % 2 == 0)
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
@@ -127,24 +129,22 @@ class EtcdRejoin(Runbook):
             findings.append(drivers_work(session, [machine], _NEEDS))
             how = machine.how_driven
         steps = [
-            f"save a snapshot{f' to {self.params.backup}' if self.params.backup else ''}; if node {node} leads, it hands over",
+            f"transfer leadership if node {node} leads, and save a snapshot{f' to {self.params.backup}' if self.params.backup else ''}",
             f"stop node {node}",
-            f"remove its id {state.old_id} from the cluster: from here on there is no way back",
-            f"empty its data directory, {how}",
-            f"add the same peer URL as a {'learner' if state.as_learner else 'voter'}",
+            f"remove its id {state.old_id} from the cluster (no rollback is possible after this step)",
+            f"empty its data directory {how}",
+            f"add node {node} again, at the same peer URL, as a {'learner' if state.as_learner else 'voter'}",
             f"start node {node} with the new member list",
             "wait until it has caught up" + (", and promote it" if state.as_learner else ""),
             "compare the data of all members",
         ]
-        what = f"rebuilding node {node} of cluster {observed.cluster} from the others"
+        what = f"rebuild node {node} of cluster {observed.cluster} from the other members"
         return Plan(cluster=observed.cluster, what=what, findings=findings, steps=steps, node=node, state=state)
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the state is sufficient)
         node, driver, state = self.node, self.params.driver, self.state
         return [
-            Step(
-                name="preflight", title="Check all rules again, and save a snapshot", rules=self._to_remove, do=self._prepare
-            ),
+            Step(name="preflight", title="Repeat the checks, and save a snapshot", rules=self._to_remove, do=self._prepare),
             Step(
                 name="stop",
                 title=f"Stop node {node}",
@@ -187,9 +187,9 @@ class EtcdRejoin(Runbook):
             return unknown(rule, "no member answers", wanted, hint=see("doctor"))
         others = [one for one in members if one.name and state.has_url(one) and not (state.is_old(one) or state.is_new(one))]
         measured = (
-            f"{printable(state.name)} has been started as {others[0].id:x} since, so its data is kept"
+            f"{printable(state.name)} was rebuilt meanwhile and has the id {others[0].id:x}, so its data is kept"
             if others
-            else "none has"
+            else "the member was not rebuilt meanwhile"
         )
         return finding(rule, not others, measured, wanted, hint=Advice("to check it", Command("verify digest")))
 
@@ -198,11 +198,11 @@ class EtcdRejoin(Runbook):
         hand_over(run, self.node)
         sources = run.client.observe(full_timeout_for=ALL_NODES).up_without(self.node)
         if not sources:
-            raise CtlError("refused", "no other voter is up now", hint=see("status"))
+            raise CtlError("refused", "no other voter is up to provide a snapshot", hint=see("status"))
         path = Path(self.params.backup) if self.params.backup else runs_path() / f"{run.run_id}.db"
         size, self.state.sha256 = save(_renewing(run, run.session.etcd.snapshot_pieces(sources[0])), path)
         self.state.backup = str(path)
-        return f"{human_bytes(size)} in {path}"
+        return f"saved {human_bytes(size)} in {path}"
 
     def _stop(self, run: Run) -> str:
         driver = self._driver(run)
@@ -211,12 +211,12 @@ class EtcdRejoin(Runbook):
             run.save()
         driver.stop()
         driver.check_report()
-        return f"node {self.node} is silent"
+        return f"node {self.node} is stopped"
 
     def _start_again(self, run: Run) -> None:
         """Start the member if it ran. One that did not may have lost its data, and must not return under its id."""
         if not self.state.ran or self.node in self.state.strangers:
-            run.note(f"node {self.node} is not started: this run has not seen it running with its data")
+            run.note(f"node {self.node} stays stopped, because this run has not seen it running with its data")
             return
         self._driver(run).start_as_before(self.state.members_before or initial_cluster_of(run.session.etcd.members()))
 
@@ -225,15 +225,15 @@ class EtcdRejoin(Runbook):
 
     def _wipe(self, run: Run) -> str:
         driver = self._driver(run)
-        if not driver.machine.is_typed:  # nobody sees a typed wipe, so it is printed with the start
+        if not driver.machine.is_typed:  # raftctl cannot observe a typed wipe, so it is printed with the start
             if not driver.has_stopped:
                 driver.stop()
-            what = f"move the data directory of {driver.machine} away, and that of --wal-dir, if it has one"
-            driver.act("wipe", f"{what}; the next step continues at once")
+            what = f"move the data directory of {driver.machine} away, and also its --wal-dir if it has one"
+            driver.act("wipe", f"{what} (raftctl does not wait for this)")
         again = run.poll(_NEW_ID_S)
         while again():
             pass
-        return "you do that when you start it" if driver.machine.is_typed else ""
+        return "you empty the directory when you start the member" if driver.machine.is_typed else ""
 
     def _start(self, run: Run) -> str:
         driver, state = self._driver(run), self.state
@@ -246,7 +246,7 @@ class EtcdRejoin(Runbook):
                 state.start_failed, state.retired = True, ""
                 run.save()
             raise
-        return f"node {self.node} answers as {state.new_id}"
+        return f"node {self.node} answers under its new id {state.new_id}"
 
     def _make_ready(self, run: Run) -> None:
         """Stop and empty the member where that is in doubt. What it holds under its new id must stay."""
@@ -294,8 +294,8 @@ class EtcdRejoin(Runbook):
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         return [
-            f"Node {data['node']} ({data['name']}) of cluster {data['cluster']} is rebuilt, and its data equals the others'.",
-            f"  id:        {data['new_id']}, before {data['old_id']}",
+            f"Node {data['node']} ({data['name']}) of cluster {data['cluster']} is rebuilt, and has the same data as the other members.",
+            f"  id:        {data['new_id']} (was {data['old_id']})",
             f"  snapshot:  {data['backup']}",
         ]
 

@@ -75,10 +75,15 @@ class EtcdReplace(Runbook):
         is_free = not has_peer_url(observed, url) and name not in names
         return Plan(
             cluster=observed.cluster,
-            what=f"replacing node {old} of cluster {observed.cluster} with {name}",
+            what=f"replace node {old} of cluster {observed.cluster} with {name}",
             findings=[
                 *findings,
-                finding("new-member", is_free, "free" if is_free else "in use", "no member has this name or peer URL"),
+                finding(
+                    "new-member",
+                    is_free,
+                    "the name or the peer URL is in use" if not is_free else "the name and the peer URL are free",
+                    "no member has this name or peer URL",
+                ),
             ],
             steps=[*([leave, *join] if old_first else [*join, leave]), "compare the data of all members"],
             node=old,
@@ -112,7 +117,7 @@ class EtcdReplace(Runbook):
         rules, state = rules_to_remove(run, observed, self.state.is_old), self.state
         if rules and "catch-up" in run.progress.done:
             is_up = number_of(run, state.is_new) in observed.up_without(self.params.old)
-            measured = f"{state.name} {'is up' if is_up else 'is no voter that answers'}"
+            measured = f"{state.name} {'is up' if is_up else 'is unreachable, or is not a voter'}"
             rules.append(finding("new-member-up", is_up, measured, "the new member votes", hint=f"start {state.name}"))
         return rules
 
@@ -120,13 +125,13 @@ class EtcdReplace(Runbook):
         return membership.why_removed_for_good(run, self.state, f"node {self.params.old}")
 
     def _start(self, run: Run) -> str:
-        """It is known to run once it has published its name."""
+        """Ask a person to start the new member. It has started once it has published its name."""
         client, state, limit_s = run.session.etcd, self.state, self.params.timeout_s
         initial = initial_cluster_of(client.members(), {int(state.new_id, 16): state.name})
         run.output.say(
-            f"please start {state.name} with an empty directory and: {options_to_join(state.name, initial)}; "
-            f"waiting for {human_seconds(limit_s)}"
+            f"please start {state.name} with an empty data directory and these options: {options_to_join(state.name, initial)}"
         )
+        run.output.say(f"waiting up to {human_seconds(limit_s)}")
 
         def has_started(_observed: Observation) -> bool:
             return bool(number_of(run, lambda member: state.is_new(member) and bool(member.name)))
@@ -136,7 +141,7 @@ class EtcdReplace(Runbook):
 
     def _catch_up(self, run: Run) -> str:
         self.state.new_node, lag = membership.catch_up(run, self.state, self.params.timeout_s)
-        return f"it is node {self.state.new_node}, a voter, {lag} entries behind"
+        return f"{self.state.name} is node {self.state.new_node}, a voter, {lag} entries behind"
 
     def _prove(self, run: Run) -> str:
         self.state.hash, summary = membership.prove_equal(run, [self.state.new_node or 0])
@@ -147,4 +152,4 @@ class EtcdReplace(Runbook):
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         new, old = f"Node {data['new_node']} ({data['name']})", f"node {data['node']} of cluster {data['cluster']}"
-        return [f"{new} has replaced {old}, and its data equals the others'."]
+        return [f"{new} has replaced {old}, and has the same data as the other members."]

@@ -91,16 +91,16 @@ class EtcdRestart(RollingRestart):
             findings.append(drivers_work(session, machines, Needs()))
         leader = observed.leader.node_id if observed.leader is not None else None
         steps = [
-            f"{'hand over leadership, then ' if node == leader else ''}restart node {node} ({self.params.drivers[node]}), "
-            "and wait until it follows again"
+            f"{'transfer leadership, then ' if node == leader else ''}restart node {node} ({self.params.drivers[node]}), "
+            "and wait until it has caught up"
             for node in order
         ]
         return Plan(
             cluster=observed.cluster,
-            what=f"restarting {node_list(order)} of cluster {observed.cluster}",
+            what=f"restart {node_list(order)} of cluster {observed.cluster}",
             findings=findings,
             steps=steps,
-            notes=["a failure or Ctrl-C starts the stopped member, and leaves the others as they are"],
+            notes=["after a failure or Ctrl-C, raftctl starts the stopped member and restarts no other"],
             tier=Tier.MODERATE,
             state=state,
         )
@@ -126,7 +126,7 @@ class EtcdRestart(RollingRestart):
             run.save()
         driver.start()
         self._wait_until_all_follow(run)
-        return f"node {node} is back and follows"
+        return f"node {node} is running again and has caught up"
 
     def _ensure_running(self, run: Run, *, node: int) -> None:
         driver, state = self._member(run, node), self.state
@@ -159,8 +159,8 @@ def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder 
         finding(
             "all-healthy",
             not lacking,
-            "; ".join(lacking) or "every member answers and follows",
-            f"every member answers, at most {CAUGHT_UP_LAG} entries behind",
+            "; ".join(lacking) or "every member answers and has caught up",
+            f"every member answers, and is at most {CAUGHT_UP_LAG} entries behind",
             hint=see("doctor"),
         ),
         finding("no-alarm", not alarms, alarm_names(alarms), "no alarm other than nospace", hint=see("doctor")),
@@ -175,7 +175,7 @@ def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder 
 def _lacking(observed: Observation) -> list[str]:
     """Return what is missing until a member may be away."""
     if observed.leader is None:
-        return ["no member leads"]
+        return ["there is no leader"]
     members = [*observed.membership.voters, *observed.membership.learners]
     silent = [node for node in members if observed.status(node) is None]
     behind = [f"node {node} is {lag} entries behind" for node in members if (lag := observed.lag(node) or 0) > CAUGHT_UP_LAG]

@@ -1,6 +1,6 @@
 """backup restore on etcd: give all members the data of one snapshot, as a new cluster.
 
-Every data directory is made on this machine before a member is stopped, so the others need no
+Every data directory is made on this machine before a member is stopped, so the other machines need no
 etcdutl. The revision goes up and is marked as compacted: a client that watches must list again. Old
 data is renamed, and put back if the run is undone, which is possible until a majority runs.
 
@@ -81,8 +81,8 @@ class EtcdRestore(Runbook):
 
     def steps(self, run: Run) -> Sequence[Step]:  # noqa: ARG002 (the parameters are sufficient)
         return [
-            Step(name="snapshot", title="Save the present data", do=self._save),
-            Step(name="build", title="Make the data of each member", do=self._build, undo=_clean_up),
+            Step(name="snapshot", title="Save a snapshot of the current data", do=self._save),
+            Step(name="build", title="Prepare the new data of each member", do=self._build, undo=_clean_up),
             Step(
                 name="stop",
                 title="Stop all members",
@@ -94,7 +94,7 @@ class EtcdRestore(Runbook):
             ),
             Step(
                 name="load",
-                title="Set the old data aside, and load the new",
+                title="Move the old data aside, and load the new data",
                 precheck=self._look,
                 rules=self._to_load,
                 do=self._load,
@@ -121,7 +121,7 @@ class EtcdRestore(Runbook):
             self._not_restored(run)
 
     def _to_stop(self, run: Run, observed: Observation) -> list[Finding]:
-        """The others may have returned while the plan was confirmed, or the data was made."""
+        """Return the rules of the stop. Members may have returned since the plan was made."""
         state, rules = self.state, [self._is_latest(run), left_out_stopped(listening(self.params.given_up))]
         if observed.statuses and (self.params.file is None or (observed.quorum.reached and not state.had_quorum)):
             rules.append(quorum_lost(observed))
@@ -140,7 +140,10 @@ class EtcdRestore(Runbook):
         serves = self._is_undoing and self._cluster_id in self._clusters(run).values()
         return [
             finding(
-                "not-serving", not serves, "it answers" if serves else "it does not", "the restored cluster does not answer"
+                "not-serving",
+                not serves,
+                f"the restored cluster {'answers' if serves else 'has not formed'}",
+                "the restored cluster has not formed",
             )
         ]
 
@@ -176,7 +179,7 @@ class EtcdRestore(Runbook):
         if best is None or best.etcd is None:
             if self.params.file is None:
                 raise CtlError("unreachable", "the survivor no longer answers", hint=see("doctor"))
-            return "no member answers"
+            return "no snapshot was saved, because no member answers"
         path = runs_path() / f"{run.run_id}.db"
         try:
             size, _sha256 = save(run.session.etcd.snapshot_pieces(best.node_id), path)
@@ -184,9 +187,9 @@ class EtcdRestore(Runbook):
             if self.params.file is None:
                 error.add_hint(FROM_A_DATABASE)
                 raise
-            return f"no snapshot, so the old data is only in the data directories: {error.message}"
+            return f"no snapshot could be saved, so the old data is only in the data directories: {error.message}"
         self.state.backup, self.state.saved_revision = str(path), best.etcd.revision
-        return f"{human_bytes(size)} of node {best.node_id} in {path}"
+        return f"saved {human_bytes(size)} from node {best.node_id} in {path}"
 
     def _build(self, run: Run) -> str:
         params, state = self.params, self.state
@@ -204,7 +207,7 @@ class EtcdRestore(Runbook):
                 if params.file and hashlib.file_digest(file, "sha256").hexdigest() != params.file.sha256:
                     raise CtlError("refused", f"{snapshot} has changed since the plan", hint="run the command again")
         except OSError as error:
-            raise CtlError("command_failed", f"the data cannot be made in {_archives(run)}: {error}") from error
+            raise CtlError("command_failed", f"the new data cannot be written to {_archives(run)}: {error}") from error
         state.snapshot, state.snapshot_revision = str(snapshot), restored
         return f"the snapshot has revision {restored}"
 
@@ -236,13 +239,13 @@ class EtcdRestore(Runbook):
             self._driver(run, node).has_stopped = True
         sightings.forget(run.run_id)  # until now, the old cluster was expected to answer
         sightings.seen(run.run_id)
-        return "no member accepts a connection"
+        return "all members are stopped"
 
     def _load(self, run: Run) -> str:
         for node in (driven := self._driven(run)):
             self._load_member(run, node)
         asked = [node for node in self._nodes if node not in driven]
-        return f"for {node_list(asked)} you do that in the next step" if asked else ""
+        return f"you load the data of {node_list(asked)} in the next step" if asked else ""
 
     def _load_member(self, run: Run, node: int) -> None:
         """A member that another process has stopped may have been started since. A second load changes nothing."""
@@ -263,19 +266,21 @@ class EtcdRestore(Runbook):
         for node in waiting:
             if node not in driven:
                 self._act(run, node, "stop load start", "stop it, load its data, and start it")
-        self._await(run, "back", waiting, lambda: self._not_restored(run, started))
-        return f"all answer as the cluster {self._cluster_id}"
+        self._await(run, "running with the new data", waiting, lambda: self._not_restored(run, started))
+        return f"all members answer for the new cluster {self._cluster_id}"
 
     def _prove(self, run: Run) -> str:
         client, state = run.session.etcd, self.state
         self._follow(run)
-        # those that the snapshot has brought along
+        # The snapshot contains the alarms of the old members.
         clear_alarms(run, lambda member, _name: all(member != one.id for one in client.listed_members().values()))
         state.hash, summary = prove_equal(run, [*client.listed_members()])
         state.revision_now = min((status.etcd.revision for status in client.observe().statuses if status.etcd), default=0)
         if state.revision_now < state.revision:
             raise CtlError(
-                "needs_attention", f"the revision is {state.revision_now}, not {state.revision}: restart every client"
+                "needs_attention",
+                f"the revision is {state.revision_now} instead of {state.revision}",
+                hint="restart every client",
             )
         _clean_up(run)
         return summary
@@ -298,7 +303,7 @@ class EtcdRestore(Runbook):
     # -- undo --------------------------------------------------------------------------------------
 
     def why_no_undo(self, run: Run) -> str | None:
-        """Judge by who answers. A member is mute only until its first quorum, so a mute majority has had none."""
+        """Judge by the answers. A member that runs does not answer until its first quorum, so wait for an election."""
         if self._successor(run) is not None or not run.has_begun("start"):
             return None
         again = run.poll(_ELECTS_S, every_s=0.5)
@@ -349,12 +354,14 @@ class EtcdRestore(Runbook):
         state.back = [*state.back, *(node for node in touched if node not in failed)]
         run.save()
         if state.backup:  # without a quorum, a member that was started again sends no other
-            run.output.note(Advice("      the snapshot stays", Command("backup restore", state.backup)))
+            run.output.note(
+                Advice("      the snapshot from step 1 is kept; to restore it", Command("backup restore", state.backup))
+            )
         if failed:
             reasons = "; ".join(error.message for error in failed.values())
-            raise CtlError("command_failed", f"{node_list(sorted(failed), 'is', 'are')} not as before: {reasons}")
+            raise CtlError("command_failed", f"{node_list(sorted(failed), 'was', 'were')} not rolled back: {reasons}")
         if asked := sorted({*asked, *stopped}):
-            run.output.warn(f"{node_list(asked, 'is', 'are')} not as before until you have done what is asked above")
+            run.output.warn(f"to finish the rollback of {node_list(asked)}, follow the instructions above")
             run.session.exit_code = ExitCode.DEGRADED
 
     # -- members -----------------------------------------------------------------------------------
@@ -404,7 +411,9 @@ class EtcdRestore(Runbook):
         try:
             if {*nodes} - driven:
                 limit = human_seconds(self.params.timeout_s)
-                run.output.say(Advice(f"waiting up to {limit}; after Ctrl-C", Command("runs resume", run.run_id)))
+                run.output.say(
+                    Advice(f"waiting up to {limit}", "to continue after Ctrl-C", Command("runs resume", run.run_id))
+                )
             while (count := 0 if (nodes := missing()) else count + 1) < polls and again():
                 pass
         except KeyboardInterrupt:
@@ -429,7 +438,9 @@ class EtcdRestore(Runbook):
             if not run.has_begun("start"):
                 raise
             hint = Advice(
-                "the users and passwords of the snapshot apply now; with those", Command("runs resume", run.run_id)
+                "the users and passwords of the snapshot apply now",
+                "to continue, pass the password of that time to",
+                Command("runs resume", run.run_id),
             )
             raise CtlError(AWAITS_OPERATOR, error.message, hint=Advice(hint, error.hint)) from error
         return {node: cluster for node, cluster in zip(members, found, strict=True) if cluster is not None}
@@ -468,12 +479,12 @@ class EtcdRestore(Runbook):
         for node in started:
             self._driver(run, node).check_runs()
             if node in left and node in clusters:
-                self._driver(run, node).stop_stranger(f"for the cluster {clusters[node]}, so its data was not exchanged")
+                self._driver(run, node).stop_stranger(f"for the cluster {clusters[node]}, so its data was not replaced")
         self.state.returned = self._returned(run, clusters)
         run.save()
         rule = old_cluster_stopped(self.state.returned, run.run_id, can_undo=not self.state.serves)
         if rule.verdict.refuses and rule.rule not in run.overrides:
-            message = f"{rule.measured}; do not type any command that was printed before"
+            message = f"{rule.measured}. Do not run any command that was printed earlier"
             raise CtlError(AWAITS_OPERATOR, message, hint=rule.hint, rule_ids=[rule.rule])
         return left
 
@@ -483,11 +494,15 @@ class EtcdRestore(Runbook):
         return {"cluster_id": self._cluster_id} | known | more
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
-        clients = "those that watch list again by themselves" if data["bumped"] else "RESTART ALL: the revision went back"
+        clients = (
+            "need no restart, as their watches end and they list again"
+            if data["bumped"]
+            else "RESTART ALL OF THEM: the revision went back"
+        )
         return [
-            f"Cluster {data['cluster']} is restored on {node_list(data['nodes'])}; all have the same data.",
+            f"Cluster {data['cluster']} is restored on {node_list(data['nodes'])}. All members have the same data.",
             f"  id:        {data['cluster_id']}",
-            f"  revision:  {data['revision']}, with the keys of {data['snapshot_revision']}",
+            f"  revision:  {data['revision']}, with the keys of revision {data['snapshot_revision']}",
             f"  clients:   {clients}",
             f"  old data:  {data['retired']} in each data directory",
             *([f"  snapshot:  {data['backup']}"] if data["backup"] else []),

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from raftctl.advice import Advice, Hint
 from raftctl.checks.etcd.doctor import QUOTA_SHARE_MAX
 from raftctl.checks.etcd.restore import best_copy, etcdutl_rules, left_out_stopped, members_known, quorum_lost, same_cluster
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown
@@ -175,58 +176,68 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
         _has_space((size + _LOG_BYTES) * (len(nodes) + 1) + size),
         drivers_work(session, machines, Needs(load_bytes=state.load_bytes)),
-        finding("no-other-restore", not unfinished, listed(unfinished), "no unfinished one", overridable=True),
+        finding(
+            "no-other-restore",
+            not unfinished,
+            f"unfinished restores: {listed(unfinished)}",
+            "no other restore is unfinished",
+            overridable=True,
+        ),
         no_lock(observed, NO_NODE, lock_holder),
     ]
     source = f"{file.path} (revision {file.revision})" if file else "that snapshot"
-    bumped = f", at revision {state.revision}, with all earlier ones compacted" if state.revision else ""
+    bumped = f", at revision {state.revision}, with all earlier revisions compacted" if state.revision else ""
     steps = [
-        *([f"save a snapshot of node {best.node_id} beside the journal"] if best else []),
-        f"make the data of {node_list(nodes)} from {source}{bumped}",
+        *([f"save a snapshot of node {best.node_id} in the directory of the journal"] if best else []),
+        f"prepare the new data of {node_list(nodes)} from {source}{bumped}",
         *(
-            f"stop node {one.node} ({one.place.name} at {one.place.client_url}) and exchange its data, {one.how_driven}"
+            f"stop node {one.node} ({one.place.name} at {one.place.client_url}) and replace its data {one.how_driven}"
             for one in machines
         ),
-        "start them as a new cluster: once a majority runs there is no way back",
-        f"compare their data, and let the context {cluster} follow",
+        "start the members as a new cluster (no rollback is possible once a majority runs)",
+        f"compare their data, and switch context {cluster} to the new cluster",
     ]
     notes = _losses(params, observed, present)
     if known > present:
         notes.append(f"this context has seen revision {known}, so a member that does not answer has newer data")
     if params.quota_bytes and (restored := file.size_bytes if file else size) > params.quota_bytes * QUOTA_SHARE_MAX:
         sizes = f"the database has {human_bytes(restored)}, and the quota is {human_bytes(params.quota_bytes)}"
-        notes.append(f"{sizes}: writes may be refused afterwards, until it is compacted and defragmented")
+        notes.append(f"{sizes}, so etcd may refuse writes until you compact and defragment it")
     if file is not None and session.settings.user is not None:
         notes.append("users, passwords and roles go back to those in the snapshot")
-    what = f"restoring cluster {cluster} from {Path(file.path).name if file else 'a survivor'}"
+    what = f"restore cluster {cluster} from {Path(file.path).name if file else 'a survivor'}"
     return Plan(cluster=cluster, what=what, findings=findings, steps=steps, notes=notes, state=state)
 
 
 def _rules_of(params: EtcdRestoreParams, file: SnapshotFile) -> list[Finding]:
-    wanted, hint = "the hash at its end matches", "for a copy of member/snap/db: --override snapshot-intact"
+    wanted, hint = "the file ends with its hash", "if it is a copy of member/snap/db, add --override snapshot-intact"
     known = [*params.members.values(), *params.left_out.values(), *params.before.values()]
     return [
         finding("snapshot-intact", True, f"{human_bytes(file.size_bytes)}, verified", wanted, overridable=True)
         if file.has_hash
-        else unknown("snapshot-intact", "it has no hash, or is cut short", wanted, hint=hint, overridable=True),
+        else unknown("snapshot-intact", "the file has no hash, or is truncated", wanted, hint=hint, overridable=True),
         same_cluster(_peer_urls(file.members), _peer_urls(known), params.own_urls),
     ]
 
 
-def _losses(params: EtcdRestoreParams, observed: Observation, present: int) -> list[str]:
-    file, left, notes = params.file, sorted(params.given_up), list[str]()
+def _losses(params: EtcdRestoreParams, observed: Observation, present: int) -> list[Hint]:
+    file, left, notes = params.file, sorted(params.given_up), list[Hint]()
     if file is None:
-        notes.append(f"writes after revision {present} that only the other members had are lost, also acknowledged ones")
+        notes.append(f"writes after revision {present} are lost, even if the other members acknowledged them")
     else:
         notes.append(
-            f"every write after revision {file.revision} is lost" + f"; the cluster is at {present}" * bool(present)
+            f"every write after revision {file.revision} is lost"
+            + f" (the cluster is at revision {present})" * bool(present)
         )
         if observed.quorum.is_lost and present > file.revision:
-            notes.append("a survivor has newer data: to restore that, use --from-survivor in place of the file")
+            notes.append("a survivor has newer data: to keep it, use --from-survivor instead of the file")
     if silent := [node for node in sorted(params.members) if observed.status(node) is None]:
         notes.append(
-            f"{node_list(silent, 'does', 'do')} not answer. A member that is only cut off or stopped may have newer "
-            "data: bring it back instead. To go on without a machine, name the others with --member NAME"
+            Advice(
+                f"{node_list(silent, 'is', 'are')} unreachable, and may have newer data",
+                "if a member is only stopped or cut off, bring it back instead of restoring",
+                "to restore without a machine, name the other members with --member NAME",
+            )
         )
     notes.append("nothing is deleted: the old data stays in each data directory, as retired-TIME")
     if left:
@@ -241,5 +252,5 @@ def _peer_urls(members: Iterable[Member]) -> list[str]:
 def _has_space(needed: int) -> Finding:
     folder = next(path for path in (runs_path(), *runs_path().absolute().parents) if path.exists())
     free = shutil.disk_usage(folder).free
-    measured, hint = f"{human_bytes(free)} free", f"free some in {folder}, or set RAFTCTL_STATE to another directory"
-    return finding("space", free >= needed, measured, f"{human_bytes(needed)} for the copies", hint=hint)
+    measured, hint = f"{human_bytes(free)} free", f"free some space in {folder}, or set RAFTCTL_STATE to another directory"
+    return finding("space", free >= needed, measured, f"{human_bytes(needed)} for the new data of all members", hint=hint)

@@ -138,7 +138,8 @@ stop)
   need_no_copy
   [ "$pod" = "$ASIDE" ] || mv "$MANIFEST" "$ASIDE"
   pod=$ASIDE
-  echo "the manifest is at $ASIDE; waiting until etcd has ended; if that lasts, check that the kubelet runs"
+  echo "moved the manifest to $ASIDE"
+  echo "waiting for etcd to exit (if this takes long, check that the kubelet runs)"
   # A crictl that is missing or fails ends this wait. The next one does not need it.
   while [ -n "$(timeout 5 crictl ps --quiet --name '^etcd$' 2> /dev/null || true)" ]; do
     sleep 1
