@@ -15,6 +15,7 @@ from typing import Self
 
 import yaml
 
+from raftctl.client.listening import accepts_connections
 from tests.acceptance.cluster import wait_until
 from tests.acceptance.etcd_cluster import CURRENT, YES, EtcdCluster, environment
 from tests.acceptance.etcd_managers import Kubelet
@@ -80,11 +81,20 @@ class ControlPlane(EtcdCluster):
         self.done("context", "add", "cp", "--from-kubeadm", str(self.manifest(1)))
         self.wait_for_health()
 
+    def pid(self, number: int) -> int:
+        return int((self.folder / f"cp{number}/etcd.pid").read_text("utf-8"))
+
+    def listens(self, number: int) -> bool:
+        return accepts_connections(self.peers[number], 5)
+
+    def power_off(self, number: int) -> None:
+        """End the process. The stand-in for the kubelet starts it again only when its manifest changes."""
+        os.kill(self.pid(number), signal.SIGKILL)
+        wait_until(lambda: not self.listens(number), f"cp{number} has ended")
+
     def destroy(self, number: int) -> None:
         """Cut the power of a member, and damage its database, so that it cannot start."""
-        pid = int((self.folder / f"cp{number}" / "etcd.pid").read_text("utf-8"))
-        os.kill(pid, signal.SIGKILL)
-        wait_until(lambda: not Path(f"/proc/{pid}/cmdline").read_bytes(), f"cp{number} has ended")
+        self.power_off(number)
         (self.folder / f"cp{number}" / "data/member/snap/db").write_bytes(b"?" * 32768)
 
     def advice(self, *beginnings: str) -> list[str]:
@@ -94,14 +104,17 @@ class ControlPlane(EtcdCluster):
         assert all(found), printed
         return [one[0] for one in found]
 
-    def follow(self, line: str, *, code: int = 0, types: bool = True, until: str | None = None) -> str:
+    def follow(
+        self, line: str, *, code: int = 0, types: bool = True, until: str | None = None, confirms: bool = True
+    ) -> str:
         """Run a command of raftctl, and type the commands that it prints; return all of its output.
 
         Args:
             types: if false, Ctrl-C is pressed when the first member is to be started.
             until: Ctrl-C is pressed at the line that begins so, and nothing more is typed.
+            confirms: if false, the line gets no options that confirm it.
         """
-        words = [sys.executable, "-m", *shlex.split(line), *YES]
+        words = [sys.executable, "-m", *shlex.split(line), *(YES if confirms else ())]
         printed = ""
         with subprocess.Popen(
             words, env=self._environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True

@@ -24,7 +24,6 @@ import tempfile
 import threading
 import time
 import traceback
-from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -34,7 +33,6 @@ import grpc
 
 from raftctl.client.etcd.messages import Status, header_of, members_of, status_of
 from raftctl.client.etcd.protobuf import blobs, decode, encode, texts
-from raftctl.client.listening import accepts_connections
 from raftctl.runbook.etcd.static_pod import KUBEADM_SCRIPT
 from raftctl.runbook.journal import RunFile, read_run
 from tests.acceptance import etcd_faults, forked
@@ -114,7 +112,7 @@ class Lab(ControlPlane):
 
     def __init__(self, folder: Path, case: Case) -> None:
         with _PORTS:
-            super().__init__(folder, ("--log-level=error", "--election-timeout=600"), count=4)
+            super().__init__(folder, ("--log-level=error", "--heartbeat-interval=200"), count=4)
         self.case, self.log, self.codes = case, "", []
         self.line = RUNS[case.run].format(peer=self.peers[4], folder=folder)
         self.written: dict[str, int] = {}
@@ -168,19 +166,8 @@ class Lab(ControlPlane):
     def aside(self, number: int) -> Path:
         return self.folder / f"cp{number}/etcd.yaml.stopped"
 
-    def pid(self, number: int) -> int:
-        return int((self.folder / f"cp{number}/etcd.pid").read_text("utf-8"))
-
     def is_on(self, number: int) -> bool:
         return not (self.folder / f"cp{number}/off").exists()
-
-    def listens(self, number: int) -> bool:
-        return accepts_connections(self.peers[number], 5)
-
-    def power_off(self, number: int) -> None:
-        """End the process; the stand-in for the kubelet starts it only when its manifest changes."""
-        os.kill(self.pid(number), signal.SIGKILL)
-        wait_until(lambda: not self.listens(number), f"cp{number} has ended")
 
     def power_on(self) -> None:
         for number in self.clients:
@@ -408,8 +395,14 @@ def points_of(folder: Path, run: str, driver: str) -> list[Case]:
     is_first = next(one for name, one in DRIVEN if name == run) == driver
     places += [place for place in own if is_first or place.startswith("step-")]  # no driver sends the requests
     points = [Case(run, driver, place, what) for place in places for what in FAULTS.get(place.split("-")[0], AT_A_CALL)]
-    is_own = lambda case: driver == "kubeadm" and "cp1" in case.place  # noqa: E731
-    return [case for case in points if not (case.what == "machine-off" and is_own(case))]
+    return [case for case in points if _is_a_point_of_its_own(case)]
+
+
+def _is_a_point_of_its_own(case: Case) -> bool:
+    """raftctl's own machine cannot go off, and the commands `check` of a context run at once, so cp2 stands for all."""
+    if case.driver == "kubeadm":
+        return not (case.what == "machine-off" and "cp1" in case.place)
+    return not case.place.startswith(("check-cp1", "check-cp3"))
 
 
 def _in_a_folder(work, *arguments):
@@ -421,6 +414,9 @@ def _in_a_folder(work, *arguments):
 
 
 def _passes(case: Case) -> bool:
+    """Run a case. On an overloaded machine the further jobs pause, as their idle members would take all CPU time."""
+    while not threading.current_thread().name.endswith(("_0", "_1")) and os.getloadavg()[0] > 8 * os.cpu_count():
+        time.sleep(5)
     try:
         verdict = f"ok {case}: exit codes {_in_a_folder(play, case).codes}\n"
     except Exception:
@@ -436,25 +432,30 @@ def main() -> int:
     parser.add_argument("--cases", type=int, help="how many; by default one for each point")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=2)
-    parser.add_argument("--after", type=Path, metavar="LOG", help="leave out the points that have passed in this output")
-    parser.add_argument("--count", action="store_true", help="only count them")
+    parser.add_argument(
+        "--after", type=Path, metavar="LOG", help="take the points from this output, but not those that passed"
+    )
     options = parser.parse_args()
+    log = options.after.read_text("utf-8") if options.after else ""
     with ThreadPoolExecutor(options.jobs) as pool:
         if options.only and all(len(text.split()) == len(Case._fields) for text in options.only):
             cases = [Case(*text.split()) for text in options.only]
         else:
-            points = [*itertools.chain(*pool.map(lambda pair: _in_a_folder(points_of, *pair), DRIVEN))]
+            points = [Case(*line.split()) for line in re.findall(r"(?m)^point (.+)", log)]
+            if not points:
+                points = [*itertools.chain(*pool.map(lambda pair: _in_a_folder(points_of, *pair), DRIVEN))]
+                sys.stdout.write("".join(f"point {' '.join(point[:4])}\n" for point in points))
             generator, rest = random.Random(options.seed), [*itertools.product(MEANWHILE, THEN)]
             generator.shuffle(points)
-            log = options.after.read_text("utf-8") if options.after else ""
             rounds = zip(
                 *([Case(*point[:4], *more) for more in generator.sample(rest, len(rest))] for point in points), strict=True
             )
-            cases = [case for case in itertools.chain(*rounds) if any(text in str(case) for text in options.only or [""])]
-            by_run = Counter(f"{point.run} {point.driver}" for point in points)
-            sys.stdout.write(f"{len(points)} points, {len(cases)} cases: {dict(sorted(by_run.items()))}\n")
-            cases = [case for case in cases[: options.cases or len(points)] if f"ok {' '.join(case[:4])} " not in log]
-        passed = [*pool.map(_passes, [] if options.count else cases)]
+            cases = [*itertools.chain(*rounds)][: options.cases or len(points)]
+            cases = [case for case in cases if f"ok {' '.join(case[:4])} " not in log]
+            cases = [case for case in cases if any(text in str(case) for text in options.only or [""])]
+            sys.stdout.write(f"{len(points)} points, {len(cases)} cases to run\n")
+            sys.stdout.flush()
+        passed = [*pool.map(_passes, cases)]
     sys.stdout.write(f"{sum(passed)} of {len(passed)} passed\n")
     return 0 if all(passed) else 1
 

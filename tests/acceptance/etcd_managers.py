@@ -163,7 +163,7 @@ class Kubelet:
             self._look()
 
     def _run(self) -> None:
-        while not self._ended.wait(0.1):
+        while not self._ended.wait(0.25):
             self._look()
 
     def _look(self) -> None:
