@@ -125,7 +125,7 @@ def alone(systems: dict[str, System], name: str) -> Iterator[System]:
             system.go_on()
 
 
-def _trees(options: Options, *, plain: bool = False) -> dict[str, Path]:
+def trees_of(options: Options, *, plain: bool = False) -> dict[str, Path]:
     """Return our code by its name in the rows: the build that an installation gets, the plain
     source if it is asked for and differs, and the commit to compare with.
     """
@@ -160,7 +160,7 @@ def puts(options: Options) -> Iterator[Row]:
     latency = Row("p99 of a PUT at 64 connections", "ms", {"best etcd": 0.5}, below=True)
     share = Row("PUT/s at 64 connections beside an upper bound without Raft", "1/s", {"upper bound": 0.5})
     with ExitStack() as stack:
-        systems = _peers(stack, _trees(options, plain=True))
+        systems = _peers(stack, trees_of(options, plain=True))
         systems["upper bound"] = stack.enter_context(UpperBound())
         etcds = [name for name in systems if name.startswith("etcd")]
         for connections, goal in goals.items():
@@ -204,7 +204,7 @@ def batch_cost(options: Options) -> Iterator[Row]:
         # polling would count as work
         systems: dict[str, System] = {
             name: stack.enter_context(Ours(settings="busy_poll_us = 0", tree=tree))
-            for name, tree in _trees(options, plain=True).items()
+            for name, tree in trees_of(options, plain=True).items()
         }
         systems["upper bound"] = stack.enter_context(UpperBound())
         for name in turns(list(systems), 3 * options.rounds):  # the kernel only samples these times
@@ -222,7 +222,7 @@ def batches(options: Options) -> Iterator[Row]:
     """100 puts in one atomic request, 8 requests under way."""
     row = Row("puts/s in atomic batches of 100, 8 outstanding", "1/s", {"best etcd": 1.5})
     with ExitStack() as stack:
-        systems = _peers(stack, _trees(options, plain=True))
+        systems = _peers(stack, trees_of(options, plain=True))
         for name in turns(list(systems), options.rounds):
             with alone(systems, name) as system:
                 seen = wrk(system, 8, options.seconds, BATCH=100)
@@ -237,7 +237,7 @@ def batches(options: Options) -> Iterator[Row]:
 def reads(options: Options) -> Iterator[Row]:
     """Linearizable GET, 64 connections, on the leader, on a follower, and spread over all nodes."""
     with ExitStack() as stack:
-        systems = _peers(stack, _trees(options, plain=True))
+        systems = _peers(stack, trees_of(options, plain=True))
         for system in systems.values():
             for _ in range(2):  # random keys: nearly all of 1,000 are there after twice 1 s
                 wrk(system, 64, 1.0, KEYS=1000)
@@ -293,7 +293,7 @@ def _gaps(
     worst = Row(f"{what}: the same, 99th percentile", "ms", {}, below=True)
     gaps: dict[str, list[Gap]] = {}
     with ExitStack() as stack:
-        systems = _peers(stack, _trees(options), TIMEOUTS)
+        systems = _peers(stack, trees_of(options), TIMEOUTS)
         for system in systems.values():  # the first round would measure the start of the others
             open_loop(system, lambda: None, seconds=1, alive=[0, 1, 2])
         for name in turns(list(systems), options.repetitions):
@@ -339,7 +339,7 @@ def library(options: Options) -> Iterator[Row]:
     """`client_write` in a program of one's own, beside PySyncObj, which does not fsync."""
     goals = {"PySyncObj tuned": 1.5, "PySyncObj defaults": 10.0}
     row = Row("library writes/s, 256 outstanding, the engine on its own thread", "1/s", goals)
-    trees = _trees(options)
+    trees = trees_of(options)
     programs = {
         "ours": (trees["ours"], "ours"),
         "ours on the caller's loop": (trees["ours"], "ours-one-loop"),
@@ -370,7 +370,7 @@ def _library_rate(tree: Path, program: str, seconds: float) -> float:
 def snapshot_stall(options: Options) -> Iterator[Row]:
     """A snapshot of a `Shared` with a million items, on three nodes at once."""
     stall = Row("longest stall of the event loop during a snapshot of a million items", "ms", {STALL_GOAL: 1.0}, below=True)
-    words, tree, elections = [sys.executable, str(HERE / "snapshot_stall.py")], _trees(options)["ours"], 0
+    words, tree, elections = [sys.executable, str(HERE / "snapshot_stall.py")], trees_of(options)["ours"], 0
     for name in turns(["ours"], options.rounds):
         done = subprocess.run(words, capture_output=True, text=True, timeout=900, check=False, env=importing(tree))
         if done.returncode != 0:

@@ -31,13 +31,14 @@ from types import FrameType
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from command_line import COMMAND_GROUPS
+from connect_rows import CONNECT_GROUPS
 from operations import OPERATION_GROUPS, size_of
 from rows import ENGINE_GROUPS, Group, Options, Row
 from surroundings import ROOT, about, at_least_one, end_on_sigterm, stem_for
 from systems import NO_TLS, TLS_MODES, BenchError
 from tls_rows import TLS_GROUPS
 
-GROUPS = ENGINE_GROUPS | COMMAND_GROUPS | OPERATION_GROUPS
+GROUPS = ENGINE_GROUPS | CONNECT_GROUPS | COMMAND_GROUPS | OPERATION_GROUPS
 ROUNDS_MIN = 3
 WORSE_MAX = 0.05
 QUICK_TLS_S = 4.0
