@@ -37,6 +37,7 @@ from raft_engine.errors import (
     TransportError,
 )
 from raft_engine.management.access import is_loopback
+from raft_engine.recipes.batches import Batches, SenderInterruptedError
 from raft_engine.recipes.calls import PLAIN_VERSION, NoSuchCall, NotYetSupported
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
@@ -54,6 +55,10 @@ KEEP_ALIVE_S: Final = 50.0
 CLOSE_AFTER_S: Final = 5.0
 PLAIN_S: Final = 1.0
 """After a member has refused the exact form of a call, it gets only the plain form for this long."""
+BATCHED_BYTES_MAX: Final = 8 * 1024
+"""A larger call gets a request of its own, so that a full batch stays below the 1 MiB that nginx allows."""
+ALONE_S: Final = 10.0
+"""For this long, calls to a member are not batched after the member or its proxy has refused a batch."""
 _ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "rejected": Rejected,
     "too_large": Rejected,
@@ -70,6 +75,16 @@ class _Problem(msgspec.Struct):
     code: str = ""
     detail: str = ""
     hint: str | None = None
+
+
+class _BatchItem(msgspec.Struct):
+    result: msgspec.Raw = msgspec.Raw()
+    problem: msgspec.Raw = msgspec.Raw()
+    status: int = 200
+
+
+class _BatchReply(msgspec.Struct):
+    replies: list[_BatchItem]
 
 
 class Access(msgspec.Struct, frozen=True):
@@ -229,6 +244,8 @@ class Endpoints:
         cannot cure, or None if the URL was unreachable.
         """
         self._plain_until: dict[tuple[str, str], float] = {}
+        self._alone_until: dict[str, float] = {}
+        self._batches: Batches[Mapping[str, Any], httpx.Response | None] = Batches(style)
 
     def __len__(self) -> int:
         return len(self._urls)
@@ -299,19 +316,38 @@ class Endpoints:
             raise refusals[0] from None
 
     async def _send(
-        self, pools: _Pools, url: str, path: str, body: Mapping[str, object], limit_s: float, watch_s: float
+        self, pools: _Pools, url: str, path: str, body: Mapping[str, Any], limit_s: float, watch_s: float
     ) -> httpx.Response:
+        """Return the member's response to one call, which may share a request with other calls."""
         import httpx
 
         client = pools.blocking if self._style is BLOCKING else await pools.awaited()
-        timeout = httpx.Timeout(limit_s + watch_s + REPLY_S, connect=min(limit_s + REPLY_S, CONNECT_S))
-        headers = {"x-raft-cluster": self._cluster} if self._cluster else {}
-        target, content = f"{url}{path}?wait={int(limit_s * 1000)}ms", msgspec.json.encode(body)
-        try:
+
+        async def request(target: str, content: object) -> httpx.Response:
             response: httpx.Response = await self._style.result(
-                client.post(target, content=content, headers=headers, timeout=timeout)
+                client.post(
+                    f"{url}{target}?wait={int(limit_s * 1000)}ms",
+                    content=msgspec.json.encode(content),
+                    headers={"x-raft-cluster": self._cluster} if self._cluster else {},
+                    timeout=httpx.Timeout(limit_s + watch_s + REPLY_S, connect=min(limit_s + REPLY_S, CONNECT_S)),
+                )
             )
-        except (httpx.RequestError, ssl.SSLError) as error:
+            return response
+
+        async def request_all(bodies: list[Mapping[str, Any]]) -> Sequence[httpx.Response | None]:
+            if len(bodies) == 1:
+                return [await request(path, bodies[0])]
+            response = await request(f"{path}/batch", {"calls": bodies})
+            if response.is_client_error:  # nothing was carried out; a member of 0.3.0 has no such path
+                self._alone_until[url] = time.monotonic() + ALONE_S
+                return [None] * len(bodies)
+            return _responses_in(response, len(bodies))
+
+        try:
+            if watch_s or len(body["data"]) > BATCHED_BYTES_MAX or time.monotonic() < self._alone_until.get(url, 0):
+                return await request(path, body)
+            return await self._batches.exchange((client, url, path, limit_s), body, request_all) or await request(path, body)
+        except (httpx.RequestError, ssl.SSLError, SenderInterruptedError) as error:
             if (refusal := _tls_refusal(error)) is not None:
                 why = explain(refusal, url, host=urlsplit(url).hostname or "")
                 hint = "ca_file must name the cluster's CA, and cert_file and key_file must name this client's certificate and key"
@@ -323,7 +359,6 @@ class Endpoints:
                 detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {cause}"
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure)) from error
-        return response
 
     def _reply(self, url: str, response: httpx.Response) -> Reply:
         if response.status_code == 200 and "x-raft-node" in response.headers:
@@ -335,6 +370,26 @@ class Endpoints:
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure))
         self.last_failure = f"{url} replied with HTTP {response.status_code} {_problem(response).code}".rstrip()
         raise _error(url, response)
+
+
+def _responses_in(batch: httpx.Response, count: int) -> list[httpx.Response]:
+    """Return the response that each call of a batch would have received alone.
+
+    Raises:
+        httpx.DecodingError: The batch was accepted, but its reply cannot be read.
+    """
+    import httpx
+
+    if batch.status_code != 200 or "x-raft-node" not in batch.headers:
+        return [batch] * count
+    headers = {name: batch.headers.get(name, "") for name in ("x-raft-node", "x-raft-cluster")}
+    with contextlib.suppress(msgspec.MsgspecError, RecursionError):
+        items = msgspec.json.decode(batch.content, type=_BatchReply).replies
+        if len(items) == count:
+            return [
+                httpx.Response(item.status, headers=headers, content=bytes(item.result or item.problem)) for item in items
+            ]
+    raise httpx.DecodingError("the reply to a batch cannot be read")
 
 
 def _tls_refusal(error: BaseException | None) -> ssl.SSLError | None:

@@ -6,6 +6,8 @@ from typing import Final
 
 import msgspec
 
+BATCH_CALLS_MAX: Final = 64
+"""The number of calls that one request of a process that is not a member may carry."""
 CALL_BYTES_MAX: Final = 12 * 1024 * 1024
 """The size of an encoded command or query of a process that is not a member."""
 

@@ -55,6 +55,7 @@ async def test_the_roles_are_those_of_the_contract():
     keys = {role_of.pop((method, path)) for method, path in list(role_of) if method != "GET" and path.startswith("/v1/kv")}
     assert {Role.WRITE} == keys
     assert [Role.WRITE, Role.READ] == [role_of.pop(("POST", path)) for path in ("/v1/commands", "/v1/queries")]
+    assert [Role.WRITE, Role.READ] == [role_of.pop(("POST", f"/v1/{calls}/batch")) for calls in ("commands", "queries")]
     assert all(role >= Role.OPERATE for (method, _), role in role_of.items() if method != "GET")
 
 

@@ -15,7 +15,8 @@ import pytest
 
 from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnknown, Rejected, connect, sync
 from raft_engine.management.access import hash_token
-from raft_engine.recipes import LockBusy, NotYetSupported, Shared, command, query, while_leading
+from raft_engine.recipes import LockBusy, NotYetSupported, Shared, batches, command, query, while_leading
+from raft_engine.recipes.calls import NoSuchCall
 from raft_engine.recipes.endpoints import CALLS_MAX, Endpoints
 from raft_engine.types.reply import CALL_BYTES_MAX
 from tests.ports import free_ports
@@ -78,6 +79,59 @@ async def test_commands_and_queries_have_their_types_and_errors(start):
     assert 2_000_000 == len(await shop.dict("large").get("value"))
     with pytest.raises(Rejected, match="at most"):
         await shop.dict("large").set("value", b"x" * CALL_BYTES_MAX)
+
+
+@pytest.fixture
+def posts(monkeypatch):
+    """The paths of the client's requests. A function under a path replaces the response to the next such request."""
+    paths, replacing, post = [], {}, httpx.AsyncClient.post
+    monkeypatch.setattr(batches, "QUEUE_S", 3600)
+
+    async def recording(client, url, **options):
+        paths.append(path := httpx.URL(url).path)
+        return await replacing.pop(path, lambda send: send())(lambda: post(client, url, **options))
+
+    monkeypatch.setattr(httpx.AsyncClient, "post", recording)
+    return paths, replacing
+
+
+async def test_concurrent_calls_share_requests_and_keep_their_own_errors(start, posts):
+    _, urls = await start()
+    shop = connect(NewerShop, urls, timeout_s=120)
+    await shop.add("apples", 1)
+    calls = [shop.add("pears", 1), shop.add("plums", -1), shop.close(), shop.add("apples", 4)]
+    results = await asyncio.gather(*calls, shop.names(), shop.is_open(), shop.names(), return_exceptions=True)
+    assert [*map(type, results)] == [int, SoldOutError, NoSuchCall, int, tuple, NoSuchCall, tuple]
+    assert (results[0], results[3]) == (1, 5)
+    assert {"/v1/commands/batch", "/v1/queries/batch"} <= set(posts[0])
+
+
+async def unknown_path(_send):
+    return httpx.Response(404, json={"code": "not_found"})
+
+
+async def lost_reply(send):
+    await send()
+    raise httpx.ReadError("reset")
+
+
+async def proxy_error(send):
+    await send()
+    return httpx.Response(502)
+
+
+async def short_reply(send):
+    return httpx.Response(200, headers={"x-raft-node": "1"}, json={"replies": (await send()).json()["replies"][1:]})
+
+
+@pytest.mark.parametrize("fault", [unknown_path, lost_reply, proxy_error, short_reply])
+async def test_the_commands_of_a_failed_batch_are_carried_out_once(start, posts, fault):
+    _, urls = await start()
+    shop = connect(Shop, urls, timeout_s=120)
+    await shop.add("apples", 0)
+    posts[1]["/v1/commands/batch"] = fault
+    assert sorted(await asyncio.gather(*(shop.add("apples", 1) for _ in range(8)))) == [*range(1, 9)]
+    assert (await shop.add("apples", 0), posts[1]) == (8, {})
 
 
 async def test_calls_that_the_members_do_not_have_are_refused(start):

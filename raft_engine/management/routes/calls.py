@@ -5,6 +5,7 @@ Like the keys of the store, these are data, so the audit log has only their refu
 
 from __future__ import annotations
 
+import asyncio
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
@@ -12,10 +13,11 @@ from msgspec import Meta, Struct
 from raft_engine.errors import Rejected, SessionExpired
 from raft_engine.management.access import Role
 from raft_engine.management.control import Application
+from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import Call, Endpoint
-from raft_engine.management.problems import ProblemError
+from raft_engine.management.problems import ProblemError, as_problem, problem_body
 from raft_engine.management.request_response import Reply, json_reply
-from raft_engine.management.schema import Mutation
+from raft_engine.management.schema import Mutation, Problem
 from raft_engine.types import reply as outcome
 
 BODY_BYTES_MAX: Final = outcome.CALL_BYTES_MAX * 4 // 3 + 4096
@@ -67,22 +69,62 @@ class CallReply(Struct, frozen=True, omit_defaults=True):
     origin: str = ""
 
 
-async def command(call: Call) -> Reply:
-    body: CommandRequest = call.body
+class CommandBatch(Mutation, frozen=True, kw_only=True):
+    """`calls`: commands that do not depend on each other. They may be applied in any order, and each fails alone."""
+
+    calls: Annotated[list[CommandRequest], Meta(min_length=1, max_length=outcome.BATCH_CALLS_MAX)]
+
+
+class QueryBatch(Mutation, frozen=True, kw_only=True):
+    """`calls`: queries. The reply is sent when all of them have been answered."""
+
+    calls: Annotated[list[QueryRequest], Meta(min_length=1, max_length=outcome.BATCH_CALLS_MAX)]
+
+
+class BatchItem(Struct, frozen=True, omit_defaults=True):
+    """The reply that one call would have received alone: its HTTP `status`, and either `result` or `problem`."""
+
+    status: int
+    result: CallReply | None = None
+    problem: Problem | None = None
+
+
+class BatchReply(Struct, frozen=True):
+    """`replies`: one for each call, in the order of the request."""
+
+    replies: list[BatchItem]
+
+
+async def one_call(call: Call) -> Reply:
+    return json_reply(await _carry_out(_application(call), call, call.body))
+
+
+async def batch(call: Call) -> Reply:
+    """Start all calls in one turn of the event loop, so that they share an append or a confirmation of leadership."""
+    application = _application(call)
+
+    async def item(body: CommandRequest | QueryRequest) -> BatchItem:
+        try:
+            call.context.check_expectation(body.expect)
+            return BatchItem(200, await _carry_out(application, call, body))
+        except Exception as error:  # noqa: BLE001 (each call fails alone)
+            problem, node = as_problem(error), call.context.node
+            return BatchItem(problem.status, problem=problem_body(problem, metrics_of(node), node.tls))
+
+    return json_reply(BatchReply(await asyncio.gather(*map(item, call.body.calls))))
+
+
+async def _carry_out(application: Application, call: Call, body: CommandRequest | QueryRequest) -> CallReply:
     try:
-        return _reply(await _application(call).command(body.data, call.wait_s))
+        if isinstance(body, CommandRequest):
+            result = await application.command(body.data, call.wait_s)
+        else:
+            result = await application.query(body.data, body.unless, body.watch_ms / 1000, call.wait_s)
     except Rejected as error:
         raise ProblemError("rejected", str(error)) from error
     except SessionExpired as error:
         raise ProblemError("session_expired", str(error)) from error
-
-
-async def query(call: Call) -> Reply:
-    body: QueryRequest = call.body
-    try:
-        return _reply(await _application(call).query(body.data, body.unless, body.watch_ms / 1000, call.wait_s))
-    except Rejected as error:
-        raise ProblemError("rejected", str(error)) from error
+    return CallReply(result.value, result.error, result.text, result.origin)
 
 
 def _application(call: Call) -> Application:
@@ -95,17 +137,13 @@ def _application(call: Call) -> Application:
     return application
 
 
-def _reply(result: outcome.Reply) -> Reply:
-    return json_reply(CallReply(result.value, result.error, result.text, result.origin))
-
-
 CALL_ENDPOINTS: Final = (
     Endpoint(
         method="POST",
         path="/v1/commands",
         role=Role.WRITE,
         summary="Carry out a command of the node's replicated class. Works on any member.",
-        handle=command,
+        handle=one_call,
         request=CommandRequest,
         body_bytes_max=BODY_BYTES_MAX,
         query=("wait",),
@@ -118,12 +156,27 @@ CALL_ENDPOINTS: Final = (
         path="/v1/queries",
         role=Role.READ,
         summary="Run a query of the node's replicated class, or wait until its result changes. Works on any member.",
-        handle=query,
+        handle=one_call,
         request=QueryRequest,
         body_bytes_max=BODY_BYTES_MAX,
         query=("wait",),
         replies={200: CallReply},
         codes=(*_ANY_CALL, "timed_out"),
         is_call=True,
+    ),
+    *(
+        Endpoint(
+            method="POST",
+            path=f"/v1/{calls}/batch",
+            role=role,
+            summary=f"Send up to {outcome.BATCH_CALLS_MAX} independent {calls} in one request. Works on any member.",
+            handle=batch,
+            request=request,
+            query=("wait",),
+            replies={200: BatchReply},
+            codes=("not_supported", "raft_stopped", "shutting_down"),
+            is_call=True,
+        )
+        for calls, role, request in (("commands", Role.WRITE, CommandBatch), ("queries", Role.READ, QueryBatch))
     ),
 )

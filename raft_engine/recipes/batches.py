@@ -1,0 +1,131 @@
+"""Lets the concurrent calls of a process share requests.
+
+An HTTP request costs the client and the member several times what the call inside it costs. Waiting
+for further calls would delay a lone caller, so a call is sent at once if no request is in progress.
+Calls that arrive during a request queue up. When the request ends, the first queued caller sends
+the whole queue as one batch and hands each caller its answer. No thread or task exists for this.
+
+A slow request must not hold up the queue, so a caller that has queued for `QUEUE_S` sends it anyway.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import threading
+from collections.abc import Callable, Coroutine, Hashable, Sequence
+from typing import Any, Final, Generic, TypeVar
+
+from raft_engine.api.call_style import AWAITED, Style
+from raft_engine.types.reply import BATCH_CALLS_MAX
+
+QUEUE_S: Final = 0.02
+"""The most that batching adds to the duration of a call."""
+
+Call = TypeVar("Call")
+Answer = TypeVar("Answer")
+Send = Callable[[list[Call]], Coroutine[Any, Any, Sequence[Answer]]]
+
+
+class SenderInterruptedError(Exception):
+    """The caller that sent a batch was interrupted, so the calls in the batch may have been carried out."""
+
+
+class _Caller(Generic[Call, Answer]):
+    answer: Answer
+
+    def __init__(self, call: Call, style: Style) -> None:
+        self.call = call
+        self.signal = style.signal()
+        self.is_taken = False
+        self.is_done = False
+        self.error: Exception | None = None
+
+
+class Batches(Generic[Call, Answer]):
+    """The queues of a process, one for each destination."""
+
+    def __init__(self, style: Style) -> None:
+        self._style = style
+        self._guard = threading.Lock()
+        self._queues: dict[Hashable, list[_Caller[Call, Answer]]] = {}
+        """Has a destination while a request to it is in progress or a call is queued."""
+
+    async def exchange(self, destination: Hashable, call: Call, send: Send[Call, Answer]) -> Answer:
+        """Return the answer to a call.
+
+        Args:
+            destination: Calls share a request only if they have the same one, and an equivalent `send`.
+            send: Sends calls in one request, and returns an answer for each. It must have a time limit.
+
+        Raises:
+            Exception: The error of `send`, which all calls of the batch share.
+            SenderInterruptedError: The call may have been carried out.
+        """
+        me: _Caller[Call, Answer] = _Caller(call, self._style)
+        with self._guard:
+            is_busy = destination in self._queues
+            queue = self._queues.setdefault(destination, [])
+            queue.append(me)
+        try:
+            if is_busy:
+                await me.signal.wait(QUEUE_S)
+            if batch := self._take(queue, me):
+                sending = self._send(destination, queue, batch, send)
+                if len(batch) > 1 and self._style is AWAITED:  # the others do not share this caller's cancellation
+                    await asyncio.shield(AWAITED.start(sending, "raft-batch"))
+                else:
+                    await sending
+            while not me.is_done:
+                await me.signal.wait(math.inf)
+        finally:
+            if not me.is_taken:
+                self._pass_on(destination, queue, me)
+        if me.error is not None:
+            raise me.error
+        return me.answer
+
+    def _take(self, queue: list[_Caller[Call, Answer]], me: _Caller[Call, Answer]) -> list[_Caller[Call, Answer]]:
+        """Return the batch that `me` sends. It is empty if another caller sends the call."""
+        with self._guard:
+            if me.is_taken:
+                return []
+            queue.remove(me)
+            batch = [me, *queue[: BATCH_CALLS_MAX - 1]]
+            del queue[: BATCH_CALLS_MAX - 1]
+            for caller in batch:
+                caller.is_taken = True
+            return batch
+
+    async def _send(
+        self,
+        destination: Hashable,
+        queue: list[_Caller[Call, Answer]],
+        batch: list[_Caller[Call, Answer]],
+        send: Send[Call, Answer],
+    ) -> None:
+        error: Exception | None = SenderInterruptedError("the caller that sent the request was interrupted")
+        try:
+            for caller, answer in zip(batch, await send([caller.call for caller in batch]), strict=True):
+                caller.answer = answer
+            error = None
+        except Exception as failure:  # noqa: BLE001 (each caller raises it)
+            error = failure
+        finally:
+            for caller in batch:
+                caller.error, caller.is_done = error, True
+            for caller in batch[1:]:
+                caller.signal.set()
+            self._pass_on(destination, queue)
+
+    def _pass_on(
+        self, destination: Hashable, queue: list[_Caller[Call, Answer]], leaving: _Caller[Call, Answer] | None = None
+    ) -> None:
+        """Wake the first queued caller, who then sends the queue. `leaving` has given up while it was queued."""
+        with self._guard:
+            if leaving in queue:
+                queue.remove(leaving)
+            if queue:
+                queue[0].signal.set()
+            elif self._queues.get(destination) is queue:
+                del self._queues[destination]
